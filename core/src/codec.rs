@@ -102,6 +102,12 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
+    /// Reads what the cluster counts by ones. There must always be a next one, so what no cluster reaches is refused.
+    pub fn counter(&mut self) -> Result<u64, DecodeError> {
+        let count = u64::from_le_bytes(self.array()?);
+        if count > u64::MAX / 2 { Err(self.error()) } else { Ok(count) }
+    }
+
     /// The error for whatever is wrong here.
     pub fn error(&self) -> DecodeError {
         DecodeError::new(self.what)

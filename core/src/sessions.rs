@@ -201,8 +201,8 @@ impl Session {
         let mut reader = Reader::new(value, "session record");
         let password = reader.array()?;
         let member = MemberId(u64::from_le_bytes(reader.array()?));
-        let epoch = AttachEpoch(u64::from_le_bytes(reader.array()?));
-        let last_applied = u64::from_le_bytes(reader.array()?);
+        let epoch = AttachEpoch(reader.counter()?);
+        let last_applied = reader.counter()?;
         let timeout_ms = u32::from_le_bytes(reader.array()?);
         let count = reader.u64()?;
         let mut session = Session { epoch, ..Session::new(password, member, timeout_ms) };
@@ -278,6 +278,8 @@ mod tests {
         session.applied(id, 1, |out| out.extend_from_slice(b"four"), &mut scratch);
         assert_eq!(session.reply(WriteNumber(4)), Some(&b"four"[..]));
         assert!(Session::decode(id, &value[..value.len() - 1]).is_err());
+        value[32..40].copy_from_slice(&u64::MAX.to_le_bytes());
+        assert!(Session::decode(id, &value).is_err(), "no write can follow its last one");
     }
 
     #[test]

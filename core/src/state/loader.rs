@@ -209,14 +209,13 @@ impl StateLoader {
         if reader.u8()? != RECORDS_VERSION {
             return Err(LoadError::Inconsistent("another version of the format"));
         }
-        let mut long = || reader.array().map(u64::from_le_bytes);
         let state = &mut self.state;
-        state.zxid = Zxid(long()?);
-        state.time = Timestamp(long()? as i64);
-        state.session_last = long()?;
-        state.requests = RequestTable::with_floor(Timestamp(long()? as i64));
-        self.blocks_end = long()?;
-        let floor = Position { zxid: Zxid(long()?), ordinal: u32::from_le_bytes(reader.array()?) };
+        state.zxid = Zxid(reader.counter()?);
+        state.time = Timestamp(i64::from_le_bytes(reader.array()?));
+        state.session_last = reader.counter()?;
+        state.requests = RequestTable::with_floor(Timestamp(i64::from_le_bytes(reader.array()?)));
+        self.blocks_end = reader.counter()?;
+        let floor = Position { zxid: Zxid(reader.counter()?), ordinal: u32::from_le_bytes(reader.array()?) };
         state.changes = ChangeLog::starting_at(self.blocks_end, floor);
         reader.finish()?;
         self.has_meta = true;
