@@ -13,6 +13,7 @@ mod context;
 mod failure;
 mod job;
 mod output;
+pub mod parsers;
 mod partial_file;
 mod snapshot_file;
 mod transaction_file;
@@ -76,9 +77,4 @@ fn refuse(error: &clap::Error) -> ! {
     let text = error.render().to_string();
     Failure::usage(text.trim().trim_start_matches("error: ")).report(Format::Json);
     std::process::exit(error.exit_code());
-}
-
-/// Whether the text of a transaction can be read, as `quorate txn` would.
-pub fn check_transaction(text: &str) -> bool {
-    transaction_file::parse(text).is_ok()
 }

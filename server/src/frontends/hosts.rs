@@ -34,7 +34,7 @@ impl Hosts {
     }
 
     /// Whether somebody may ask for `HOST` or `HOST:PORT`.
-    fn admits(&self, authority: &str) -> bool {
+    pub fn admits(&self, authority: &str) -> bool {
         let host = match authority.strip_prefix('[') {
             Some(rest) => rest.split(']').next().unwrap_or_default(),
             None => authority.split(':').next().unwrap_or_default(),

@@ -94,7 +94,7 @@ fn show(record: &BirthRecord) -> String {
 }
 
 /// The record, or the number of the first line that is wrong.
-fn parse(text: &str) -> Result<BirthRecord, usize> {
+pub fn parse(text: &str) -> Result<BirthRecord, usize> {
     let lines = text.lines().count();
     let (body, sum) = text.trim_end_matches('\n').rsplit_once('\n').ok_or(1_usize)?;
     let body = &text[..body.len() + 1];

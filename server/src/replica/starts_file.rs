@@ -97,7 +97,8 @@ fn show(starts: Starts) -> String {
     format!("{body}sum {:08x}\n", crc32fast::hash(body.as_bytes()))
 }
 
-fn parse(text: &str) -> Option<Starts> {
+/// Reads the file's text; `None` if it is damaged.
+pub fn parse(text: &str) -> Option<Starts> {
     let line = text.lines().nth(1)?;
     let starts = match line.split_once(' ') {
         None if line == "anew" => Starts::Anew,

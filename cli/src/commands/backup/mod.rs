@@ -5,8 +5,8 @@
 
 mod archiver;
 mod list;
-mod moment;
-mod objects;
+pub mod moment;
+pub mod objects;
 mod replay;
 mod restore;
 mod store;

@@ -142,7 +142,8 @@ impl Entries {
         })
     }
 
-    fn decode(bytes: Bytes) -> Result<Entries, PieceError> {
+    /// Reads what [`Entries::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<Entries, PieceError> {
         let damaged = |what: &str| PieceError::Damaged(what.to_owned());
         let header = HEADER + meta_length(&bytes)?;
         let meta = bytes.get(..header).ok_or_else(|| damaged("it is cut short"))?;

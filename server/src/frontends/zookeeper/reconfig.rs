@@ -33,7 +33,7 @@ const KNOWN: Duration = Duration::from_secs(10);
 
 /// One member to be.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Joining {
+pub struct Joining {
     peer: String,
     client: String,
     votes: bool,
@@ -187,8 +187,8 @@ fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joini
     Ok((joining, leaving))
 }
 
-/// `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`
-fn parse(line: &str) -> Result<(u64, Joining), Error> {
+/// Reads `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`.
+pub fn parse(line: &str) -> Result<(u64, Joining), Error> {
     let wrong = || bad(format!("{line:?} is not server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"));
     let (name, value) = line.split_once('=').ok_or_else(wrong)?;
     let id =

@@ -63,7 +63,8 @@ impl Manifest {
         }
     }
 
-    fn decode(path: &Path, bytes: &[u8]) -> Result<Manifest, CheckpointError> {
+    /// Reads the file's bytes. Errors name `path`.
+    pub fn decode(path: &Path, bytes: &[u8]) -> Result<Manifest, CheckpointError> {
         let damaged = |what: &str| CheckpointError::damaged_file(path, 0, what);
         let (content, crc) = bytes.split_last_chunk::<4>().ok_or_else(|| damaged("it is cut short"))?;
         if crc32fast::hash(content).to_le_bytes() != *crc {

@@ -1,0 +1,127 @@
+//! What clients, other members and linked clusters send.
+
+use bytes::Bytes;
+use quorate_core::acl::{self, AclEntry, Identity, Permissions};
+use quorate_core::id::SessionId;
+use quorate_core::registry::{Import, Imported, Instance, Policy};
+use quorate_core::tenants::Limits;
+use quorate_core::{roles, rules};
+use quorate_proto::zookeeper::jute::Reader;
+use quorate_proto::zookeeper::records::{ConnectRequest, opcode};
+use quorate_server::coordinator::links::record::Link;
+use quorate_server::frontends::dns::names;
+use quorate_server::frontends::hosts::Hosts;
+use quorate_server::frontends::zookeeper::{reconfig, requests};
+use quorate_server::frontends::{linkerd, xds};
+use quorate_server::replica::peers::{self, Envelope, PeerRequest};
+use quorate_server::replica::{frames, greeting};
+
+/// A frame of a ZooKeeper client: the operation, then its record.
+pub fn zookeeper(data: &[u8]) {
+    let mut reader = Reader::new(Bytes::copy_from_slice(data));
+    let _ = ConnectRequest::read(&mut Reader::new(Bytes::copy_from_slice(data)));
+    if let Ok(code) = reader.int() {
+        let _ = requests::read(code, &mut reader, SessionId(1));
+    }
+}
+
+pub fn requests_of_all_kinds() -> Vec<Vec<u8>> {
+    let codes = [
+        opcode::CREATE,
+        opcode::GET_DATA,
+        opcode::SET_ACL,
+        opcode::MULTI,
+        opcode::MULTI_READ,
+        opcode::SET_WATCHES2,
+    ];
+    let codes = codes.into_iter().chain([opcode::CREATE_TTL, opcode::RECONFIG, opcode::ADD_WATCH]);
+    codes.map(|code| [&code.to_be_bytes()[..], &[0, 0, 0, 2, b'/', b'a'], &[0; 24]].concat()).collect()
+}
+
+/// A question of anybody who resolves names.
+pub fn dns(data: &[u8]) {
+    let Ok(asked) = simple_dns::Packet::parse(data) else { return };
+    for question in &asked.questions {
+        let labels: Vec<String> =
+            question.qname.iter().map(|label| String::from_utf8_lossy(label.as_ref()).into_owned()).collect();
+        let _ = names::read(&labels, &["internal".to_owned()]);
+    }
+    let _ = asked.build_bytes_vec_compressed();
+}
+
+pub fn dns_question() -> Vec<Vec<u8>> {
+    let head = [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
+    vec![[&head[..], b"\x03web\x07default\x03svc\x08internal\x00\x00\x01\x00\x01"].concat()]
+}
+
+/// What the cluster itself reads from nodes that clients write, from requests, and from other members.
+pub fn nodes(data: &[u8]) {
+    let _ = roles::check("/quorate/roles/a", data);
+    let _ = Instance::decode(data);
+    let _ = Policy::decode(data);
+    let _ = Import::decode(data);
+    if let Ok(link) = serde_json::from_slice(data) {
+        let _ = Link { name: "west".into(), ..link }.complete();
+    }
+    let _ = greeting::read(data);
+    for message in frames::messages_in(data) {
+        let _ = peers::decode::<PeerRequest>(&message);
+    }
+    if let Ok(text) = std::str::from_utf8(data) {
+        names_in_requests(text);
+    }
+}
+
+fn names_in_requests(text: &str) {
+    let _ = text.parse::<Limits>();
+    let _ = xds::names::Part::parse(text);
+    let _ = xds::names::target(text);
+    let _ = linkerd::names::Target::parse(text);
+    let _ = reconfig::parse(text);
+    let _ = Hosts::default().admits(text);
+    // `SCHEME:ID CALLER`: an ACL, and the id of a caller whom it judges.
+    let Some((scheme, ids)) = text.split_once(':') else { return };
+    let (id, caller) = ids.split_once(' ').unwrap_or((ids, ids));
+    let list = [AclEntry { permissions: Permissions::READ, scheme: scheme.into(), id: id.into() }];
+    let caller = [Identity { scheme: scheme.into(), id: caller.into() }];
+    let _ = acl::resolve(&list, &caller, rules::NEWEST);
+    let _ = acl::permits(&list, Permissions::READ, &caller);
+    let _ = acl::masked(&list);
+}
+
+pub fn nodes_and_names() -> Vec<Vec<u8>> {
+    let instance = Instance::new("a-1", "10.0.0.1", 80);
+    let imported = Imported { instance: instance.clone(), registered: 7, changed: 9 };
+    let import = Import { cluster: 1, version: 9, instances: vec![imported] };
+    let records = [instance.encode(), Policy::default().encode(), import.encode()];
+    let texts = [
+        "x509:CN=a\nrw /a",
+        "sessions=1,writes=2",
+        r#"{"endpoints":["a:7400"],"own_name":"east","authorities":"","server_name":"a"}"#,
+        "shop/billing@2.0",
+        "billing.shop.svc.cluster.local:80",
+        "server.4=[::1]:2888:3888:observer;0.0.0.0:2181",
+        "ip:10.0.0.0/8 10.0.0.1",
+        "ip:fe80::/10 fe80::1",
+        "spiffe:spiffe://a/b/* spiffe://a/b/c",
+        "digest:a:b",
+    ];
+    records.map(Vec::from).into_iter().chain(texts.map(Vec::from)).chain([question()]).collect()
+}
+
+/// A member asks how another one is.
+fn question() -> Vec<u8> {
+    let message = peers::encode(&Envelope { cluster: 1, from: 1, to: 2 }, &PeerRequest::Status);
+    let length = u32::try_from(1 + message.len()).unwrap_or(u32::MAX);
+    [&length.to_be_bytes()[..], &[0], &message].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_members_question_is_one_frame() {
+        assert_eq!(frames::messages_in(&question()).count(), 1);
+    }
+}

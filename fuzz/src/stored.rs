@@ -1,0 +1,178 @@
+//! What members and backups store. Most input gets the right checksums, so that it reaches the code behind them.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use quorate_cli::parsers;
+use quorate_core::batch::{Batch, BatchBuilder};
+use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+use quorate_core::id::{MemberId, Timestamp};
+use quorate_core::record_file::{self, ChunkWriter, PieceReader};
+use quorate_core::state::{State, StateLoader};
+use quorate_server::replica::checkpoint::{CheckpointMeta, Manifest};
+use quorate_server::replica::log_store::format;
+use quorate_server::replica::{birth_file, starts_file};
+
+const FOUNDING: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
+const STARTS: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
+/// A checkpoint's meta without its checksum: the first rules, then zeros for all numbers and lists.
+const META: [u8; 27] = {
+    let mut meta = [0; 27];
+    meta[0] = 1;
+    meta
+};
+
+/// What a segment of the log holds, behind its checksums.
+pub fn log(data: &[u8]) {
+    let _ = format::SegmentHeader::decode(data);
+    let body = Bytes::copy_from_slice(data);
+    for record in format::records(data).flatten() {
+        if let format::Record::Entry { offset, length, .. } = record {
+            let _ = format::decode_entry(&body.slice(offset..offset + length));
+        }
+    }
+}
+
+pub fn log_records() -> Vec<Vec<u8>> {
+    let header = format::SegmentHeader { number: 1, first_sequence: 1 };
+    vec![header.encode().to_vec()]
+}
+
+/// An entry's commands, and applying them.
+pub fn commands(data: &[u8]) {
+    let payload = Bytes::copy_from_slice(data);
+    let Ok((stamp, commands)) = Batch::parse(&payload) else { return };
+    let mut state = State::new();
+    for command in commands.take(100).flatten() {
+        state.apply(&stamp, &command);
+    }
+}
+
+pub fn batch() -> Bytes {
+    let mut batch = BatchBuilder::new(Stamp { time: Timestamp(1), entropy: [1; 16] });
+    let create = Create {
+        path: "/a".into(),
+        data: Some(Bytes::from_static(b"x")),
+        acl: quorate_core::acl::AclEntry::open(),
+        mode: quorate_core::znode::CreateMode::Persistent,
+    };
+    let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+    for operation in [
+        Operation::OpenSession { timeout_ms: 1000, member: MemberId(1) },
+        Operation::Create(create),
+        Operation::SetData { path: "/a".into(), data: None, version: -1 },
+    ] {
+        let mut encoded = Vec::new();
+        Command { origin: origin.clone(), identities: Vec::new(), operation }.encode(&mut encoded);
+        batch.push(&encoded);
+    }
+    batch.finish()
+}
+
+/// A stored state, the small files beside it, and a backup's entries.
+pub fn state(data: &[u8]) {
+    load(data);
+    is_meta(data);
+    is_backup(data);
+    let _ = Manifest::decode(Path::new("MANIFEST"), &with_checksum(data));
+    if let Ok(text) = std::str::from_utf8(data) {
+        let text = with_checksum_line(text);
+        let _ = birth_file::parse(&text);
+        let _ = starts_file::parse(&text);
+    }
+}
+
+pub fn states() -> Vec<Vec<u8>> {
+    let manifest = [&1_u32.to_le_bytes()[..], &[0; 16], &with_checksum(&META)].concat();
+    vec![records(), entries(), META.into(), manifest, FOUNDING.into(), STARTS.into()]
+}
+
+/// Loads the records of a checkpoint or a snapshot. A node's place may be as high as there ever were
+/// nodes, and that takes as much memory and time: none here is above 65,535.
+fn load(data: &[u8]) -> Option<State> {
+    let mut loader = StateLoader::new();
+    for record in record_file::records(data) {
+        let (key, value) = record.ok()?;
+        // The tags of an ACL and of a node, then its place.
+        let is_far = matches!(key, [3 | 4, place @ ..] if place > &[0, 1][..]);
+        if is_far {
+            return None;
+        }
+        loader.push(key, value.unwrap_or_default()).ok()?;
+    }
+    loader.finish().ok()
+}
+
+fn is_meta(data: &[u8]) -> bool {
+    CheckpointMeta::decode(&with_checksum(data)).is_ok()
+}
+
+/// Puts the records of `data` into a backup's file of entries, and reads that.
+fn is_backup(data: &[u8]) -> bool {
+    let meta = br#"{"cluster_id":"1f","first":1,"last":1}"#;
+    let mut file = record_file::encode_header(record_file::Kind::Entries, meta);
+    let mut writer = ChunkWriter::new(256);
+    for (key, value) in record_file::records(data).map_while(Result::ok) {
+        file.extend(writer.push(key, value).unwrap_or_default());
+    }
+    let (last, footer) = writer.finish();
+    parsers::is_backup_of_entries([file, last.unwrap_or_default(), footer].concat().into())
+}
+
+fn with_checksum(content: &[u8]) -> Vec<u8> {
+    [content, &crc32fast::hash(content).to_le_bytes()].concat()
+}
+
+fn with_checksum_line(text: &str) -> String {
+    format!("{text}sum {:08x}\n", crc32fast::hash(text.as_bytes()))
+}
+
+fn entries() -> Vec<u8> {
+    let mut bytes = Vec::new();
+    record_file::put_record(&mut bytes, &[0, 0, 0, 0, 0, 0, 0, 1, 0, 0], Some(&batch()));
+    bytes
+}
+
+fn records() -> Vec<u8> {
+    let mut state = State::new();
+    let payload = batch();
+    if let Ok((stamp, commands)) = Batch::parse(&payload) {
+        commands.flatten().for_each(|command| _ = state.apply(&stamp, &command));
+    }
+    let mut bytes = Vec::new();
+    for record in state.all_records() {
+        record_file::put_record(&mut bytes, &record.key, Some(&record.value));
+    }
+    bytes
+}
+
+/// A snapshot as it travels: pieces with lengths and checksums.
+pub fn pieces(data: &[u8]) {
+    let _ = record_file::meta_length(data);
+    let _ = record_file::decode_header(data, record_file::Kind::Snapshot);
+    let mut reader = PieceReader::default();
+    let mut rest = Bytes::copy_from_slice(data);
+    while let Ok(length) = PieceReader::piece_length(&rest) {
+        if length == 0 || length > rest.len() || reader.accept(rest.split_to(length)).is_err() {
+            return;
+        }
+    }
+}
+
+pub fn snapshot_header() -> Vec<Vec<u8>> {
+    vec![record_file::encode_header(record_file::Kind::Snapshot, b"x")]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seeds_of_states_are_well_formed() {
+        assert!(load(&records()).is_some());
+        assert!(is_backup(&entries()));
+        assert!(is_meta(&META));
+        assert!(birth_file::parse(&with_checksum_line(FOUNDING)).is_ok());
+        assert!(starts_file::parse(&with_checksum_line(STARTS)).is_some());
+    }
+}

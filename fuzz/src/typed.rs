@@ -1,0 +1,51 @@
+//! What people write: transactions, settings, and values on the command line.
+
+use quorate_cli::parsers;
+use quorate_server::check_targets::CheckTargets;
+use quorate_server::security::members::MemberNames;
+use quorate_server::zoo_cfg;
+
+const TRANSACTIONS: [&str; 2] = [
+    "# a\ncreate /a 'b c'\nset /a \"x\\n\"\nguard absent /b\nguard lock /l 7\ndelete /a\n",
+    "create /a -s --ttl 30s --acl ip:10.0.0.0/8:rw\ncheck /a --version -1\n",
+];
+
+/// A transaction's file in any encoding, and values of single flags.
+pub fn transaction(data: &[u8]) {
+    let text =
+        quorate_core::text::decode(data).unwrap_or_else(|_| String::from_utf8_lossy(data).into_owned());
+    // `@FILE` would read a file of this machine.
+    parsers::is_transaction(&text.replace('@', "a"));
+    parsers::is_moment(&text);
+    parsers::is_backup_name(&text);
+    let _ = CheckTargets::parse(&text);
+    let _ = MemberNames::parse(&text);
+}
+
+pub fn transactions() -> Vec<Vec<u8>> {
+    let values = ["2030-01-02T03:04:05Z", "entries-1-2-3.qlog", "10.0.0.0/8, fe80::/10", "*.quorate.svc"];
+    let wide = "\u{feff}delete /a\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    TRANSACTIONS.into_iter().chain(values).map(Vec::from).chain([wide]).collect()
+}
+
+/// A ZooKeeper configuration.
+pub fn settings(data: &[u8]) {
+    let _ = zoo_cfg::parse(&String::from_utf8_lossy(data), |_| Ok(String::new()));
+}
+
+pub fn zoo_cfg() -> Vec<Vec<u8>> {
+    vec![
+        "tickTime=2000\ndataDir=/d\nclientPort=2181\nserver.1=a:2888:3888\nserver.2=b:2888:3888;2181\n"
+            .into(),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seeds_of_transactions_are_well_formed() {
+        assert_eq!(TRANSACTIONS.map(parsers::is_transaction), [true; 2]);
+    }
+}
