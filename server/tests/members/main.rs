@@ -2,6 +2,7 @@
 //!
 //! One program for all these tests: each further one would link the server's generic code again.
 
+mod at_rest;
 mod console;
 mod console_changes;
 mod damaged_state;

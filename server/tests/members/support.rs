@@ -134,10 +134,10 @@ impl Member {
         self.door - 3
     }
 
-    /// The memory that it has now, in MiB.
+    /// The memory that it has now beside its program, in MiB.
     pub fn resident_mib(&self) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("it runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("it has memory");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it has memory");
         line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") / 1024
     }
 

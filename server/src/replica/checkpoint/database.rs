@@ -97,7 +97,7 @@ impl Database {
         let config =
             sled::Config::new().path(path).cache_capacity(CACHE).segment_size(SEGMENT).flush_every_ms(None);
         for _ in 0..LOCK_TRIES {
-            match guarded(path, || config.open())? {
+            match open_apart(path, &config)? {
                 Ok(tree) => {
                     if is_new {
                         // sled does not, and refuses a directory where it was lost.
@@ -276,6 +276,20 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
         DiskFiles.remove(&file).map_err(CheckpointError::io("remove", &file))?;
     }
     Ok(())
+}
+
+/// Opens sled on a thread of its own.
+///
+/// At the first open sled makes histograms of 19 MB, which it never uses. They are zeros, so they take no memory where
+/// the allocator knows its memory to be new. A new thread gets such memory.
+fn open_apart(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
+    std::thread::scope(|scope| {
+        let opening = std::thread::Builder::new()
+            .name("open-checkpoint".into())
+            .spawn_scoped(scope, || guarded(path, || config.open()))
+            .map_err(CheckpointError::io("open", path))?;
+        opening.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
 }
 
 /// sled asserts where it meets some kinds of damage; that becomes an error like any other.
