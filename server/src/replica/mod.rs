@@ -616,16 +616,13 @@ impl Replica {
     }
 
     async fn raft_failed(&self) -> String {
-        let mut metrics = self.inner.raft.metrics();
-        loop {
-            let fatal = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
-            if let Some(fatal) = fatal {
-                return fatal;
-            }
-            if metrics.changed().await.is_err() {
-                return "raft has stopped".into();
-            }
-        }
+        // Only the full metrics have the reason, but they change with every entry. openraft writes it there before it
+        // closes both (`RaftCore::main`).
+        let mut rare = self.inner.raft.server_metrics();
+        while rare.changed().await.is_ok() {}
+        let metrics = self.inner.raft.metrics();
+        let fatal = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+        fatal.unwrap_or_else(|| "raft has stopped".into())
     }
 
     /// Hands the leadership to another voter, if this member has it and somebody can take it.
