@@ -103,10 +103,15 @@ impl Interceptor for Authorization {
 /// How messages travel.
 #[derive(Clone, Copy, Debug)]
 struct Wire {
-    gzip: bool,
+    compression: Option<CompressionEncoding>,
 }
 
 impl Wire {
+    fn of(global: &GlobalArguments) -> Wire {
+        let gzip = global.gzip.then_some(CompressionEncoding::Gzip);
+        Wire { compression: global.zstd.then_some(CompressionEncoding::Zstd).or(gzip) }
+    }
+
     /// A client for large messages, compressed if the user wants it.
     fn client<K, T>(self, client: Client<K, T>) -> Client<K, T>
     where
@@ -117,11 +122,9 @@ impl Wire {
     {
         let client =
             client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
-        match self.gzip {
-            true => {
-                client.send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip)
-            }
-            false => client,
+        match self.compression {
+            Some(encoding) => client.send_compressed(encoding).accept_compressed(encoding),
+            None => client,
         }
     }
 }
@@ -178,7 +181,7 @@ impl Api {
             silence_max: None,
             credentials: global.auth.iter().map(credential).collect(),
             consistency: global.consistency,
-            wire: Wire { gzip: global.gzip },
+            wire: Wire::of(global),
             seen: Zxid(0),
             connected: None,
             avoided: Vec::new(),

@@ -93,6 +93,10 @@ pub struct GlobalArguments {
     #[arg(long, global = true, env = "QUORATE_GZIP", value_parser = FalseyValueParser::new(), help_heading = "Global options")]
     pub gzip: bool,
 
+    /// Compress with Zstandard, which takes less processor time. It overrides --gzip.
+    #[arg(long, global = true, env = "QUORATE_ZSTD", value_parser = FalseyValueParser::new(), help_heading = "Global options")]
+    pub zstd: bool,
+
     /// How fresh reads must be: linearizable reads see every acknowledged write; session reads see what the
     /// member has, and need no quorum.
     #[arg(

@@ -43,6 +43,8 @@ struct Cluster {
     tls_server_name: Option<String>,
     #[serde(default)]
     gzip: bool,
+    #[serde(default)]
+    zstd: bool,
 }
 
 /// Fills in what the command line does not say, if a cluster is named there or in the file.
@@ -107,7 +109,9 @@ fn fill(global: &mut GlobalArguments, cluster: Cluster, folder: &Path, is_given:
     if !is_given("endpoints") {
         global.endpoints = cluster.endpoints;
     }
-    global.gzip = global.gzip || cluster.gzip;
+    if !global.gzip && !global.zstd {
+        (global.gzip, global.zstd) = (cluster.gzip, cluster.zstd);
+    }
     let tls = &mut global.tls;
     let file = |path: Option<PathBuf>| path.map(|path| folder.join(path));
     tls.tls_ca = tls.tls_ca.take().or(file(cluster.tls_ca));

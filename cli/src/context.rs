@@ -77,7 +77,9 @@ impl Context {
         if let Some(timeout) = session_timeout {
             builder = builder.session_timeout(timeout);
         }
-        if self.global.gzip {
+        if self.global.zstd {
+            builder = builder.zstd();
+        } else if self.global.gzip {
             builder = builder.gzip();
         }
         if let Some(files) = self.global.tls.files() {

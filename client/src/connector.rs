@@ -35,7 +35,7 @@ const FRAME_BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Connector {
     endpoints: Vec<Endpoint>,
     tls: Tls,
-    gzip: bool,
+    compression: Option<CompressionEncoding>,
     next: usize,
     rounds_failed: u32,
 }
@@ -51,14 +51,18 @@ pub(crate) struct Connection {
 }
 
 impl Connector {
-    pub(crate) fn new(endpoints: &[String], tls: &Tls, gzip: bool) -> Result<Connector> {
+    pub(crate) fn new(
+        endpoints: &[String],
+        tls: &Tls,
+        compression: Option<CompressionEncoding>,
+    ) -> Result<Connector> {
         if endpoints.is_empty() {
             return Err(Error::BadArguments("no endpoints".into()));
         }
         let mut endpoints =
             endpoints.iter().map(|endpoint| parse(endpoint, tls)).collect::<Result<Vec<Endpoint>>>()?;
         fastrand::shuffle(&mut endpoints);
-        Ok(Connector { endpoints, tls: tls.clone(), gzip, next: 0, rounds_failed: 0 })
+        Ok(Connector { endpoints, tls: tls.clone(), compression, next: 0, rounds_failed: 0 })
     }
 
     /// One attempt at the next endpoint: connects and greets with `hello`.
@@ -70,9 +74,10 @@ impl Connector {
         let endpoint = self.advance();
         let endpoint =
             self.tls.apply(&endpoint).map_err(|error| unreachable(&endpoint, &error.to_string()))?;
-        let connection = tokio::time::timeout(limit.min(ATTEMPT_MAX), greet(endpoint, hello, self.gzip))
-            .await
-            .unwrap_or_else(|_| Err(Refusal::new(ErrorKind::Unavailable, "no answer in time")));
+        let connection =
+            tokio::time::timeout(limit.min(ATTEMPT_MAX), greet(endpoint, hello, self.compression))
+                .await
+                .unwrap_or_else(|_| Err(Refusal::new(ErrorKind::Unavailable, "no answer in time")));
         if connection.is_ok() {
             self.rounds_failed = 0;
         }
@@ -133,12 +138,15 @@ fn unreachable(endpoint: &Endpoint, why: &str) -> Refusal {
     Refusal::new(ErrorKind::Unavailable, format!("{}: {why}", endpoint.uri()))
 }
 
-async fn greet(endpoint: Endpoint, hello: ClientFrame, gzip: bool) -> Result<Connection, Refusal> {
+async fn greet(
+    endpoint: Endpoint,
+    hello: ClientFrame,
+    compression: Option<CompressionEncoding>,
+) -> Result<Connection, Refusal> {
     let channel = endpoint.connect().await.map_err(|error| unreachable(&endpoint, &tls::told(&error)))?;
     let mut client = SessionClient::new(channel).max_decoding_message_size(FRAME_BYTES_MAX);
-    if gzip {
-        client =
-            client.send_compressed(CompressionEncoding::Gzip).accept_compressed(CompressionEncoding::Gzip);
+    if let Some(encoding) = compression {
+        client = client.send_compressed(encoding).accept_compressed(encoding);
     }
 
     let (outbound, frames) = mpsc::channel(FRAMES_WAITING);

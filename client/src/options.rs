@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::request::Consistency;
+use tonic::codec::CompressionEncoding;
 
 use crate::chroot::Chroot;
 use crate::client::Client;
@@ -39,7 +40,7 @@ pub struct ClientBuilder {
     chroot: String,
     options: Options,
     tls: Tls,
-    gzip: bool,
+    compression: Option<CompressionEncoding>,
 }
 
 /// What the session's task needs to know.
@@ -65,7 +66,7 @@ impl Default for ClientBuilder {
                 consistency: Consistency::Linearizable,
             },
             tls: Tls::default(),
-            gzip: false,
+            compression: None,
         }
     }
 }
@@ -124,7 +125,13 @@ impl ClientBuilder {
     ///
     /// Members of release 0.1.0 refuse it. Clients of [`ClientBuilder::channel`] have options of their own.
     pub fn gzip(mut self) -> ClientBuilder {
-        self.gzip = true;
+        self.compression = Some(CompressionEncoding::Gzip);
+        self
+    }
+
+    /// Compresses like [`ClientBuilder::gzip`], with Zstandard, which takes less processor time. The later call counts.
+    pub fn zstd(mut self) -> ClientBuilder {
+        self.compression = Some(CompressionEncoding::Zstd);
         self
     }
 
@@ -186,6 +193,6 @@ impl ClientBuilder {
     }
 
     fn connector(&self) -> Result<Connector> {
-        Connector::new(&self.endpoints, &self.tls, self.gzip)
+        Connector::new(&self.endpoints, &self.tls, self.compression)
     }
 }

@@ -46,7 +46,7 @@ pub struct Limits {
     accepted: EnabledCompressionEncodings,
     sent: EnabledCompressionEncodings,
     /// Compresses the answers of clients that compress their requests like this.
-    in_kind: Option<CompressionEncoding>,
+    in_kind: EnabledCompressionEncodings,
     decoded_bytes_max: Option<usize>,
     encoded_bytes_max: Option<usize>,
 }
@@ -54,11 +54,11 @@ pub struct Limits {
 impl Limits {
     /// Many clients accept what is compressed without having asked for it, so whoever wants it compresses the request.
     fn of(mut self, request: &http::HeaderMap) -> Limits {
-        if let Some(encoding) = request.get("grpc-encoding")
-            && let Some(in_kind) = self.in_kind
-            && *encoding == in_kind.to_string()
-        {
-            self.sent.enable(in_kind);
+        let Some(asked) = request.get("grpc-encoding") else { return self };
+        while let Some(encoding) = self.in_kind.pop() {
+            if *asked == encoding.to_string() {
+                self.sent.enable(encoding);
+            }
         }
         self
     }
@@ -112,7 +112,7 @@ impl<K, T> Server<K, T> {
     #[must_use]
     pub fn answer_compressed(mut self, encoding: CompressionEncoding) -> Self {
         self.limits.accepted.enable(encoding);
-        self.limits.in_kind = Some(encoding);
+        self.limits.in_kind.enable(encoding);
         self
     }
 

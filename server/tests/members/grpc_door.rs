@@ -628,12 +628,16 @@ async fn a_leader_proclaims_where_only_it_may_read() {
 async fn answers_are_compressed_for_clients_that_compress_their_requests() {
     let member = Member::start(&[]);
     let plain = ZnodesClient::new(connect(&member).await).accept_compressed(CompressionEncoding::Gzip);
+    let plain = plain.accept_compressed(CompressionEncoding::Zstd);
+    let with_zstd = plain.clone().send_compressed(CompressionEncoding::Zstd);
     let compressing = plain.clone().send_compressed(CompressionEncoding::Gzip);
     let text = "a configuration repeats itself\n".repeat(1000);
     let create =
         v1::CreateRequest { path: "/text".into(), data: Some(text.clone().into()), ..Default::default() };
     compressing.clone().create(create).await.expect("created");
-    for (mut client, encoding) in [(plain, None), (compressing.clone(), Some("gzip"))] {
+    for (mut client, encoding) in
+        [(plain, None), (compressing.clone(), Some("gzip")), (with_zstd, Some("zstd"))]
+    {
         let get = v1::GetRequest { path: "/text".into(), ..Default::default() };
         let answer = client.get(get).await.expect("read");
         let told = answer.metadata().get("grpc-encoding").map(|name| name.to_str().expect("text").to_owned());

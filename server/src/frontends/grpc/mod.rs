@@ -213,6 +213,7 @@ macro_rules! limited {
         Service::new($door)
             .max_decoding_message_size($crate::frontends::grpc::MESSAGE_BYTES_MAX)
             .answer_compressed(tonic::codec::CompressionEncoding::Gzip)
+            .answer_compressed(tonic::codec::CompressionEncoding::Zstd)
     }};
 }
 use limited;
