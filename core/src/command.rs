@@ -189,12 +189,7 @@ impl Operation {
             | Operation::DeleteRecursive { path, .. }
             | Operation::SetData { path, .. }
             | Operation::SetAcl { path, .. } => Some(path),
-            Operation::Multi(operations) => operations.iter().find_map(|operation| match operation {
-                MultiOperation::Create(Create { path, .. })
-                | MultiOperation::Delete { path, .. }
-                | MultiOperation::SetData { path, .. } => Some(path.as_str()),
-                MultiOperation::Check { .. } | MultiOperation::Guard(_) => None,
-            }),
+            Operation::Multi(operations) => operations.iter().find_map(MultiOperation::written_path),
             _ => None,
         }
     }
@@ -271,6 +266,18 @@ pub enum MultiOperation {
     },
     /// A condition beyond ZooKeeper's check.
     Guard(Guard),
+}
+
+impl MultiOperation {
+    /// The path that it writes to; `None` for a condition.
+    pub fn written_path(&self) -> Option<&str> {
+        match self {
+            MultiOperation::Create(Create { path, .. })
+            | MultiOperation::Delete { path, .. }
+            | MultiOperation::SetData { path, .. } => Some(path),
+            MultiOperation::Check { .. } | MultiOperation::Guard(_) => None,
+        }
+    }
 }
 
 /// What contenders' names start with, a number behind it, so that name order is queue order: the same for

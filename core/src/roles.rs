@@ -13,6 +13,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::acl::{self, AclEntry, Identity, Permissions};
+use crate::command::{MultiOperation, Operation};
 use crate::error::{Error, ErrorKind};
 use crate::path;
 use crate::registry::layout::LINKS;
@@ -130,9 +131,23 @@ pub fn guards(path: &str) -> bool {
     GUARDED.iter().any(|root| is_within(path, root))
 }
 
+/// Whether this node is the parent of all roles, or below it.
+pub fn holds(path: &str) -> bool {
+    is_within(path, ROOT)
+}
+
 /// The guarded nodes that go when all below a path does.
 pub fn guarded_below(path: &str) -> impl Iterator<Item = &'static str> {
     GUARDED.into_iter().filter(move |root| *root != path && is_within(root, path))
+}
+
+/// Whether a write may change what [`guards`] names.
+pub fn touches_guarded(operation: &Operation) -> bool {
+    match operation {
+        Operation::Multi(parts) => parts.iter().filter_map(MultiOperation::written_path).any(guards),
+        Operation::DeleteRecursive { path, .. } => guards(path) || guarded_below(path).next().is_some(),
+        single => single.path().is_some_and(guards),
+    }
 }
 
 fn is_within(path: &str, root: &str) -> bool {

@@ -575,6 +575,7 @@ impl Settings {
         };
         let limits = Limits {
             check_targets,
+            needs_roles: self.admin_access == Some(AdminAccess::Roles),
             session_timeout_min_ms: self.session_timeout_min_ms.unwrap_or(4_000),
             session_timeout_max_ms: self.session_timeout_max_ms.unwrap_or(40_000),
             znode_bytes: self.znode_bytes.unwrap_or(1 << 20),
@@ -740,7 +741,7 @@ mod tests {
         let settings: Settings = toml::from_str(DEFAULT_FILE).expect("the default file parses");
         let config = settings.into_config().expect("and is complete");
         assert_eq!(config.client_listen, "127.0.0.1:7400");
-        assert_eq!(config.limits, Limits::default());
+        assert_eq!(config.limits, Limits { needs_roles: true, ..Limits::default() });
         assert_eq!(config.timing.election_max, Timing::default().election_max);
     }
 

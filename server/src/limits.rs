@@ -33,6 +33,8 @@ pub struct Limits {
     pub session_write_bytes: usize,
     /// What health checks may connect to.
     pub check_targets: CheckTargets,
+    /// Whether administration needs a role, so that roles need a guard under any rules.
+    pub needs_roles: bool,
 }
 
 /// Most bytes that the parent's counter adds to a path: ten digits and a sign.
@@ -56,6 +58,7 @@ impl Default for Limits {
             session_writes: 4096,
             session_write_bytes: 8 << 20,
             check_targets: CheckTargets::Usual { with_loopback: true },
+            needs_roles: false,
         }
     }
 }

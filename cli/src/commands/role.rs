@@ -17,8 +17,8 @@ use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::table::{Cell, Table};
 
-const WHO_MAY: &str = "only the role admin gives roles, and whoever may read a member's data directory: \
-                       quorate --endpoints unix:DATA_DIR/admin.sock role …";
+const WHO_MAY: &str = "the role operator sees roles, and only the role admin gives them; a member's socket needs \
+                       neither: quorate --endpoints unix:DATA_DIR/admin.sock role …";
 
 /// A change that lost a race looks again so often.
 const TRIES: usize = 8;
@@ -120,7 +120,7 @@ struct AllowsJson {
 
 pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
     match arguments.command {
-        RoleCommand::List => {}
+        RoleCommand::List => return list(context).await.map_err(with_who_may),
         RoleCommand::Grant(Holder { role, identity }) => {
             let line = Line::Holder(identity);
             change(context, &role, |known| {
@@ -148,7 +148,18 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             remove(context, &role, missing, |line| names(line, &place.path)).await?;
         }
     }
-    list(context).await
+    match list(context).await {
+        // The caller has given up the role that it needs to see the result.
+        Err(Failure::Told { kind: "no_auth", .. }) => Ok(()),
+        listed => listed,
+    }
+}
+
+fn with_who_may(failure: Failure) -> Failure {
+    match failure {
+        Failure::Told { kind: "no_auth", .. } => failure.with_hint(WHO_MAY),
+        other => other,
+    }
 }
 
 fn names(line: &Line, place: &str) -> bool {
@@ -214,7 +225,7 @@ async fn remove(
 async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec<String>)) -> Outcome {
     let path = format!("{}/{role}", roles::ROOT);
     for _ in 0..TRIES {
-        let known = read(context, &path).await?;
+        let known = read(context, &path).await.map_err(with_who_may)?;
         let text = known.as_ref().map_or("".into(), |(data, ..)| String::from_utf8_lossy(data));
         let before: Vec<String> = text.lines().map(|line| line.trim().to_owned()).collect();
         let mut after = before.clone();
@@ -231,10 +242,9 @@ async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec
             }
         };
         match written {
-            Err(failure @ Failure::Told { kind: "no_auth", .. }) => return Err(failure.with_hint(WHO_MAY)),
             Err(failure) if failure.exit_code() == NOT_FOUND => create_parents(context, &path).await?,
             Err(failure) if failure.exit_code() == CONFLICT => {}
-            other => return other,
+            other => return other.map_err(with_who_may),
         }
     }
     Err(Failure::conflict(format!("{path} keeps changing: try again")))

@@ -70,6 +70,8 @@ impl State {
         if path == "/" || self.tree.child(parent, path::last_name(path)).is_some() {
             return Err(at(ErrorKind::NodeExists, path));
         }
+        // A role may close this node and leave its parent open. Callers that create missing parents need `NodeExists` first.
+        self.demand_of_roles(path, Permissions::CREATE, transaction.identities)?;
         if matches!(self.tree.node(parent).kind(), Kind::Ephemeral(_)) {
             return Err(at(ErrorKind::NoChildrenForEphemerals, path));
         }
@@ -131,6 +133,8 @@ impl State {
         for slot in &doomed {
             if self.tree.children_count(*slot) > 0 {
                 self.demand(*slot, Permissions::DELETE, transaction, path)?;
+            } else if !self.roles_permit(*slot, Permissions::DELETE, transaction.identities) {
+                return Err(at(ErrorKind::NoAuth, path));
             }
         }
         let mut guarded = roles::guarded_below(path).filter(|root| self.tree.lookup(root).is_some());
@@ -310,6 +314,7 @@ impl State {
         let parent = self.find(parent_path, path)?;
         // In this order, nobody without DELETE learns from a refusal what is there.
         self.demand(parent, Permissions::DELETE, transaction, path)?;
+        self.demand_of_roles(path, Permissions::DELETE, transaction.identities)?;
         // By the whole path, not as a child of what its beginning names: "//a" is no name of "/a".
         let slot = self.find(path, path)?;
         expect_version(version, self.tree.node(slot).version, path)?;

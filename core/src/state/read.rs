@@ -115,7 +115,7 @@ impl State {
     /// `NoAuth` if the caller has none of the `wanted` permissions.
     fn readable(&self, path: &str, wanted: Permissions, caller: &Caller<'_>) -> Result<Slot, Error> {
         let slot = self.find(path, path)?;
-        if self.permits(slot, wanted, caller.identities) {
+        if self.permits(slot, wanted, caller.identities) && !self.hides_role(path, caller.identities) {
             Ok(slot)
         } else {
             Err(at(ErrorKind::NoAuth, path))

@@ -22,8 +22,18 @@ impl State {
     }
 
     /// Whether roles leave these identities one of the `wanted` permissions on a path. The node's ACL is another matter.
-    pub fn roles_permit_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
+    fn roles_permit_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
         !self.cluster.rules.knows_roles() || self.access.permits(path, wanted, identities)
+    }
+
+    /// Whether roles let these identities see what is at a path. Only operators see the roles themselves, which may hold
+    /// hashes of passwords. Apply does not ask this.
+    pub fn roles_show(&self, path: &str, identities: &[Identity]) -> bool {
+        !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
+    }
+
+    pub(super) fn hides_role(&self, path: &str, identities: &[Identity]) -> bool {
+        roles::holds(path) && self.cluster.rules.knows_roles() && !self.has_role(identities, Role::Operator)
     }
 
     /// Whether a node's ACL and the roles give these identities one of the `wanted` permissions; `None` if it is not there.
@@ -34,6 +44,22 @@ impl State {
     /// Whether roles leave them one on a node.
     pub(super) fn roles_permit(&self, slot: Slot, wanted: Permissions, identities: &[Identity]) -> bool {
         self.access.is_silent() || self.roles_permit_path(&self.tree.path(slot), wanted, identities)
+    }
+
+    /// Refuses identities to whom roles leave none of the `wanted` permissions on a path.
+    ///
+    /// # Errors
+    /// `NoAuth`, with the path.
+    pub fn demand_of_roles(
+        &self,
+        path: &str,
+        wanted: Permissions,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        match self.roles_permit_path(path, wanted, identities) {
+            true => Ok(()),
+            false => Err(at(ErrorKind::NoAuth, path)),
+        }
     }
 
     pub(super) fn demand_role(&self, role: Role, identities: &[Identity], path: &str) -> Result<(), Error> {

@@ -65,3 +65,22 @@ fn a_released_snapshot_restores_whole() -> Result<(), RunError> {
         succeed(restore.arg("--data-dir").arg(&cluster.member(1).data_dir));
     })
 }
+
+#[test]
+fn no_client_makes_itself_admin_under_the_released_rules() -> Result<(), RunError> {
+    run_local(async {
+        let mut cluster = Cluster::prepare(Options::members(1).flag("--admin-access", "roles"))?;
+        unpack(RELEASES[0], "stopped", &cluster);
+        cluster.restart(1).await?;
+        let quorate = Binaries::find()?.quorate;
+        let grant = |endpoint: &str| {
+            let mut command = Command::new(&quorate);
+            command.args(["--endpoints", endpoint, "role", "grant", "admin", "world:anyone"]);
+            command
+        };
+        let refused = grant(&cluster.member(1).client).output().expect("it runs");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("only the role admin"), "{refused:?}");
+        succeed(&mut grant(&format!("unix:{}/admin.sock", cluster.member(1).data_dir.display())));
+        Ok(())
+    })
+}

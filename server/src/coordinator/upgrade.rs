@@ -4,17 +4,21 @@
 
 use std::time::Duration;
 
+use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_core::roles::Role;
 use quorate_core::rules::Rules;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Coordinator;
 use crate::replica::MemberRules;
 
 /// How often the leader of a new cluster looks whether its members have met.
 const LOOK: Duration = Duration::from_millis(250);
+/// How long a change of roles waits for that.
+const RAISED: Duration = Duration::from_secs(5);
 
 /// The rules, and who can follow which.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +74,32 @@ impl Coordinator {
             {
                 tracing::debug!(%error, "the new cluster's rules could not be raised; trying again");
             }
+        }
+    }
+
+    /// Guards a write to roles or links while apply does not: the first rules let every client write there.
+    ///
+    /// In a new cluster the write waits for newer rules, so that a role is in force when its write is answered.
+    ///
+    /// # Errors
+    /// `Unavailable` if they do not come; `NoAuth` in a cluster that waits for its operator's upgrade.
+    pub(super) async fn guard_roles(&self, identities: &[Identity]) -> Result<(), Error> {
+        let mut applied = self.shared.local.progress();
+        let raised = async { while self.is_unraised() && applied.changed().await.is_ok() {} };
+        timeout(RAISED, raised).await.map_err(|_| {
+            Error::new(
+                ErrorKind::Unavailable,
+                "a new cluster takes roles and links once all its members answer",
+            )
+        })?;
+        let is_safe = !self.shared.limits.needs_roles
+            || self
+                .shared
+                .local
+                .with_state(|state| state.rules().knows_roles() || state.has_role(identities, Role::Admin));
+        match is_safe {
+            true => Ok(()),
+            false => Err(Error::new(ErrorKind::NoAuth, "only the role admin changes roles and links")),
         }
     }
 

@@ -16,6 +16,7 @@ use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{Command, Operation, Origin, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
+use quorate_core::roles;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
@@ -47,8 +48,18 @@ impl Coordinator {
         operation: Operation,
         request: Option<RequestId>,
     ) -> CallResult {
-        self.shared.limits.check(&operation)?;
+        self.admit(&operation, &identities).await?;
         self.call(self.next_ticket(), identities, operation, request, None).await
+    }
+
+    /// Refuses a write that must not reach the log.
+    async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        self.shared.limits.check(operation)?;
+        if roles::touches_guarded(operation) {
+            // Boxed, as it is rare and would enlarge every write's future.
+            Box::pin(self.guard_roles(identities)).await?;
+        }
+        Ok(())
     }
 
     /// Proposes a call and waits until it has applied here.
@@ -109,7 +120,7 @@ impl Coordinator {
         acknowledged: WriteNumber,
         operation: Operation,
     ) -> bool {
-        let operation = match self.shared.limits.check(&operation) {
+        let operation = match self.admit(&operation, identities).await {
             Ok(()) => operation,
             Err(refusal) => Operation::Refused(refusal),
         };

@@ -381,7 +381,7 @@ fn left_by_roles(
     event: WatchEvent,
     identities: &[Identity],
 ) -> Option<WatchEvent> {
-    let may_read = |path: &str| state.roles_permit_path(path, Permissions::READ, identities);
+    let may_read = |path: &str| state.roles_show(path, identities);
     if !may_read(&event.body.path) {
         return None;
     }

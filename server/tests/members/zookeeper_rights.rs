@@ -170,6 +170,7 @@ fn a_watch_tells_nothing_that_its_owner_may_not_read() {
     let nobody = ask(&mut root, SET_DATA, &set("/quorate/roles/web", b"cdrwa /closed"));
     assert_eq!(nobody.error, 0);
     change(&mut root, "/closed");
-    assert_eq!(hears(&mut web), ["/quorate/roles/web"]);
+    change(&mut root, "/quorate");
+    assert_eq!(hears(&mut web), ["/quorate"]);
     assert_eq!(ask(&mut web, 4, &read("/closed", false)).error, NO_AUTH);
 }

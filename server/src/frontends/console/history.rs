@@ -84,7 +84,7 @@ pub async fn history(visitor: Visitor, wanted: Wanted) -> Answer<HistoryJson> {
     let before = loop {
         let part = visitor.coordinator().local().with_state(|state| {
             let may_read = |change: &Change| {
-                state.roles_permit_path(&change.path, Permissions::READ, &visitor.identities)
+                state.roles_show(&change.path, &visitor.identities)
                     && acl::permits(&change.acl, Permissions::READ, &visitor.identities)
             };
             let (first, changes) = state.changes_before(place, is_meant)?;
