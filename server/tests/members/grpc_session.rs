@@ -24,6 +24,10 @@ use tonic::{Status, Streaming};
 /// The shortest that a member grants.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
+/// Sessions outlast a test's patience: their end would free their memory too.
+const LONG_SESSIONS: [(&str, &str); 2] =
+    [("--session-timeout-min-ms", "600000"), ("--session-timeout-max-ms", "600000")];
+
 async fn connect(member: &Member) -> Channel {
     let address = format!("http://127.0.0.1:{}", member.client_door());
     let endpoint = Channel::from_shared(address).expect("an address");
@@ -285,7 +289,7 @@ async fn reads_between_a_sessions_writes_see_what_is_before_them_and_nothing_els
 #[tokio::test]
 async fn a_client_that_waits_keeps_no_memory_of_the_large_answer_that_it_had() {
     const CLIENTS: u64 = 100;
-    let member = Member::start(&[]);
+    let member = Member::start(&LONG_SESSIONS);
     let mut writer = Stream::open(&member).await;
     let create = Create {
         path: "/large".into(),
@@ -306,7 +310,41 @@ async fn a_client_that_waits_keeps_no_memory_of_the_large_answer_that_it_had() {
         assert_eq!(data(client.reply().await).len(), 1 << 20);
         clients.push(client);
     }
-    member.wait_until("the answers' memory is free", |member| member.resident_mib() < before + 40);
+    wait_until_below(&member, before + 40, clients).await;
+}
+
+#[tokio::test]
+async fn a_client_that_waits_keeps_no_memory_of_the_large_request_that_it_sent() {
+    const CLIENTS: usize = 100;
+    let member = Member::start(&LONG_SESSIONS);
+    let before = member.resident_mib();
+    let mut clients = Vec::new();
+    for _ in 0..CLIENTS {
+        let mut client = Stream::open(&member).await;
+        // Too large for a node, so that neither the tree nor the log keeps it.
+        let data = Some(vec![7; (1 << 20) + 1].into());
+        let set = WriteOperation::SetData { path: "/large".into(), data, version: -1 };
+        client.send(vec![write_request(WriteNumber(1), set).expect("simple")], None).await;
+        assert!(matches!(client.reply().await.outcome, Some(Outcome::Error(_))));
+        clients.push(client);
+    }
+    wait_until_below(&member, before + 40, clients).await;
+}
+
+/// Waits until the member has less memory than this, while these clients stay connected.
+async fn wait_until_below(member: &Member, mib: usize, clients: Vec<Stream>) {
+    let freed = async {
+        while member.resident_mib() >= mib {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, freed)
+        .await
+        .unwrap_or_else(|_| panic!("{} MiB, not below {mib}", member.resident_mib()));
+    for mut client in clients {
+        client.send(Vec::new(), Some(1)).await;
+        client.receive().await.expect("it is still connected");
+    }
 }
 
 fn data(reply: v1::Reply) -> Vec<u8> {

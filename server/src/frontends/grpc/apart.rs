@@ -16,19 +16,19 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-/// A larger message leaves apart.
-const LARGE: usize = 64 << 10;
+/// A larger message travels apart.
+pub(super) const LARGE: usize = 16 << 10;
 /// What stands before a message: whether it is compressed, and its length.
-const HEAD_BYTES: usize = 1 + size_of::<u32>();
+pub(super) const HEAD_BYTES: usize = 1 + size_of::<u32>();
 
 /// The messages of an answer.
 pub type Streamed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
 /// Between a stream and its body.
 #[derive(Clone, Debug, Default)]
-struct Aside {
+pub(super) struct Aside {
     is_open: Arc<AtomicBool>,
-    /// The large message that leaves next.
+    /// The large message that comes next.
     message: Arc<Mutex<Option<Bytes>>>,
 }
 
@@ -46,15 +46,19 @@ impl Aside {
         if message.encode(&mut encoded).is_err() {
             return false;
         }
-        *self.message() = Some(encoded.into());
+        self.keep(encoded.into());
         true
+    }
+
+    pub(super) fn keep(&self, message: Bytes) {
+        *self.message() = Some(message);
     }
 
     fn is_empty(&self) -> bool {
         self.message().is_none()
     }
 
-    fn take(&self) -> Option<Bytes> {
+    pub(super) fn take(&self) -> Option<Bytes> {
         self.message().take()
     }
 

@@ -16,6 +16,7 @@ pub mod cluster;
 pub mod counting;
 pub mod elections;
 mod follower;
+mod large_requests;
 pub mod leases;
 pub mod links;
 pub mod locks;
@@ -42,7 +43,7 @@ use tokio::time::sleep;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use tower::util::MapResponseLayer;
+use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use self::caller::Callers;
 use self::counting::Counting;
@@ -113,8 +114,12 @@ pub async fn serve(
     let linkerd = LinkerdDoor::new(callers.clone());
     let served = server()
         .layer(counting)
+        .layer(MapRequestLayer::new(large_requests::let_in))
         .layer(MapResponseLayer::new(apart::let_out))
-        .add_service(limited!(v1::session_server::SessionServer, session::SessionDoor::new(callers.clone())))
+        .add_service(limited!(
+            v1::session_server::SessionServer,
+            session::SessionDoor::new(callers.clone(), administration.clone())
+        ))
         .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesDoor::new(callers.clone())))
         .add_service(limited!(v1::locks_server::LocksServer, locks::LocksDoor::new(callers.clone())))
         .add_service(limited!(

@@ -8,17 +8,23 @@ use std::pin::Pin;
 
 use futures_util::Stream;
 use prometheus::Histogram;
+use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
+use quorate_core::request::ReadRequest;
+use quorate_core::roles::Role;
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::apart::streaming;
-use super::caller::{Callers, caller_of, refused};
+use super::caller::{Callers, caller_of, credentials_in, refused};
+use super::large_requests::Requests;
+use crate::coordinator::auth::gather;
 use crate::coordinator::connection::{Connect, Connection, ConnectionGuard};
+use crate::frontends::administration::Administration;
 use crate::frontends::requests::Answers;
 use crate::sessions::inbox::{InboxSender, Incoming};
 use crate::sessions::outbox::{Outbox, OutboxReader, Outgoing};
@@ -31,14 +37,15 @@ const FRAME_MESSAGES: usize = 256;
 #[derive(Debug)]
 pub struct SessionDoor {
     callers: Callers,
+    administration: Administration,
     answers: Answers,
 }
 
 impl SessionDoor {
     /// On one member.
-    pub fn new(callers: Callers) -> SessionDoor {
+    pub fn new(callers: Callers, administration: Administration) -> SessionDoor {
         let answers = Answers::new(callers.coordinator.metrics(), "session");
-        SessionDoor { callers, answers }
+        SessionDoor { callers, administration, answers }
     }
 }
 
@@ -50,7 +57,8 @@ impl v1::session_server::Session for SessionDoor {
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
         let caller = caller_of(&request);
-        let mut incoming = request.into_inner();
+        let in_headers = credentials_in(request.metadata());
+        let mut incoming = Requests::of(request);
         let Some(first) = incoming.message().await? else {
             return Err(Status::invalid_argument("connect: the first frame must carry it"));
         };
@@ -58,7 +66,7 @@ impl v1::session_server::Session for SessionDoor {
             return Err(Status::invalid_argument("connect: the first frame must carry it"));
         };
         let greeted = async {
-            let identities = self.callers.identities(&caller, &hello.credentials)?;
+            let identities = self.callers.identities(&caller, &[in_headers?, hello.credentials].concat())?;
             let resume = match hello.resume {
                 None => None,
                 Some(resume) => Some((
@@ -71,12 +79,12 @@ impl v1::session_server::Session for SessionDoor {
                 timeout_ms: hello.timeout_ms,
                 last_zxid_seen: Zxid(hello.last_zxid_seen),
                 acknowledged: WriteNumber(first.acknowledged),
-                identities,
+                identities: identities.clone(),
             };
-            self.callers.coordinator.connect(connect).await
+            self.callers.coordinator.connect(connect).await.map(|connection| (connection, identities))
         };
-        let connection: Connection = match greeted.await {
-            Ok(connection) => connection,
+        let (connection, identities): (Connection, _) = match greeted.await {
+            Ok(greeted) => greeted,
             Err(error) => {
                 let greeting = Some(v1::server_frame::Greeting::Refused(error.into()));
                 let frame = v1::ServerFrame { greeting, messages: Vec::new() };
@@ -86,6 +94,8 @@ impl v1::session_server::Session for SessionDoor {
         let greeting = connected(connection.attachment, self.callers.coordinator.member(), connection.zxid);
         let reader = Reader {
             callers: self.callers.clone(),
+            administration: self.administration.clone(),
+            identities,
             session: connection.attachment.session,
             epoch: connection.attachment.epoch,
             acknowledged: first.acknowledged,
@@ -118,6 +128,9 @@ impl v1::session_server::Session for SessionDoor {
 /// The reading half.
 struct Reader {
     callers: Callers,
+    administration: Administration,
+    /// What the client has proved so far.
+    identities: Vec<Identity>,
     session: SessionId,
     epoch: AttachEpoch,
     acknowledged: u64,
@@ -133,7 +146,7 @@ impl Reader {
         mut self,
         requests: Vec<v1::Request>,
         heartbeat: Option<v1::Heartbeat>,
-        mut incoming: Streaming<v1::ClientFrame>,
+        mut incoming: Requests<v1::ClientFrame>,
     ) {
         let mut served = self.take(requests, heartbeat).await;
         while served.is_ok() {
@@ -165,14 +178,25 @@ impl Reader {
             self.callers.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
         }
         for request in requests {
-            if let Some(incoming) = self.understand(request) {
-                self.inbox.send(incoming).await.map_err(|_| Ended)?;
+            let Some(mut incoming) = self.understand(request) else { continue };
+            if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
+                && let Err(error) = Box::pin(self.admit_operator()).await
+            {
+                incoming = Incoming::Refused { xid, error };
             }
+            self.inbox.send(incoming).await.map_err(|_| Ended)?;
         }
         Ok(())
     }
 
-    fn understand(&self, request: v1::Request) -> Option<Incoming> {
+    /// The list of all sessions needs the same role here as in `Cluster.ListSessions`.
+    async fn admit_operator(&self) -> Result<(), Error> {
+        self.administration
+            .admit(&self.callers.coordinator, "list_sessions", &self.identities, Role::Operator)
+            .await
+    }
+
+    fn understand(&mut self, request: v1::Request) -> Option<Incoming> {
         let (xid, number) = (request.xid, request.write_number);
         let acknowledged = WriteNumber(self.acknowledged);
         let operations = match &request.operation {
@@ -193,7 +217,10 @@ impl Reader {
             }
             Ok(SessionRequest::Auth { xid, scheme, credential }) => {
                 match self.callers.prove(&scheme, &credential) {
-                    Ok(identities) => Some(Incoming::Identified { xid, identities }),
+                    Ok(identities) => Some(match gather(&mut self.identities, &identities) {
+                        Ok(()) => Incoming::Identified { xid, identities },
+                        Err(error) => Incoming::Refused { xid, error },
+                    }),
                     Err(error) => {
                         self.closer.push(Outgoing::Read {
                             xid,
