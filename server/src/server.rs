@@ -348,11 +348,17 @@ pub async fn serve(
             clients.next_server()
         }
     };
-    let grpc =
-        grpc::serve(callers, coordinator.clone(), config.authenticator.clone(), administration, is_stopping);
+    let grpc = grpc::serve(
+        callers,
+        coordinator.clone(),
+        config.authenticator.clone(),
+        administration.clone(),
+        is_stopping,
+    );
     let door = zookeeper::Door::new(
         coordinator.clone(),
         config.authenticator.clone(),
+        administration,
         config.zookeeper_connections,
         config.zookeeper_reconfig,
     );

@@ -30,7 +30,8 @@ impl Coordinator {
     /// Notes how many requests of a caller wait for a service.
     ///
     /// # Errors
-    /// `BadArguments` for a caller that is no label; `TooLarge` for too many callers.
+    /// `BadArguments` for a caller that is no label; `TooLarge` for too many callers; `NoAuth` if roles close the
+    /// service.
     pub async fn report_demand(
         &self,
         service: &ServiceName,
@@ -39,6 +40,7 @@ impl Coordinator {
         identities: &[Identity],
     ) -> Result<(), Error> {
         check_label("caller", caller)?;
+        self.check_open(service, identities)?;
         let parent = place(service);
         let path = format!("{parent}/{caller}");
         let known = self.reports_of(&parent)?;

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::Identity;
+use quorate_core::acl::{Identity, Permissions};
 use quorate_core::change::{EventKind, Value};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
@@ -188,6 +188,24 @@ impl Coordinator {
     /// Hears which services change, from now on.
     pub fn follow_all(&self) -> broadcast::Receiver<News> {
         self.directory().news.subscribe()
+    }
+
+    /// The services that no role closes to a caller, by name.
+    pub fn services_open_to(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
+        let mut services = self.services();
+        services.retain(|service| self.check_open(service.name(), identities).is_ok());
+        services
+    }
+
+    /// Refuses a caller to whom roles close a service. It guards what has no ACL: the service's name, its demand, and
+    /// instances that have gone.
+    ///
+    /// # Errors
+    /// `NoAuth`.
+    pub fn check_open(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
+        self.shared
+            .local
+            .with_state(|state| state.demand_of_roles(&name.path(), Permissions::READ, identities))
     }
 
     /// Those instances of a service that a caller may READ.

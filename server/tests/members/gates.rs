@@ -103,9 +103,10 @@ async fn call(gate: &Gate, mut dialer: Dialer) -> Option<Socket> {
     timeout(PATIENCE, both).await.expect("in time")
 }
 
+/// CVE-2018-8012, CVE-2023-44981
 #[tokio::test]
-async fn only_members_of_this_cluster_get_in_among_members() {
-    let ((ours, ours_own), (foreign, foreign_own)) = (authority(), authority());
+async fn no_peer_is_admitted_without_proof() {
+    let ((ours, ours_own), (foreign, _)) = (authority(), authority());
     let issue = |authority: &Authority, owner: Owner| authority.issue(&owner, 1).expect("a certificate");
     let gate_of = Machine::new(&ours_own, &issue(&ours, member("prod", 1)));
     let gate = gate_of.gate(TlsMode::Required);
@@ -125,7 +126,6 @@ async fn only_members_of_this_cluster_get_in_among_members() {
     let impostor = Machine::new(&ours_own, &issue(&ours, Owner::Client("web".into())));
     let caller = Machine::new(&ours_own, &issue(&ours, member("prod", 2)));
     assert!(call(&impostor.gate(TlsMode::Required), caller.dialer(TlsMode::Required)).await.is_none());
-    let _ = foreign_own;
 }
 
 #[tokio::test]

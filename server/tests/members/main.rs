@@ -19,6 +19,8 @@ mod linkerd_door;
 mod members_change;
 mod new_addresses;
 mod registry_watch;
+mod rights;
+mod rights_table;
 mod roles;
 mod secrets;
 mod support;

@@ -1,10 +1,5 @@
-//! Who may call what on a member that goes by roles: every call of the API, for clients without a certificate, with one of
-//! a foreign authority, and with each role. A new call of `Cluster` without a row here fails the test.
+//! A member with TLS and roles: how callers prove who they are, and when that ends. [`crate::rights`] has who may call what.
 
-use std::time::Duration;
-
-use prost::Message;
-use prost_types::FileDescriptorSet;
 use quorate_authority::{Authority, Owner, Pair};
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
@@ -20,50 +15,16 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Request, Status};
-use tonic_prost::ProstCodec;
+use tonic::{Code, Request};
 
-/// The longest that a test waits for anything.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// A stream that says nothing in this time has let the caller in.
-const SILENCE: Duration = Duration::from_millis(200);
+use crate::support::PATIENCE;
 
 /// In the order of what they may.
-const ROLES: [&str; 4] = ["nobody", "reader", "operator", "admin"];
-
-/// The calls of `Cluster` and `Links`, and the first of [`ROLES`] that may.
-const CALLS: [(&str, &str); 22] = [
-    ("Time", "nobody"),
-    ("Status", "reader"),
-    ("Digest", "reader"),
-    ("ListQuotas", "reader"),
-    ("ListXdsClients", "reader"),
-    ("Snapshot", "operator"),
-    ("ListSessions", "operator"),
-    ("Log", "operator"),
-    ("ReportBackup", "operator"),
-    ("AddLearner", "admin"),
-    ("Promote", "admin"),
-    ("RemoveMember", "admin"),
-    ("ReplaceMember", "admin"),
-    ("Upgrade", "admin"),
-    ("TransferLeader", "admin"),
-    ("CloseSession", "admin"),
-    ("List", "reader"),
-    ("Create", "admin"),
-    ("Remove", "admin"),
-    // What is exported, and who sees it, is a matter of ACLs.
-    ("Export", "nobody"),
-    ("Follow", "nobody"),
-    // Services that every client may call: their own ACLs judge.
-    ("", "nobody"),
-];
+pub const ROLES: [&str; 4] = ["nobody", "reader", "operator", "admin"];
 
 /// A member alone, with TLS and roles.
-struct Member {
+pub struct Member {
     port: u16,
     /// Where members and scrapers connect.
     other_ports: [u16; 2],
@@ -74,7 +35,7 @@ struct Member {
     folder: tempfile::TempDir,
 }
 
-async fn start() -> Member {
+pub async fn start() -> Member {
     let folder = tempfile::tempdir().expect("a folder");
     let (authority, believed) = Authority::create("tests", 1).expect("an authority");
     let hosts = vec!["127.0.0.1".to_owned()];
@@ -116,7 +77,7 @@ async fn start() -> Member {
 
 impl Member {
     /// A channel with this certificate, or none.
-    async fn channel(&self, own: Option<&Pair>) -> Channel {
+    pub async fn channel(&self, own: Option<&Pair>) -> Channel {
         let believed = Certificate::from_pem(&self.believed.certificate);
         let mut tls = ClientTlsConfig::new().ca_certificate(believed);
         if let Some(own) = own {
@@ -126,19 +87,20 @@ impl Member {
         endpoint.tls_config(tls).expect("good files").connect_lazy()
     }
 
-    fn certify(&self, name: &str) -> Pair {
-        self.authority.issue(&Owner::Client(name.into()), 1).expect("issued")
+    /// A channel with a certificate of the cluster's authority for this name.
+    pub async fn channel_of(&self, name: &str) -> Channel {
+        self.channel(Some(&self.authority.issue(&Owner::Client(name.into()), 1).expect("issued"))).await
     }
 
     /// A client on the member's own socket: the superuser.
-    async fn root(&self) -> ZnodesClient<Channel> {
+    pub async fn root(&self) -> ZnodesClient<Channel> {
         let socket = self.folder.path().join("data/admin.sock");
         let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).expect("a path");
         ZnodesClient::new(endpoint.connect().await.expect("connected"))
     }
 
     /// Gives roles.
-    async fn grant(&self) {
+    pub async fn grant(&self) {
         let mut root = self.root().await;
         let roles =
             ROLES[1..].iter().map(|role| (format!("/quorate/roles/{role}"), format!("x509:CN={role}")));
@@ -149,78 +111,26 @@ impl Member {
     }
 }
 
-fn create(path: &str, data: &str) -> CreateRequest {
+pub fn create(path: &str, data: &str) -> CreateRequest {
     let data = Some(data.to_owned().into());
     CreateRequest { path: path.into(), data, mode: CreateMode::Persistent.into(), ..Default::default() }
 }
 
 /// A request with a header.
-fn with<M>(message: M, header: &'static str, value: &str) -> Request<M> {
+pub fn with<M>(message: M, header: &'static str, value: &str) -> Request<M> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(header, value.parse().expect("a value"));
     request
 }
 
-/// Calls a method with an empty message. What it says, or nothing if it let the caller in.
-async fn call(channel: &Channel, service: &str, method: &str) -> Result<(), Status> {
-    let mut grpc = Grpc::new(channel.clone());
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    let path: PathAndQuery = format!("/{service}/{method}").parse().expect("a path");
-    let asked = async {
-        let messages = Request::new(tokio_stream::once(()));
-        let answer = grpc.streaming(messages, path, ProstCodec::<(), ()>::default()).await?;
-        answer.into_inner().message().await.map(|_| ())
-    };
-    timeout(SILENCE.max(PATIENCE / 10), asked).await.unwrap_or(Ok(()))
-}
-
-/// All services and their calls.
-fn api() -> Vec<(String, String)> {
-    let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).expect("descriptors").file;
-    let services =
-        files.into_iter().filter(|file| file.package() == "quorate.v1").flat_map(|file| file.service);
-    let calls = services.flat_map(|service| {
-        let name = format!("quorate.v1.{}", service.name());
-        service.method.into_iter().map(move |method| (name.clone(), method.name().to_owned()))
-    });
-    calls.collect()
-}
-
-fn needed(service: &str, method: &str) -> usize {
-    let wanted = if service.ends_with(".Cluster") || service.ends_with(".Links") { method } else { "" };
-    let row = CALLS.iter().find(|(name, _)| *name == wanted);
-    let (_, role) = row.unwrap_or_else(|| panic!("who may call {service}/{method}? Add a row"));
-    ROLES.iter().position(|known| known == role).expect("a role")
-}
-
+/// A new cluster begins with rules that know no roles.
 #[tokio::test]
-async fn nobody_gets_further_than_his_role() {
+async fn no_client_makes_itself_admin_of_a_new_cluster() {
     let member = start().await;
-    member.grant().await;
-    let (foreign, _) = Authority::create("foreign", 1).expect("an authority");
-    let foreigner = foreign.issue(&Owner::Client("admin".into()), 1).expect("issued");
-    let strangers = [
-        (member.channel(None).await, "without a certificate"),
-        (member.channel(Some(&foreigner)).await, "foreign"),
-    ];
-    let api = api();
-    assert!(api.len() > 40, "{api:?}");
-    for (service, method) in &api {
-        for (channel, who) in &strangers {
-            let refused = call(channel, service, method).await.expect_err(who);
-            let is_transport = matches!(refused.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
-            assert!(is_transport, "{who}: {service}/{method} answers {refused:?}");
-        }
-    }
-    for (rank, role) in ROLES.iter().enumerate() {
-        let channel = member.channel(Some(&member.certify(role))).await;
-        for (service, method) in &api {
-            let is_denied = call(&channel, service, method).await.is_err_and(|status| {
-                status.code() == Code::PermissionDenied && status.message().contains("needs the role")
-            });
-            assert_eq!(is_denied, rank < needed(service, method), "{role}: {service}/{method}");
-        }
-    }
+    let mut client = ZnodesClient::new(member.channel_of("nobody").await);
+    client.create(create("/quorate", "")).await.expect("it is open");
+    let refused = client.create(create("/quorate/roles", "")).await.expect_err("only an admin writes there");
+    assert_eq!(refused.code(), Code::PermissionDenied);
 }
 
 /// A right that is taken away ends at once, on connections that are open, too. And names and passwords work where
@@ -229,7 +139,7 @@ async fn nobody_gets_further_than_his_role() {
 async fn a_role_ends_with_its_holder() {
     let member = start().await;
     member.grant().await;
-    let mut client = ClusterClient::new(member.channel(Some(&member.certify("nobody"))).await);
+    let mut client = ClusterClient::new(member.channel_of("nobody").await);
     let known = quorate_core::acl::digest_id(b"ann:secret").expect("a credential");
     let mut root = member.root().await;
     let data = Some(format!("digest:{known}").into());
@@ -257,7 +167,7 @@ async fn no_header_says_where_a_caller_is() {
     let entry = AclEntry { permissions: 31, scheme: "ip".into(), id: "9.9.9.9".into() };
     let acl = Some(Acl { entries: vec![entry] });
     root.create(CreateRequest { acl, ..create("/for-one-address", "") }).await.expect("created");
-    let mut client = ZnodesClient::new(member.channel(Some(&member.certify("nobody"))).await);
+    let mut client = ZnodesClient::new(member.channel_of("nobody").await);
     for (header, value) in [
         ("x-forwarded-for", "9.9.9.9"),
         ("x-real-ip", "9.9.9.9"),

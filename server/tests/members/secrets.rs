@@ -1,7 +1,5 @@
 //! What people prove themselves with stands in no log, however much is logged.
 
-// Its other tests use more of it.
-
 use crate::support::{Member, put_bytes};
 use quorate_core::acl::digest_id;
 use quorate_proto::v1::cluster_client::ClusterClient;

@@ -357,6 +357,14 @@ impl Wire {
         Some(Frame { xid: int(0), zxid, error: int(12), body: frame[16..].to_vec() })
     }
 
+    /// Asks a four-letter word.
+    pub fn word(mut self, word: &str) -> String {
+        self.send_raw(word.as_bytes());
+        let mut answer = String::new();
+        self.stream.read_to_string(&mut answer).expect("an answer");
+        answer
+    }
+
     /// Nothing but the end of the connection comes.
     pub fn expect_end(&mut self) {
         assert_eq!(self.receive(), None);
@@ -371,10 +379,11 @@ impl Wire {
     }
 
     fn fill(&mut self, bytes: &mut [u8]) -> Option<()> {
-        use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
+        use std::io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
         match self.stream.read_exact(bytes) {
             Ok(()) => Some(()),
-            Err(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset) => None,
+            // rustls reports an alert, with which the other side ends TLS, as invalid data.
+            Err(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset | InvalidData) => None,
             Err(error) => panic!("nothing came: {error}"),
         }
     }
@@ -433,4 +442,9 @@ pub fn set(path: &str, data: &[u8]) -> Vec<u8> {
     put_bytes(&mut record, Some(data));
     record.extend((-1_i32).to_be_bytes());
     record
+}
+
+/// Whether these bytes contain a part.
+pub fn has(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
 }

@@ -1,7 +1,5 @@
 //! ZooKeeper clients of a cluster: what a member without a quorum still serves, and reconfig.
 
-// Its other tests use more of it.
-
 use crate::support::{Member, Session, Wire, create, put_bytes, read};
 
 const CREATE: i32 = 1;

@@ -1,14 +1,17 @@
-//! Who may do what over ZooKeeper's protocol: every operation, for a caller with a role at a path and for one without.
-//! A new operation without a row here fails the test.
+//! Who may do what over ZooKeeper's protocol: every operation without a certificate, with one of a foreign authority,
+//! without a role at its path, and with one. A new operation without a row here fails the test.
 
-// Its other tests use more of it.
-
-use crate::support::{Frame, Member, Wire, create, put_bytes, read, set};
 use quorate_core::acl::digest_id;
+
+use crate::support::{Frame, Member, Session, Wire, create, has, put_bytes, read, set};
+use crate::zookeeper_tls::{self, Authority, connect};
 
 const CREATE: i32 = 1;
 const SET_DATA: i32 = 5;
+const GET_ACL: i32 = 6;
+const SET_ACL: i32 = 7;
 const PING: i32 = 11;
+const RECONFIG: i32 = 16;
 const AUTH: i32 = 100;
 const ADD_WATCH: i32 = 106;
 
@@ -91,40 +94,78 @@ fn refuses(answer: &Frame) -> bool {
     answer.error == NO_AUTH || has(&answer.body, &NO_AUTH.to_be_bytes())
 }
 
-fn has(body: &[u8], part: &[u8]) -> bool {
-    body.windows(part.len()).any(|window| window == part)
+/// A member where `/closed` is for the role `web`, whatever its open ACL says.
+struct Guarded {
+    member: Member,
+    authority: Authority,
+    _folder: tempfile::TempDir,
 }
 
-/// A member where `/closed` is for the role `web`, whatever its open ACL says; and its superuser.
-fn start() -> (Member, Wire) {
+impl Guarded {
+    /// A connection with a certificate for this name.
+    fn connect(&self, name: &str) -> Wire {
+        connect(&self.member, &self.authority, Some(self.authority.certify(name)))
+    }
+
+    /// The same with a new session.
+    fn session(&self, name: &str) -> Wire {
+        let mut wire = self.connect(name);
+        wire.greet(&Session::default()).expect("a welcome");
+        wire
+    }
+}
+
+/// Also returns a session of the superuser.
+fn start() -> (Guarded, Wire) {
     let known = digest_id(b"root:secret").expect("a credential");
-    let member = Member::start(&[("--super-digest", &known)]);
+    let (folder, authority) = (tempfile::tempdir().expect("a folder"), Authority::new("authority"));
+    let flags = [("--super-digest", &*known), ("--admin-access", "roles"), ("--zookeeper-reconfig", "true")];
+    let member = zookeeper_tls::start(folder.path(), &authority, &flags);
     let (mut root, _) = member.session();
     prove(&mut root, "root:secret");
-    let role = format!("digest:{}\ncdrwa /closed", digest_id(b"web:secret").expect("a credential"));
+    let web = digest_id(b"web:secret").expect("a credential");
+    let role = format!("x509:CN=web,O=tests\ndigest:{web}\ncdrwa /closed");
     for (path, data) in [
         ("/closed", SECRET),
         ("/closed/gone", b""),
         ("/quorate", b""),
         ("/quorate/roles", b""),
         ("/quorate/roles/web", role.as_bytes()),
+        ("/quorate/roles/operator", b"x509:CN=operator,O=tests"),
     ] {
         assert_eq!(ask(&mut root, CREATE, &create(path, data, 0)).error, 0, "{path}");
     }
-    (member, root)
+    (Guarded { member, authority, _folder: folder }, root)
+}
+
+#[test]
+fn no_operation_passes_without_a_certificate_of_the_authority() {
+    let (guarded, _root) = start();
+    let foreign = Authority::new("foreign");
+    for (code, body, _) in operations() {
+        for own in [None, Some(foreign.certify("web"))] {
+            let mut wire = connect(&guarded.member, &guarded.authority, own);
+            assert!(wire.greet(&Session::default()).is_none());
+            wire.ask(1, code, &body);
+            wire.expect_end();
+        }
+    }
 }
 
 #[test]
 fn nobody_gets_past_a_role_by_any_operation() {
-    let (member, _root) = start();
+    let (guarded, _root) = start();
     let rows = operations();
     for code in -20..130 {
         let row = rows.iter().find(|(known, ..)| *known == code);
-        let (mut stranger, _) = member.session();
+        let mut stranger = guarded.session("stranger");
         let Some((_, body, expected)) = row else {
             // Reconfig needs a right of its own, and a check comes within a transaction only.
-            let answer = ask(&mut stranger, code, &read("/closed", false));
-            let is_none = matches!(answer.error, UNIMPLEMENTED | NO_AUTH) || code == 16;
+            let body = match code {
+                RECONFIG => record(&[ANY, &text("9"), ANY, ANY, ANY]),
+                _ => read("/closed", false),
+            };
+            let is_none = matches!(ask(&mut stranger, code, &body).error, UNIMPLEMENTED | NO_AUTH);
             assert!(is_none, "who may do operation {code}? Add a row");
             continue;
         };
@@ -133,9 +174,7 @@ fn nobody_gets_past_a_role_by_any_operation() {
         assert!(!has(&answer.body, SECRET), "{code} tells the secret");
     }
     for (code, body, expected) in &rows {
-        let (mut web, _) = member.session();
-        prove(&mut web, "web:secret");
-        let answer = ask(&mut web, *code, body);
+        let answer = ask(&mut guarded.session("web"), *code, body);
         assert!(!refuses(&answer) && (answer.error == 0 || *expected == MayAsk), "{code}: {answer:?}");
     }
 }
@@ -144,9 +183,9 @@ fn nobody_gets_past_a_role_by_any_operation() {
 /// away ends with the next event, not with the connection.
 #[test]
 fn a_watch_tells_nothing_that_its_owner_may_not_read() {
-    let (member, mut root) = start();
-    let (mut stranger, _) = member.session();
-    let (mut web, _) = member.session();
+    let (guarded, mut root) = start();
+    let (mut stranger, _) = guarded.member.session();
+    let (mut web, _) = guarded.member.session();
     prove(&mut web, "web:secret");
     for wire in [&mut stranger, &mut web] {
         let answer = ask(wire, ADD_WATCH, &record(&[&text("/"), &[0, 0, 0, 1]]));
@@ -173,4 +212,45 @@ fn a_watch_tells_nothing_that_its_owner_may_not_read() {
     change(&mut root, "/quorate");
     assert_eq!(hears(&mut web), ["/quorate"]);
     assert_eq!(ask(&mut web, 4, &read("/closed", false)).error, NO_AUTH);
+}
+
+/// CVE-2019-0201: getACL told everybody the hashes of passwords.
+#[test]
+fn an_acl_tells_its_values_only_to_those_who_administer_the_node() {
+    let (guarded, mut root) = start();
+    let ann = digest_id(b"ann:secret").expect("a credential");
+    let entry = |permissions: u8, scheme, id| record(&[&[0, 0, 0, permissions], &text(scheme), &text(id)]);
+    let acl = record(&[&[0, 0, 0, 2], &entry(31, "digest", &ann), &entry(1, "x509", "CN=bob,O=tests")]);
+    assert_eq!(ask(&mut root, CREATE, &create("/hers", b"", 0)).error, 0);
+    assert_eq!(ask(&mut root, SET_ACL, &record(&[&text("/hers"), &acl, ANY])).error, 0);
+    for (name, expected) in [("eve", (NO_AUTH, false)), ("bob", (0, false)), ("ann", (0, true))] {
+        let mut wire = guarded.session(name);
+        prove(&mut wire, &format!("{name}:secret"));
+        let answer = ask(&mut wire, GET_ACL, &text("/hers"));
+        assert_eq!((answer.error, has(&answer.body, ann.as_bytes())), expected, "{name}");
+    }
+}
+
+/// The same fault by another way: a role names its holders as an ACL does.
+#[test]
+fn a_role_hides_its_hashes_from_clients() {
+    let (guarded, mut root) = start();
+    let web = digest_id(b"web:secret").expect("a credential");
+    let role = read("/quorate/roles/web", false);
+    assert!(has(&ask(&mut root, 4, &role).body, web.as_bytes()));
+    assert_eq!(ask(&mut guarded.session("stranger"), 4, &role).error, NO_AUTH);
+}
+
+#[test]
+fn words_that_show_sessions_and_paths_need_an_operator() {
+    let (guarded, mut root) = start();
+    assert_eq!(ask(&mut root, CREATE, &create("/closed/ephemeral", b"", 1)).error, 0);
+    for word in ["dump", "cons", "wchc", "wchp", "crst", "srst"] {
+        for refusal in [guarded.member.word(word), guarded.connect("web").word(word)] {
+            assert!(refusal.contains("needs the role operator"), "{word}: {refusal}");
+        }
+        assert!(!guarded.connect("operator").word(word).contains("needs the role"), "{word}");
+    }
+    assert!(guarded.connect("operator").word("dump").contains("/closed/ephemeral"));
+    assert!(guarded.member.word("mntr").contains("zk_version"));
 }

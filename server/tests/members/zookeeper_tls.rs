@@ -17,10 +17,10 @@ const GET_DATA: i32 = 4;
 const SET_ACL: i32 = 7;
 const WHO_AM_I: i32 = 107;
 
-struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
-    fn new(name: &str) -> Authority {
+    pub fn new(name: &str) -> Authority {
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.distinguished_name.push(DnType::CommonName, name);
@@ -28,7 +28,7 @@ impl Authority {
         Authority(CertifiedIssuer::self_signed(parameters, key).expect("a certificate"))
     }
 
-    fn certify(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
+    pub fn certify(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
         let mut parameters = CertificateParams::new(["localhost".to_owned()]).expect("a name");
         parameters.distinguished_name = rcgen::DistinguishedName::new();
         parameters.distinguished_name.push(DnType::OrganizationName, "tests");
@@ -38,7 +38,7 @@ impl Authority {
     }
 }
 
-fn connect(member: &Member, believed: &Authority, own: Option<(rcgen::Certificate, KeyPair)>) -> Wire {
+pub fn connect(member: &Member, believed: &Authority, own: Option<(rcgen::Certificate, KeyPair)>) -> Wire {
     connect_counting(member, believed, own).0
 }
 
@@ -115,20 +115,26 @@ fn write(folder: &Path, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-#[test]
-fn a_certificate_lets_in_and_names() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+/// Starts a member whose TLS port believes this authority. Its certificate is written to `folder`.
+pub fn start(folder: &Path, authority: &Authority, further: &[(&str, &str)]) -> Member {
     let (certificate, key) = authority.certify("member");
     // Both in one file, as ZooKeeper's PEM stores have them.
-    let own = write(folder.path(), "own.pem", &format!("{}{}", key.serialize_pem(), certificate.pem()));
-    let believed = write(folder.path(), "ca.pem", &authority.0.pem());
-    let member = Member::start(&[
+    let own = write(folder, "own.pem", &format!("{}{}", key.serialize_pem(), certificate.pem()));
+    let believed = write(folder, "ca.pem", &authority.0.pem());
+    let flags = [
         ("--zookeeper-tls-listen", "127.0.0.1:TLS_PORT"),
         ("--tls-certificate", &own),
         ("--tls-key", &own),
         ("--tls-client-ca", &believed),
-    ]);
+    ];
+    Member::start(&[&flags, further].concat())
+}
+
+#[test]
+fn a_certificate_lets_in_and_names() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+    let member = start(folder.path(), &authority, &[]);
 
     let (mut ann, records) = connect_counting(&member, &authority, Some(authority.certify("ann")));
     assert_ne!(ann.greet(&Session::default()).expect("a welcome").id, 0);
@@ -166,10 +172,8 @@ fn a_certificate_lets_in_and_names() {
 
     // Without a certificate, or with another authority's, nobody gets a welcome; nor without TLS.
     for own in [None, Some(stranger.certify("ann"))] {
-        let mut wire = connect(&member, &authority, own);
-        let welcome =
-            std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| wire.greet(&Session::default())));
-        assert!(!matches!(welcome, Ok(Some(_))), "let in without a certificate that is believed");
+        let welcome = connect(&member, &authority, own).greet(&Session::default());
+        assert!(welcome.is_none(), "let in without a certificate that is believed");
     }
     let mut bare =
         Wire::over(TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the door is open"));

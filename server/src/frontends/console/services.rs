@@ -184,7 +184,7 @@ pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<Servic
     let coordinator = visitor.coordinator();
     coordinator.wait_directory(Consistency::Session).await?;
     let mut found = Vec::new();
-    let mut services = coordinator.services();
+    let mut services = coordinator.services_open_to(&visitor.identities);
     services.sort_by(|one, other| one.name().cmp(other.name()));
     let after = wanted.after.split_once('/').unwrap_or_default();
     let is_behind = |name: &ServiceName| (name.namespace(), name.service()) > after;

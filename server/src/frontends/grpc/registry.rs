@@ -143,7 +143,7 @@ impl v1::registry_server::Registry for RegistryDoor {
         let coordinator = &self.callers.coordinator;
         let consistency = consistency_or_default(message.consistency).map_err(refused)?;
         let zxid = coordinator.wait_directory(consistency).await.map_err(refused)?;
-        let services = coordinator.services();
+        let services = coordinator.services_open_to(&identities);
         let wanted = services.iter().filter(|service| {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace

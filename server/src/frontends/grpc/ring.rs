@@ -63,8 +63,8 @@ impl RingDoor {
         Ok(service)
     }
 
-    /// Refuses a caller that may not see all of these instances. Instances that have gone have no ACL, and
-    /// are skipped.
+    /// Refuses a caller that may not see all of these instances. Instances that have gone have no ACL, so
+    /// only roles guard them.
     fn judge<'a>(
         &self,
         name: &ServiceName,
@@ -72,6 +72,7 @@ impl RingDoor {
         identities: &[Identity],
     ) -> Result<(), Error> {
         let coordinator = &self.callers.coordinator;
+        coordinator.check_open(name, identities)?;
         let mut shown: Vec<&Arc<Entry>> = shown.into_iter().collect();
         loop {
             let now = coordinator.service(name);

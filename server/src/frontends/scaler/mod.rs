@@ -54,6 +54,7 @@ impl ScalerDoor {
         let target = target_in(metadata, LOAD)?;
         let coordinator = &self.callers.coordinator;
         coordinator.wait_directory(Consistency::Linearizable).await?;
+        coordinator.check_open(&service, identities)?;
         let waiting = coordinator.demand(&service).await? as f64;
         let known = coordinator.service(&service);
         let entries = coordinator.visible(&service, known.entries(), identities);

@@ -435,7 +435,9 @@ impl<V: Variant> XdsStream<V> {
     /// The clusters of a service, if the client's node is to have them.
     fn clusters(&self, service: &Service) -> Vec<String> {
         let name = service.name();
-        if !self.namespaces.contains(name.namespace()) {
+        if !self.namespaces.contains(name.namespace())
+            || self.coordinator.check_open(name, &self.identities).is_err()
+        {
             return Vec::new();
         }
         let seen = self.see(service);
@@ -461,7 +463,7 @@ impl<V: Variant> XdsStream<V> {
         let value = match kind {
             Kind::Listener => resources::listener(name, &target(name)?).encode_to_vec(),
             Kind::Route if name == ALL_ROUTES => {
-                let services = self.coordinator.services();
+                let services = self.coordinator.services_open_to(&self.identities);
                 let theirs =
                     services.iter().filter(|service| self.namespaces.contains(service.name().namespace()));
                 resources::routes(theirs.map(|service| self.see(service))).encode_to_vec()

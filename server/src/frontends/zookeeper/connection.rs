@@ -67,7 +67,7 @@ where
 {
     let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096) };
     match timeout(GREETING, frames.begin()).await {
-        Ok(Some(Beginning::Word(word))) => four_letter::answer(&door, word, writer).await,
+        Ok(Some(Beginning::Word(word))) => four_letter::answer(&door, word, &identities, writer).await,
         Ok(Some(Beginning::Frame(frame))) => {
             let Ok(hello) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
             if hello.read_only == Some(true) && !read_only::has_quorum(&door.coordinator).await {

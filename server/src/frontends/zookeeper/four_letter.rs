@@ -9,6 +9,7 @@ use quorate_core::acl::Identity;
 use quorate_core::id::SessionId;
 use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
+use quorate_core::roles::Role;
 use quorate_core::state::Caller;
 use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
@@ -23,11 +24,26 @@ const VERSION: &str = concat!("3.9.5-quorate-", env!("CARGO_PKG_VERSION"), ", bu
 /// How long the client may take to read the answer.
 const TAKING: Duration = Duration::from_secs(10);
 
+/// These show sessions and paths whatever the ACLs say, or reset counters.
+const FOR_OPERATORS: [&str; 6] = ["cons", "dump", "wchc", "wchp", "crst", "srst"];
+
 /// Answers a word and ends the connection; unknown words get nothing.
-pub async fn answer(door: &Door, word: [u8; 4], mut writer: impl AsyncWrite + Unpin) {
-    let answer = match &word {
-        b"isro" => Some(if read_only::has_quorum(&door.coordinator).await { "rw" } else { "ro" }.into()),
-        word => text(door, word),
+pub async fn answer(
+    door: &Door,
+    word: [u8; 4],
+    identities: &[Identity],
+    mut writer: impl AsyncWrite + Unpin,
+) {
+    let admitted = match FOR_OPERATORS.into_iter().find(|known| known.as_bytes() == word) {
+        Some(what) => door.administration.admit(&door.coordinator, what, identities, Role::Operator).await,
+        None => Ok(()),
+    };
+    let answer = match (admitted, &word) {
+        (Err(refusal), _) => Some(format!("{}\n", refusal.detail)),
+        (Ok(()), b"isro") => {
+            Some(if read_only::has_quorum(&door.coordinator).await { "rw" } else { "ro" }.into())
+        }
+        (Ok(()), word) => text(door, word),
     };
     let Some(text) = answer else { return };
     // The client may have gone, or may read nothing.

@@ -33,6 +33,7 @@ use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
 use crate::coordinator::auth::{Authenticator, gather};
+use crate::frontends::administration::Administration;
 use crate::frontends::admission::Admission;
 use crate::frontends::requests::Answers;
 use crate::frontends::zookeeper::traffic::Traffic;
@@ -44,6 +45,7 @@ use crate::security::socket::Caller;
 pub struct Door {
     coordinator: Coordinator,
     authenticator: Authenticator,
+    administration: Administration,
     connections: Connections,
     /// Of all connections there ever were.
     traffic: Arc<Traffic>,
@@ -58,6 +60,7 @@ impl Door {
     pub fn new(
         coordinator: Coordinator,
         authenticator: Authenticator,
+        administration: Administration,
         per_address_max: usize,
         may_reconfigure: bool,
     ) -> Door {
@@ -65,6 +68,7 @@ impl Door {
         Door {
             coordinator,
             authenticator,
+            administration,
             connections: Connections { per_address_max, shared: Arc::default() },
             traffic: Arc::default(),
             answers,

@@ -1,0 +1,253 @@
+//! Makes every call of [`crate::rights_table`] without a certificate, with one of a foreign authority, without the role
+//! that it needs, and with that role.
+
+use bytes::{Buf, BufMut, Bytes};
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use quorate_authority::{Authority, Owner};
+use quorate_proto::v1;
+use quorate_proto::v1::links_client::LinksClient;
+use quorate_proto::v1::locks_client::LocksClient;
+use quorate_proto::v1::registry_client::RegistryClient;
+use quorate_proto::v1::ring_client::RingClient;
+use quorate_proto::v1::session_client::SessionClient;
+use tokio::time::timeout;
+use tokio_stream::StreamExt;
+use tonic::client::Grpc;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Status};
+
+use crate::rights_table::{Needs, Row, SECRET, instance, message, of_web, rows, session_with, shows_secret};
+use crate::roles::{Member, ROLES, create, start, with};
+use crate::support::PATIENCE;
+
+/// Has the role on the paths of the table, and no built-in one.
+const HOLDER: &str = "shop";
+
+#[test]
+fn every_call_of_the_api_has_a_row() {
+    let rows = rows(&v1::Lease::default());
+    let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).expect("descriptors").file;
+    let mut calls = Vec::new();
+    for service in files.iter().filter(|file| file.package() == "quorate.v1").flat_map(|file| &file.service) {
+        calls.extend(
+            service.method.iter().map(|method| format!("quorate.v1.{}/{}", service.name(), method.name())),
+        );
+    }
+    for call in &calls {
+        assert!(rows.iter().any(|row| row.call == *call), "who may call {call}? Add a row");
+    }
+    assert_eq!(rows.iter().filter(|row| row.call.starts_with("quorate.")).count(), calls.len());
+}
+
+#[tokio::test]
+async fn no_call_passes_without_a_certificate_of_the_authority() {
+    let member = start().await;
+    member.grant().await;
+    let (foreign, _) = Authority::create("foreign", 1).expect("an authority");
+    let foreigner = foreign.issue(&Owner::Client("admin".into()), 1).expect("issued");
+    for (own, who) in [(None, "without a certificate"), (Some(&foreigner), "foreign")] {
+        let channel = member.channel(own).await;
+        for row in rows(&v1::Lease::default()) {
+            let refused = call(&channel, &row).await.expect_err(who);
+            let is_transport = matches!(refused.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
+            assert!(is_transport, "{who}: {} answers {refused:?}", row.call);
+        }
+    }
+}
+
+/// CVE-2025-58457
+#[tokio::test]
+async fn no_administration_command_passes_without_its_role() {
+    let member = start().await;
+    member.grant().await;
+    for (rank, role) in ROLES.iter().enumerate() {
+        let channel = member.channel_of(role).await;
+        for row in rows(&v1::Lease::default()) {
+            let Needs::Role(needed) = row.needs else { continue };
+            let is_denied = call(&channel, &row).await.is_err_and(|status| {
+                status.code() == Code::PermissionDenied && status.message().contains("needs the role")
+            });
+            assert_eq!(is_denied, !ROLES[..=rank].contains(&needed), "{role}: {}", row.call);
+        }
+    }
+}
+
+/// CVE-2021-28235, CVE-2026-33413. The role `admin` opens no path either.
+#[tokio::test]
+async fn no_rpc_passes_without_a_check() {
+    let (member, holder) = start_shop().await;
+    let lease = acquire(&holder).await;
+    let guessed = v1::Lease { password: vec![0; 16].into(), ..lease.clone() };
+    let mut passed = Vec::new();
+    for who in ["nobody", "admin"] {
+        let channel = member.channel_of(who).await;
+        for row in rows(&guessed).iter().filter(|row| !matches!(row.needs, Needs::Role(_))) {
+            let answer = call(&channel, row).await;
+            let is_right = match (row.needs, &answer) {
+                (Needs::Nothing | Needs::PathRoleToSee, Ok(answer)) => !shows_secret(answer),
+                (Needs::PathRole, Err(status)) => status.code() == Code::PermissionDenied,
+                (Needs::PathRoleToFind, Err(status)) => status.code() == Code::NotFound,
+                // To end a lease that is not known is no error, and makes no transaction.
+                (Needs::Lease, Ok(answer)) => answer.is_empty(),
+                (Needs::Lease, Err(status)) => status.message().contains("wrong password"),
+                _ => false,
+            };
+            if !is_right {
+                passed.push(format!("{who}: {}: {answer:?}", row.call));
+            }
+        }
+    }
+    assert!(passed.is_empty(), "{passed:#?}");
+    LocksClient::new(holder).extend(message!(ExtendRequest, lease: lease)).await.expect("the lease lives");
+}
+
+#[tokio::test]
+async fn every_rpc_serves_the_holder_of_the_role() {
+    let (_member, holder) = start_shop().await;
+    let mut failed = Vec::new();
+    for index in 0..rows(&v1::Lease::default()).len() {
+        // Some calls end the lease.
+        let lease = acquire(&holder).await;
+        let row = &rows(&lease)[index];
+        let answer = call(&holder, row).await;
+        let is_right = match (row.needs, &answer) {
+            (Needs::Role(_), answer) => answer.is_err(),
+            (Needs::PathRoleToSee, Ok(answer)) => shows_secret(answer),
+            (Needs::Lease, Ok(answer)) => !answer.is_empty(),
+            (_, answer) => answer.is_ok(),
+        };
+        if !is_right {
+            failed.push(format!("{}: {answer:?}", row.call));
+        }
+        LocksClient::new(holder.clone())
+            .release(message!(ReleaseRequest, lease: lease))
+            .await
+            .expect("released");
+    }
+    assert!(failed.is_empty(), "{failed:#?}");
+}
+
+#[tokio::test]
+async fn a_session_lists_all_sessions_only_for_an_operator() {
+    let member = start().await;
+    member.grant().await;
+    let ann =
+        format!("x509:CN=operator\ndigest:{}", quorate_core::acl::digest_id(b"ann:secret").expect("an id"));
+    let set = message!(SetRequest, path: "/quorate/roles/operator", data: Bytes::from(ann));
+    member.root().await.set(set).await.expect("set");
+    for (who, authorization, may) in
+        [("reader", "", false), ("operator", "", true), ("nobody", "Basic YW5uOnNlY3JldA==", true)]
+    {
+        let frame = session_with(v1::request::Operation::ReadSessions(v1::ReadSessions {}));
+        let request = with(tokio_stream::once(frame), "authorization", authorization);
+        let opened = SessionClient::new(member.channel_of(who).await).open(request).await;
+        let frames: Vec<_> = opened.expect("a session").into_inner().collect().await;
+        let told = format!("{frames:?}");
+        assert_eq!(
+            (told.contains("SessionInfo"), told.contains("needs the role")),
+            (may, !may),
+            "{who}: {told}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_earlier_ring_of_a_closed_service_stays_closed() {
+    let (member, holder) = start_shop().await;
+    let ring = RingClient::new(holder.clone()).get_ring(of_web!(GetRingRequest)).await;
+    let version = ring.expect("a ring").into_inner().version;
+    for id in [SECRET, "known"] {
+        let gone = of_web!(DeregisterRequest, instance_id: id);
+        RegistryClient::new(holder.clone()).deregister(gone).await.expect("removed");
+    }
+    for (who, expected) in [(HOLDER, None), ("nobody", Some(Code::PermissionDenied))] {
+        let mut rings = RingClient::new(member.channel_of(who).await);
+        let whole = rings.get_ring(of_web!(GetRingRequest, version: version)).await.err();
+        let owner = rings.locate(of_web!(LocateRequest, version: version)).await.err();
+        assert_eq!([whole, owner].map(|refused| refused.map(|status| status.code())), [expected; 2], "{who}");
+    }
+}
+
+/// Starts a member with all that the table's requests name, and returns the channel of the role's holder.
+async fn start_shop() -> (Member, Channel) {
+    let member = start().await;
+    member.grant().await;
+    let role = format!("x509:CN={HOLDER}\ncdrwa /closed\ncdrwa /quorate/registry/shop");
+    for node in [create("/quorate/roles/shop", &role), create("/closed", SECRET)] {
+        member.root().await.create(node).await.expect("created");
+    }
+    let holder = member.channel_of(HOLDER).await;
+    let mut registry = RegistryClient::new(holder.clone());
+    let known = v1::Instance { address: "10.0.0.2".into(), ..instance("known") };
+    for instance in [instance(SECRET), known] {
+        registry.register(of_web!(RegisterRequest, instance: instance)).await.expect("registered");
+    }
+    // The second has a policy, and no instance.
+    for service in ["web", SECRET] {
+        let set = message!(SetPolicyRequest, namespace: "shop", service: service, policy: message!(Policy));
+        registry.set_policy(set).await.expect("set");
+    }
+    LinksClient::new(holder.clone()).export(of_web!(ExportRequest, to: "west")).await.expect("exported");
+    (member, holder)
+}
+
+async fn acquire(holder: &Channel) -> v1::Lease {
+    let request = message!(AcquireRequest, path: "/closed/lock", ttl_ms: 40_000_u32);
+    let acquired = LocksClient::new(holder.clone()).acquire(request).await;
+    acquired.expect("the lock is free").into_inner().lease.expect("a lease")
+}
+
+/// Makes a row's call, and returns the first answer to its request.
+async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
+    let mut grpc = Grpc::new(channel.clone());
+    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+    // An xDS stream ends with its requests, so they stay open.
+    let further = tokio_stream::pending().take(row.call.starts_with("envoy.").into());
+    let requests = Request::new(tokio_stream::once(row.request.clone()).chain(further));
+    let asked = async {
+        let path = format!("/{}", row.call).parse().expect("a path");
+        let answers = grpc.streaming(requests, path, Encoded).await?.into_inner();
+        let greetings = usize::from(row.call.ends_with("Session/Open") || row.call.ends_with("Znodes/Watch"));
+        answers.skip(greetings).next().await.expect("an answer or an error")
+    };
+    timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("{} does not answer", row.call))
+}
+
+/// Passes messages of any type as their bytes.
+struct Encoded;
+
+impl Codec for Encoded {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = Encoded;
+    type Decoder = Encoded;
+
+    fn encoder(&mut self) -> Encoded {
+        Encoded
+    }
+
+    fn decoder(&mut self) -> Encoded {
+        Encoded
+    }
+}
+
+impl Encoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, frame: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        frame.put(message);
+        Ok(())
+    }
+}
+
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, frame: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(frame.copy_to_bytes(frame.remaining())))
+    }
+}

@@ -1,0 +1,221 @@
+//! Every gRPC call of a member, a request for it, and what its caller needs. [`crate::rights`] makes the calls.
+//!
+//! The requests are about `/closed` and the namespace `shop`, which a role closes. The role's holder sends them in this
+//! order, and each must succeed.
+
+use bytes::Bytes;
+use linkerd2_proxy_api::destination::GetDestination;
+use linkerd2_proxy_api::outbound::{TrafficSpec, traffic_spec};
+use prost::Message;
+use quorate_proto::{keda, v1, xds};
+
+use self::Needs::{Lease, Nothing, PathRole, PathRoleToFind, PathRoleToSee, Role};
+use crate::roles::create;
+use crate::support::has;
+
+/// Part of every value and name that only the role's holder may learn.
+pub const SECRET: &str = "secret";
+/// The port and address of the instance.
+const ENDPOINT: &str = "10.0.0.1:80";
+
+/// What a caller needs beside a certificate of the cluster's authority.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Needs {
+    /// The call neither shows nor changes anything of others.
+    Nothing,
+    /// This built-in role, or a higher one.
+    Role(&'static str),
+    /// A role on the path. Other callers get `PERMISSION_DENIED`.
+    PathRole,
+    /// A role on the path. Other callers get `NOT_FOUND`.
+    PathRoleToFind,
+    /// A role on the path. Other callers get an answer without the [`SECRET`].
+    PathRoleToSee,
+    /// The password of the lease in the request.
+    Lease,
+}
+
+/// One call.
+pub struct Row {
+    /// `PACKAGE.SERVICE/METHOD`
+    pub call: String,
+    pub needs: Needs,
+    pub request: Bytes,
+}
+
+/// A message of `quorate.v1` with these fields.
+macro_rules! message {
+    ($name:ident $(, $field:ident: $value:expr)*) => {{
+        #[allow(clippy::needless_update)] // some messages have no further field
+        let message = v1::$name { $($field: $value.into(),)* ..Default::default() };
+        message
+    }};
+}
+pub(crate) use message;
+
+/// The same about the service `shop/web`.
+macro_rules! of_web {
+    ($name:ident $(, $field:ident: $value:expr)*) => {
+        message!($name, namespace: "shop", service: "web" $(, $field: $value)*)
+    };
+}
+pub(crate) use of_web;
+
+/// All calls. Those that need a lease name this one.
+pub fn rows(lease: &v1::Lease) -> Vec<Row> {
+    [administration(), znodes(), locks(lease), meshes(), registry(lease)].into_iter().flatten().collect()
+}
+
+/// Whether an answer has the [`SECRET`], or the instance's address as Linkerd encodes it.
+pub fn shows_secret(answer: &[u8]) -> bool {
+    has(answer, SECRET.as_bytes()) || has(answer, &[1, 0, 0, 10])
+}
+
+/// An instance whose id and zone are this name.
+pub fn instance(name: &str) -> v1::Instance {
+    let locality = message!(Locality, zone: name);
+    message!(Instance, id: name, address: "10.0.0.1", ports: [("main".into(), 80)], locality: locality)
+}
+
+/// The first frame of a session, with one request.
+pub fn session_with(operation: v1::request::Operation) -> v1::ClientFrame {
+    let request = message!(Request, xid: 1_u64, operation: operation);
+    message!(ClientFrame, connect: message!(Connect), requests: [request])
+}
+
+fn row(call: &str, needs: Needs, request: impl Message) -> Row {
+    let call = if call.contains('.') { call.into() } else { format!("quorate.v1.{call}") };
+    Row { call, needs, request: request.encode_to_vec().into() }
+}
+
+/// These requests are empty, so that they change nothing when they are let in.
+fn administration() -> Vec<Row> {
+    vec![
+        row("Cluster/Time", Nothing, ()),
+        row("Cluster/Status", Role("reader"), ()),
+        row("Cluster/Digest", Role("reader"), ()),
+        row("Cluster/ListQuotas", Role("reader"), ()),
+        row("Cluster/ListXdsClients", Role("reader"), ()),
+        row("Cluster/Snapshot", Role("operator"), ()),
+        row("Cluster/ListSessions", Role("operator"), ()),
+        row("Cluster/Log", Role("operator"), ()),
+        row("Cluster/ReportBackup", Role("operator"), ()),
+        row("Cluster/AddLearner", Role("admin"), ()),
+        row("Cluster/Promote", Role("admin"), ()),
+        row("Cluster/RemoveMember", Role("admin"), ()),
+        row("Cluster/ReplaceMember", Role("admin"), ()),
+        row("Cluster/Upgrade", Role("admin"), ()),
+        row("Cluster/TransferLeader", Role("admin"), ()),
+        row("Cluster/CloseSession", Role("admin"), ()),
+        row("Links/List", Role("reader"), ()),
+        row("Links/Create", Role("admin"), ()),
+        row("Links/Remove", Role("admin"), ()),
+    ]
+}
+
+fn znodes() -> Vec<Row> {
+    let open =
+        message!(Acl, entries: [message!(AclEntry, permissions: 31_u32, scheme: "world", id: "anyone")]);
+    let check = v1::multi_operation::Operation::Check(message!(Check, path: "/closed"));
+    let since = message!(Position, zxid: 1_u64);
+    let watch = message!(WatchRequest, path: "/closed", kind: v1::WatchKind::Recursive, since: since, with_value: true);
+    let get = v1::request::Operation::Get(message!(Get, path: "/closed"));
+    vec![
+        row("Session/Open", PathRoleToSee, session_with(get)),
+        row("Znodes/Create", PathRole, create("/closed/a", "")),
+        row("Znodes/Delete", PathRole, message!(DeleteRequest, path: "/closed/a")),
+        row("Znodes/Get", PathRole, message!(GetRequest, path: "/closed")),
+        row("Znodes/Exists", PathRole, message!(ExistsRequest, path: "/closed")),
+        row("Znodes/Set", PathRole, message!(SetRequest, path: "/closed")),
+        row("Znodes/List", PathRole, message!(ListRequest, path: "/closed")),
+        row("Znodes/GetAcl", PathRole, message!(GetAclRequest, path: "/closed")),
+        row("Znodes/SetAcl", PathRole, message!(SetAclRequest, path: "/closed", acl: open)),
+        row(
+            "Znodes/Multi",
+            PathRole,
+            message!(MultiRequest, operations: [message!(MultiOperation, operation: check)]),
+        ),
+        row("Znodes/Sync", Nothing, message!(SyncRequest, path: "/closed")),
+        row("Znodes/Watch", PathRoleToSee, watch),
+    ]
+}
+
+fn locks(lease: &v1::Lease) -> Vec<Row> {
+    vec![
+        row("Locks/Acquire", PathRole, message!(AcquireRequest, path: "/closed/b", ttl_ms: 40_000_u32)),
+        row("Locks/Observe", PathRole, message!(ObserveRequest, path: "/closed/lock")),
+        row("Locks/Extend", Lease, message!(ExtendRequest, lease: lease.clone())),
+        row("Locks/Release", Lease, message!(ReleaseRequest, lease: lease.clone())),
+        row("Elections/Campaign", PathRole, message!(CampaignRequest, path: "/closed/c", ttl_ms: 40_000_u32)),
+        row("Elections/Leader", PathRole, message!(LeaderRequest, path: "/closed/lock")),
+        row("Elections/Observe", PathRole, message!(ObserveLeaderRequest, path: "/closed/lock")),
+        row("Elections/Proclaim", Lease, message!(ProclaimRequest, lease: lease.clone())),
+        row("Elections/Resign", Lease, message!(ResignRequest, lease: lease.clone())),
+    ]
+}
+
+fn registry(lease: &v1::Lease) -> Vec<Row> {
+    let report = message!(InstanceReport, instance_id: "known", load: 1);
+    vec![
+        row("Ring/GetRing", PathRole, of_web!(GetRingRequest)),
+        row("Ring/WatchRing", PathRole, of_web!(WatchRingRequest)),
+        row("Ring/Locate", PathRole, of_web!(LocateRequest)),
+        row("Links/Export", PathRole, of_web!(ExportRequest, to: "east")),
+        row("Links/Follow", PathRoleToSee, message!(FollowRequest, name: "west")),
+        row("Registry/ListServices", PathRoleToSee, message!(ListServicesRequest)),
+        row("Registry/Discover", PathRoleToSee, of_web!(DiscoverRequest)),
+        row("Registry/WatchService", PathRoleToSee, of_web!(WatchServiceRequest)),
+        row("Registry/Register", PathRole, of_web!(RegisterRequest, instance: instance("a"))),
+        row("Registry/Keep", PathRole, of_web!(RegisterRequest, instance: instance("b"), ttl_ms: 40_000_u32)),
+        row("Registry/Heartbeat", Lease, message!(HeartbeatRequest, lease: lease.clone())),
+        row("Registry/Report", PathRole, of_web!(ReportRequest, reports: [report])),
+        row("Registry/ReportDemand", PathRole, of_web!(ReportDemandRequest, caller: "a", waiting: 9_u32)),
+        row(
+            "Registry/SetMode",
+            PathRole,
+            of_web!(SetModeRequest, instance_id: "known", mode: v1::Mode::Maintenance),
+        ),
+        row("Registry/Deregister", PathRole, of_web!(DeregisterRequest, instance_id: "known")),
+        row("Registry/GetPolicy", PathRoleToFind, of_web!(GetPolicyRequest)),
+        row("Registry/SetPolicy", PathRole, of_web!(SetPolicyRequest, policy: message!(Policy))),
+    ]
+}
+
+fn meshes() -> Vec<Row> {
+    const XDS: &str = "envoy.service.discovery.v3.AggregatedDiscoveryService";
+    const DESTINATION: &str = "io.linkerd.proxy.destination.Destination";
+    const POLICIES: &str = "io.linkerd.proxy.outbound.OutboundPolicies";
+    const SCALER: &str = "externalscaler.ExternalScaler";
+    let type_url = || "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment".to_owned();
+    let web = || vec!["shop/web".to_owned()];
+    let whole = xds::DiscoveryRequest { type_url: type_url(), resource_names: web(), ..Default::default() };
+    let delta = xds::DeltaDiscoveryRequest {
+        type_url: type_url(),
+        resource_names_subscribe: web(),
+        ..Default::default()
+    };
+    let destination = |path: &str| GetDestination { path: path.into(), ..Default::default() };
+    let address: std::net::SocketAddr = ENDPOINT.parse().expect("an address");
+    let traffic =
+        TrafficSpec { target: Some(traffic_spec::Target::Addr(address.into())), ..Default::default() };
+    let scaled = keda::ScaledObjectRef {
+        scaler_metadata: [("service".into(), "shop/web".into())].into(),
+        ..Default::default()
+    };
+    let metric = keda::GetMetricsRequest {
+        scaled_object_ref: Some(scaled.clone()),
+        metric_name: "quorate-waiting".into(),
+    };
+    vec![
+        row(&format!("{XDS}/StreamAggregatedResources"), PathRoleToSee, whole),
+        row(&format!("{XDS}/DeltaAggregatedResources"), PathRoleToSee, delta),
+        row(&format!("{DESTINATION}/Get"), PathRoleToSee, destination("web.shop.svc.local")),
+        row(&format!("{DESTINATION}/GetProfile"), PathRoleToSee, destination(ENDPOINT)),
+        row(&format!("{POLICIES}/Get"), PathRoleToFind, traffic.clone()),
+        row(&format!("{POLICIES}/Watch"), PathRoleToFind, traffic),
+        row(&format!("{SCALER}/IsActive"), PathRole, scaled.clone()),
+        row(&format!("{SCALER}/StreamIsActive"), PathRole, scaled.clone()),
+        row(&format!("{SCALER}/GetMetricSpec"), Nothing, scaled),
+        row(&format!("{SCALER}/GetMetrics"), PathRole, metric),
+    ]
+}
