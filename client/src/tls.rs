@@ -190,6 +190,9 @@ mod files {
             TlsError::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             ) => format!("{error}; the server name can be set apart from the address"),
+            TlsError::InconsistentKeys(_) => {
+                "the client's key does not belong to its certificate: name the two files that were made together".into()
+            }
             TlsError::AlertReceived(alert) => return refused_as(&format!("{alert:?}")),
             other => format!("TLS: {other}"),
         })

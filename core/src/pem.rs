@@ -12,7 +12,7 @@ pub fn why_not(name: &str, contents: &[u8], wanted: &str) -> String {
     let kinds = text.split("-----BEGIN ").skip(1).filter_map(|rest| rest.split_once("-----"));
     let kinds: Vec<&str> = kinds.map(|(kind, _)| kind).collect();
     match contents {
-        [] => "is empty".into(),
+        [] => "is empty: write the PEM text into it".into(),
         [0x30, 0x82, _, _, 2, 1, 3, ..] => {
             format!("is PKCS12, and PEM is needed: openssl pkcs12 -nodes -in {name} -out {name}.pem")
         }

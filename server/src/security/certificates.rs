@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_core::id::Timestamp;
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::UnixTime;
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -21,6 +22,7 @@ use super::ClientAuth;
 use super::files::{Contents, Material, TlsError, TlsFiles};
 use super::members::{MemberNames, OnlyMembers, ToMembers};
 use super::meters::CertificateMeters;
+use super::names::Names;
 use crate::environment::Environment;
 
 /// How often the files are read.
@@ -74,6 +76,10 @@ pub struct InForce {
     pub authorities: Option<Arc<RootCertStore>>,
     /// When the member's own certificate ends, in seconds since 1970.
     pub ends: i64,
+    /// When the next certificate of an authority ends; if all have ended, the last.
+    authority_ends: Option<i64>,
+    /// What the member's own certificate says.
+    names: Names,
 }
 
 impl Certificates {
@@ -88,7 +94,7 @@ impl Certificates {
         environment: Environment,
     ) -> Result<Certificates, TlsError> {
         let in_force = build(&files, &uses, files.read()?, environment.wall_clock())?;
-        meters.ends.set(in_force.ends);
+        meters.show(in_force.ends, in_force.authority_ends);
         let shared = Shared {
             files,
             uses,
@@ -108,12 +114,16 @@ impl Certificates {
     /// What an operator must see to: files that cannot be taken, an end that is near.
     pub fn problems(&self) -> Vec<String> {
         let fault = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let left = self.in_force().ends - self.shared.environment.wall_clock().0 / 1000;
-        let end = match left {
-            ..0 => Some("its certificate has expired".to_owned()),
-            0..LATE => Some(format!("its certificate ends in {} hours", left / 3600)),
+        let (in_force, now) = (self.in_force(), self.shared.environment.wall_clock().0 / 1000);
+        let ends = [
+            ("its certificate", Some(in_force.ends)),
+            ("an authority's certificate", in_force.authority_ends),
+        ];
+        let end = ends.into_iter().filter_map(|(what, end)| match end? - now {
+            ..0 => Some(format!("{what} has expired")),
+            left @ 0..LATE => Some(format!("{what} ends in {} hours", left / 3600)),
             _ => None,
-        };
+        });
         let fault = fault.map(|fault| format!("{fault}; the former certificate stays in force"));
         fault.into_iter().chain(end).collect()
     }
@@ -144,9 +154,13 @@ impl Certificates {
         if contents == self.in_force().contents {
             return Ok(());
         }
-        let next =
-            build(&self.shared.files, &self.shared.uses, contents, self.shared.environment.wall_clock())?;
-        self.shared.meters.ends.set(next.ends);
+        let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
+        // One that is not valid yet is taken by a later look.
+        if files.check_time(&self.in_force().names, now).is_ok() {
+            files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
+        }
+        let next = build(files, &self.shared.uses, contents, now)?;
+        self.shared.meters.show(next.ends, next.authority_ends);
         tracing::info!(ends = next.ends, "a new certificate, key or list of authorities is in force");
         *self.shared.in_force.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         Ok(())
@@ -183,6 +197,9 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         (Some(names), Some(authorities)) => {
             let chain = verifier(authorities, &provider, false)?;
             let accepting = OnlyMembers { names: names.clone(), chain };
+            if files.check_time(&material.names, now).is_ok() {
+                warn_if_refused(&accepting, &material.own, files, now);
+            }
             let calling = ToMembers {
                 names: names.clone(),
                 authorities: authorities.clone(),
@@ -197,6 +214,9 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
             Some((server, Arc::new(client)))
         }
     };
+    // Lists of authorities often keep some that ended long ago.
+    let ends = || material.authorities_end.iter().copied();
+    let authority_ends = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
     Ok(InForce {
         grpc: server(&material, &provider, of_clients.clone(), &[b"h2"])?,
         zookeeper: server(&material, &provider, of_clients.clone(), &[])?,
@@ -206,8 +226,21 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         own: material.own.clone(),
         authorities: material.authorities.clone(),
         ends: material.names.valid.1,
+        authority_ends,
+        names: material.names,
         contents,
     })
+}
+
+/// Judges the member's own certificate as members with the same settings will.
+fn warn_if_refused(accepting: &OnlyMembers, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
+    let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
+    if let Err(error) = accepting.verify_client_cert(&own.cert[0], &own.cert[1..], now) {
+        tracing::warn!(
+            "{}: other members will refuse it ({error}): use a member's certificate of an authority in tls_client_ca",
+            files.certificate.display()
+        );
+    }
 }
 
 fn verifier(

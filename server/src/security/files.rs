@@ -80,6 +80,8 @@ pub struct Material {
     pub names: Names,
     /// Who signs for others.
     pub authorities: Option<Arc<RootCertStore>>,
+    /// When the certificates of authorities end, also those behind its own, in seconds since 1970.
+    pub authorities_end: Vec<i64>,
 }
 
 impl TlsFiles {
@@ -119,34 +121,41 @@ impl TlsFiles {
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
             return Err(TlsError::Mismatch { certificate, key, remedy });
         }
+        let end = |certificate: &CertificateDer<'_>| Names::of(certificate).map(|names| names.valid.1);
+        let mut authorities_end: Vec<i64> = own.cert[1..].iter().filter_map(end).collect();
         let authorities = match (&self.authorities, &contents.authorities) {
             (Some(path), Some(pem)) => {
                 let mut roots = RootCertStore::empty();
                 for certificate in certificates(path, pem)? {
+                    authorities_end.extend(end(&certificate));
                     roots.add(certificate).map_err(|error| at(path, error.to_string()))?;
                 }
                 Some(Arc::new(roots))
             }
             _ => None,
         };
-        Ok(Material { own: Arc::new(own), names, authorities })
+        Ok(Material { own: Arc::new(own), names, authorities, authorities_end })
+    }
+
+    /// Refuses a certificate that is out of its time.
+    ///
+    /// # Errors
+    /// Names the file and the remedy.
+    pub fn check_time(&self, names: &Names, now: Timestamp) -> Result<(), TlsError> {
+        let reason = match now.0 / 1000 {
+            now if now > names.valid.1 => "has expired: renew it; the member takes it up by itself",
+            now if now < names.valid.0 => {
+                "is not valid yet: compare this machine's clock with that of its authority"
+            }
+            _ => return Ok(()),
+        };
+        Err(at(&self.certificate, format!("the certificate {reason}")))
     }
 
     /// What others will object to, though the files can be used: a certificate out of its time, a key that others read.
     pub fn complaints(&self, names: &Names, now: Timestamp) -> Vec<String> {
-        let mut found = Vec::new();
-        let now = now.0 / 1000;
-        let certificate = self.certificate.display();
-        if now > names.valid.1 {
-            found.push(format!(
-                "{certificate}: the certificate has expired: renew it; the member takes it up by itself"
-            ));
-        }
-        if now < names.valid.0 {
-            found.push(format!(
-                "{certificate}: the certificate is not valid yet: compare this machine's clock with that of its authority"
-            ));
-        }
+        let mut found: Vec<String> =
+            self.check_time(names, now).err().iter().map(ToString::to_string).collect();
         let mode = std::fs::metadata(&self.key).map_or(0, |metadata| metadata.permissions().mode());
         if mode & 0o004 != 0 {
             let key = self.key.display();
@@ -168,7 +177,9 @@ fn is_mismatch(own: &CertifiedKey) -> bool {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let told = |error: std::io::Error| at(path, error.to_string());
+    let told = |error: std::io::Error| {
+        at(path, format!("{error}: name a PEM file that this member's user can read"))
+    };
     let bytes = std::fs::metadata(path).map_err(told)?.len();
     if bytes > FILE_BYTES_MAX {
         return Err(at(path, format!("has {bytes} bytes, at most {FILE_BYTES_MAX}; is it the right file?")));

@@ -47,7 +47,9 @@ impl Refusals {
 #[derive(Clone, Debug)]
 pub struct CertificateMeters {
     /// When it ends, in seconds since 1970.
-    pub ends: IntGauge,
+    ends: IntGauge,
+    /// The same of its authorities.
+    authority_ends: IntGauge,
     /// 1 while the files hold something that cannot be taken.
     pub is_refused: IntGauge,
 }
@@ -60,10 +62,20 @@ impl CertificateMeters {
                 "quorate_certificate_end_timestamp_seconds",
                 "When this member's certificate ends.",
             )),
+            authority_ends: metrics.add(IntGauge::new(
+                "quorate_authority_end_timestamp_seconds",
+                "When the next certificate of an authority ends; without authorities, the member's own.",
+            )),
             is_refused: metrics.add(IntGauge::new(
                 "quorate_certificate_files_refused",
                 "1 while the certificate's files hold something that cannot be taken, and the former ones stay in force.",
             )),
         }
+    }
+
+    /// Shows when the certificates in force end.
+    pub fn show(&self, ends: i64, authority_ends: Option<i64>) {
+        self.ends.set(ends);
+        self.authority_ends.set(authority_ends.unwrap_or(ends));
     }
 }

@@ -165,12 +165,25 @@ async fn renewed_files_are_taken_up_and_bad_ones_change_nothing() {
     write("own.pem", &next.certificate);
     let error = machine.certificates.look().expect_err("half of a pair").to_string();
     assert!(error.contains("own-key.pem"), "{error}");
+    for (year, why) in [(2000, "has expired"), (4000, "is not valid yet")] {
+        let mut parameters = rcgen::CertificateParams::default();
+        (parameters.not_before, parameters.not_after) =
+            (rcgen::date_time_ymd(year, 1, 1), rcgen::date_time_ymd(year, 2, 1));
+        let key = rcgen::KeyPair::generate().expect("a key");
+        write("own.pem", &parameters.self_signed(&key).expect("a certificate").pem());
+        write("own-key.pem", &key.serialize_pem());
+        let error = machine.certificates.look().expect_err(why).to_string();
+        assert!(error.contains(why), "{error}");
+    }
+    let problems = machine.certificates.problems().join("; ");
+    assert!(problems.contains("an authority's certificate ends in 2"), "{problems}");
     let friend = Machine::new(&old_own, &issue(&old, 2));
     assert!(
         call(&gate, friend.dialer(TlsMode::Required)).await.is_some(),
         "the former certificate is in force"
     );
 
+    write("own.pem", &next.certificate);
     write("own-key.pem", &next.key);
     write("ca.pem", &new_own.certificate);
     machine.certificates.look().expect("a good set");
