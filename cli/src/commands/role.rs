@@ -67,7 +67,8 @@ struct Holder {
     /// reader, operator, admin, or a name of your own.
     #[arg(value_parser = role_name)]
     role: String,
-    /// As ACLs name it: x509:CN=ann, spiffe:spiffe://example.org/ops/*, digest:USER:HASH, ip:10.0.0.0/8.
+    /// As ACLs name it: x509:CN=ann, spiffe:spiffe://example.org/ops/*, digest:USER:HASH, ip:10.0.0.0/8. Of
+    /// digest:USER:PASSWORD only the hash is stored.
     #[arg(value_name = "SCHEME:ID", value_parser = identity)]
     identity: Identity,
 }
@@ -79,8 +80,18 @@ struct Place {
     path: String,
 }
 
+/// Also takes a SPIFFE id without its scheme, and a password in place of its hash: a role must not store that.
 fn identity(text: &str) -> Result<Identity, String> {
-    roles::parse(text).map_err(|error| error.detail)
+    // SHA-1 in base64.
+    let is_hash = |secret: &str| secret.len() == 28 && secret.ends_with('=');
+    let text = match text.split_once(':') {
+        Some(("spiffe", id)) if id.starts_with("//") => format!("spiffe:{text}"),
+        Some(("digest", id)) if id.split_once(':').is_some_and(|(_, secret)| !is_hash(secret)) => {
+            format!("digest:{}", quorate_core::acl::digest_id(id.as_bytes()).unwrap_or_default())
+        }
+        _ => text.into(),
+    };
+    roles::parse(&text).map_err(|error| error.detail)
 }
 
 fn role_name(text: &str) -> Result<String, String> {
@@ -248,4 +259,20 @@ async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec
         }
     }
     Err(Failure::conflict(format!("{path} keeps changing: try again")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn identities_are_taken_as_other_commands_print_and_take_them() {
+        let alice = "digest:alice:aYXlLOpEooaV1cRAvUL1fp9Qt7E=";
+        let web = "spiffe:spiffe://example.org/web";
+        for (typed, stored) in
+            [("digest:alice:secret", alice), (alice, alice), ("spiffe://example.org/web", web), (web, web)]
+        {
+            assert_eq!(Line::Holder(identity(typed).expect(typed)).to_string(), stored);
+        }
+    }
 }
