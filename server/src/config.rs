@@ -671,7 +671,7 @@ fn reachable(address: &str) -> String {
 }
 
 /// Whether only this machine's own processes can connect to `host:port`.
-pub fn is_loopback(address: &str) -> bool {
+fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
 use crate::audit::Audit;
-use crate::config::{Config, ConfigError, Settings, is_loopback};
+use crate::config::{Config, ConfigError, Settings};
 use crate::coordinator::Coordinator;
 use crate::coordinator::expiry::Deadlines;
 use crate::environment::Environment;
@@ -141,6 +141,11 @@ pub fn run(
         tracing::warn!("zoo.cfg: {line}");
     }
     let config = settings.into_config()?;
+    if config.admin_access == AdminAccess::Anyone {
+        tracing::warn!(
+            "every client may change the members and read all data: admin_access = \"roles\" ends that"
+        );
+    }
     drop(entered);
     let outcome = runtime.block_on(async {
         let (ready, _) = oneshot::channel();
@@ -234,11 +239,6 @@ pub async fn serve(
     if let Some((path, _)) = &config.audit_log {
         // Before the member waits for others.
         Audit::check(path).map_err(|source| ServerError::Audit { path: path.clone(), source })?;
-    }
-    if config.admin_access == AdminAccess::Anyone && !is_loopback(&config.client_listen) {
-        tracing::warn!(
-            "every client may change the members and read all data: admin_access = \"roles\" ends that"
-        );
     }
     let mut zookeeper_listeners = Vec::new();
     if let Some(address) = &config.zookeeper_listen {
