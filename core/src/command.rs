@@ -183,15 +183,21 @@ pub enum Operation {
 impl Operation {
     /// The first path that a client's write is about.
     pub fn path(&self) -> Option<&str> {
-        match self {
+        self.paths().next()
+    }
+
+    /// All paths that a client's write names, conditions aside.
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        let (own, parts): (_, &[MultiOperation]) = match self {
             Operation::Create(Create { path, .. })
             | Operation::Delete { path, .. }
             | Operation::DeleteRecursive { path, .. }
             | Operation::SetData { path, .. }
-            | Operation::SetAcl { path, .. } => Some(path),
-            Operation::Multi(operations) => operations.iter().find_map(MultiOperation::written_path),
-            _ => None,
-        }
+            | Operation::SetAcl { path, .. } => (Some(path.as_str()), &[]),
+            Operation::Multi(parts) => (None, parts),
+            _ => (None, &[]),
+        };
+        own.into_iter().chain(parts.iter().filter_map(MultiOperation::written_path))
     }
 
     /// Whether it can make the tree larger: what a full disk refuses first.
@@ -270,7 +276,7 @@ pub enum MultiOperation {
 
 impl MultiOperation {
     /// The path that it writes to; `None` for a condition.
-    pub fn written_path(&self) -> Option<&str> {
+    fn written_path(&self) -> Option<&str> {
         match self {
             MultiOperation::Create(Create { path, .. })
             | MultiOperation::Delete { path, .. }

@@ -13,7 +13,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::acl::{self, AclEntry, Identity, Permissions};
-use crate::command::{MultiOperation, Operation};
+use crate::command::Operation;
 use crate::error::{Error, ErrorKind};
 use crate::path;
 use crate::registry::layout::LINKS;
@@ -144,10 +144,14 @@ pub fn guarded_below(path: &str) -> impl Iterator<Item = &'static str> {
 /// Whether a write may change what [`guards`] names.
 pub fn touches_guarded(operation: &Operation) -> bool {
     match operation {
-        Operation::Multi(parts) => parts.iter().filter_map(MultiOperation::written_path).any(guards),
         Operation::DeleteRecursive { path, .. } => guards(path) || guarded_below(path).next().is_some(),
-        single => single.path().is_some_and(guards),
+        other => other.paths().any(guards),
     }
+}
+
+/// Whether a write may change a quota.
+pub fn touches_quotas(operation: &Operation) -> bool {
+    operation.paths().any(|path| is_within(path, crate::tenants::ROOM))
 }
 
 fn is_within(path: &str, root: &str) -> bool {

@@ -33,7 +33,7 @@ pub struct Limits {
     pub session_write_bytes: usize,
     /// What health checks may connect to.
     pub check_targets: CheckTargets,
-    /// Whether administration needs a role, so that roles need a guard under any rules.
+    /// Whether administration needs a role. Writes to roles, links and quotas then need one under any rules.
     pub needs_roles: bool,
 }
 

@@ -8,7 +8,6 @@ use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
-use quorate_core::roles::Role;
 use quorate_core::rules::Rules;
 use tokio::time::{sleep, timeout};
 
@@ -92,14 +91,9 @@ impl Coordinator {
                 "a new cluster takes roles and links once all its members answer",
             )
         })?;
-        let is_safe = !self.shared.limits.needs_roles
-            || self
-                .shared
-                .local
-                .with_state(|state| state.rules().knows_roles() || state.has_role(identities, Role::Admin));
-        match is_safe {
+        match self.shared.local.with_state(|state| state.rules().knows_roles()) {
             true => Ok(()),
-            false => Err(Error::new(ErrorKind::NoAuth, "only the role admin changes roles and links")),
+            false => self.check_admin(identities, "roles and links"),
         }
     }
 

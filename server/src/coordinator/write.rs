@@ -16,7 +16,7 @@ use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{Command, Operation, Origin, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
-use quorate_core::roles;
+use quorate_core::roles::{self, Role};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
@@ -58,6 +58,18 @@ impl Coordinator {
         if roles::touches_guarded(operation) {
             // Boxed, as it is rare and would enlarge every write's future.
             Box::pin(self.guard_roles(identities)).await?;
+        }
+        if roles::touches_quotas(operation) {
+            self.check_admin(identities, "quotas")?;
+        }
+        Ok(())
+    }
+
+    /// Refuses a caller without the role `admin`, on a member where administration needs a role.
+    pub(super) fn check_admin(&self, identities: &[Identity], changed: &str) -> Result<(), Error> {
+        let is_admin = || self.shared.local.with_state(|state| state.has_role(identities, Role::Admin));
+        if self.shared.limits.needs_roles && !is_admin() {
+            return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin changes {changed}")));
         }
         Ok(())
     }

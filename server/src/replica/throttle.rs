@@ -44,22 +44,33 @@ impl Throttle {
         if command.origin == Origin::House {
             return encoded;
         }
-        let limited =
-            command.operation.path().and_then(|path| deepest(tenants, path, |limits| limits.writes));
-        let Some((path, most)) = limited else { return encoded };
-        let (now, most) = (Instant::now(), most as f64);
-        let (left, since) = self.left.entry(path.into()).or_insert((most, now));
-        *left = (*left + most * (now - *since).as_secs_f64()).min(most);
-        *since = now;
-        if *left >= 1.0 {
-            *left -= 1.0;
+        // A transaction counts once for each quota that it writes below, and for none if one refuses it.
+        let limited: BTreeMap<&str, _> = command
+            .operation
+            .paths()
+            .filter_map(|path| deepest(tenants, path, |limits| limits.writes))
+            .collect();
+        let Some((path, most)) = limited.iter().find(|(path, most)| *self.refill(path, **most as f64) < 1.0)
+        else {
+            for (path, most) in limited {
+                *self.refill(path, most as f64) -= 1.0;
+            }
             return encoded;
-        }
+        };
         let detail = format!("the quota of {path} allows {most} writes a second; retry with backoff");
         command.operation = Operation::Refused(Error::new(ErrorKind::Overloaded, detail));
         let mut refusal = Vec::with_capacity(256);
         command.encode(&mut refusal);
         refusal.into()
+    }
+
+    /// Adds what a path has earned since the last look, and returns how many writes it has left.
+    fn refill(&mut self, path: &str, most: f64) -> &mut f64 {
+        let now = Instant::now();
+        let (left, since) = self.left.entry(path.into()).or_insert((most, now));
+        *left = (*left + most * (now - *since).as_secs_f64()).min(most);
+        *since = now;
+        left
     }
 }
 
@@ -67,6 +78,7 @@ impl Throttle {
 mod tests {
     use std::time::Duration;
 
+    use quorate_core::command::MultiOperation;
     use quorate_core::id::MemberId;
 
     use super::*;
@@ -78,7 +90,11 @@ mod tests {
         let mut throttle = Throttle::new(receiver);
         let mut passed = |path: &str, tries: u32| {
             let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-            let operation = Operation::Delete { path: path.into(), version: -1 };
+            let delete = |path: &str| MultiOperation::Delete { path: path.into(), version: -1 };
+            let operation = match path.contains(' ') {
+                true => Operation::Multi(path.split(' ').map(delete).collect()),
+                false => Operation::Delete { path: path.into(), version: -1 },
+            };
             let mut encoded = Vec::new();
             Command { origin, identities: Vec::new(), operation }.encode(&mut encoded);
             let encoded = Bytes::from(encoded);
@@ -90,5 +106,7 @@ mod tests {
         assert_eq!(passed("/a", 100), 5);
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(passed("/a", 100), 10);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(passed("/other /a/b /a/c", 100), 10, "a transaction counts once, wherever it begins");
     }
 }
