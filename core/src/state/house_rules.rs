@@ -22,6 +22,11 @@ pub fn published_version(text: &[u8]) -> Option<u64> {
 }
 
 impl State {
+    /// The text of `/zookeeper/config`, for the cluster's own use: neither its ACL nor a role hides it.
+    pub fn published_members(&self) -> String {
+        String::from_utf8_lossy(self.tree.data_ref(CONFIG).unwrap_or_default()).into_owned()
+    }
+
     /// Whether a TTL or container node still is what the leader judged. Its clock is not judged
     /// again: deadlines run on the leader's monotonic clock, which no stamp can show.
     pub(super) fn is_expired(&self, path: &str, czxid: Zxid, mzxid: Zxid, pzxid: Zxid) -> bool {

@@ -24,6 +24,8 @@ impl State {
     /// Whether roles leave these identities one of the `wanted` permissions on a path. The node's ACL is another matter.
     fn roles_permit_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
         !self.cluster.rules.knows_roles() || self.access.permits(path, wanted, identities)
+            // An admin who has closed `/` must be able to open it again.
+            || roles::guards(path) && self.has_role(identities, Role::Admin)
     }
 
     /// Whether roles let these identities see what is at a path. Only operators see the roles themselves, which may hold

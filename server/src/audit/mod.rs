@@ -46,6 +46,9 @@ struct Entry<'a> {
     /// What a transaction consists of.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     operations: Vec<Part<'a>>,
+    /// Whom a change of the members is about.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    members: Vec<u64>,
     /// `done`, or why not.
     outcome: String,
 }
@@ -125,16 +128,39 @@ impl Audit {
             ..Entry::default()
         });
     }
+
+    /// Notes how a change of these members ended.
+    pub fn members_changed(
+        &self,
+        what: &'static str,
+        identities: &[Identity],
+        members: Vec<u64>,
+        refusal: Option<&Error>,
+    ) {
+        self.writer.write(&Entry {
+            time_ms: self.environment.wall_clock().0,
+            who: names(identities),
+            what,
+            members,
+            outcome: outcome(refusal),
+            ..Entry::default()
+        });
+    }
 }
 
 impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
-        // All others took effect before, or not yet.
-        let Answer::Reply(reply) = &applied.answer else { return };
-        if let Some(entry) = entry(command, &reply.result.as_ref().err(), state.time())
+        let (zxid, refusal) = match (&applied.answer, &command.operation) {
+            (Answer::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
+            // Refused for now, by a quota for example: that is no transaction.
+            (Answer::Stale(error), Operation::Refused(_)) => (None, Some(error)),
+            // All others took effect before, or not yet.
+            _ => return,
+        };
+        if let Some(entry) = entry(command, &refusal, state.time())
             && !self.has(index)
         {
-            self.writer.write(&Entry { zxid: Some(reply.zxid.0), index: Some(index), ..entry });
+            self.writer.write(&Entry { zxid, index: Some(index), ..entry });
         }
     }
 

@@ -17,13 +17,11 @@ use std::time::Duration;
 
 use quorate_core::command::Operation;
 use quorate_core::error::Error;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
 use quorate_core::state::published_version;
 use tokio::time::sleep;
 
 use super::Coordinator;
-use crate::replica::membership::{PUBLISHED, used_ids};
+use crate::replica::membership::used_ids;
 
 /// How often the leader compares.
 const LOOK: Duration = Duration::from_millis(500);
@@ -46,11 +44,7 @@ impl Coordinator {
     }
 
     fn published(&self) -> String {
-        let read = ReadRequest::Get { path: PUBLISHED.into(), watch: None };
-        match self.shared.local.read(&[], &read).result {
-            Ok(ReadResult::Data { data: Some(data), .. }) => String::from_utf8_lossy(&data).into_owned(),
-            _ => String::new(),
-        }
+        self.shared.local.with_state(|state| state.published_members())
     }
 
     /// Publishes the membership now, with the given addresses for ZooKeeper clients.

@@ -44,6 +44,26 @@ impl Administration {
         judged
     }
 
+    /// Runs a change of these members for a caller who is an admin, and notes how it ended.
+    ///
+    /// # Errors
+    /// `NoAuth`, or those of the change.
+    pub async fn change_members<T>(
+        &self,
+        coordinator: &Coordinator,
+        what: &'static str,
+        identities: &[Identity],
+        members: Vec<u64>,
+        change: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.admit(coordinator, what, identities, Role::Admin).await?;
+        let changed = change.await;
+        if let Some(audit) = &self.audit {
+            audit.members_changed(what, identities, members, changed.as_ref().err());
+        }
+        changed
+    }
+
     async fn judge(
         &self,
         coordinator: &Coordinator,

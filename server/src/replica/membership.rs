@@ -11,8 +11,6 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
@@ -304,11 +302,7 @@ impl Inner {
 
     /// Every id that was ever a member's, as published in the tree.
     fn ids_used(&self) -> BTreeSet<u64> {
-        let read = ReadRequest::Get { path: PUBLISHED.into(), watch: None };
-        match self.local.read(&[], &read).result {
-            Ok(ReadResult::Data { data: Some(data), .. }) => used_ids(&String::from_utf8_lossy(&data)),
-            _ => BTreeSet::new(),
-        }
+        used_ids(&self.local.with_state(|state| state.published_members()))
     }
 
     async fn add_learner(&self, member: u64, address: MemberAddress) -> Result<(), Error> {

@@ -4,7 +4,7 @@ use quorate_authority::{Authority, Owner, Pair};
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{
-    Acl, AclEntry, CreateMode, CreateRequest, GetRequest, ListSessionsRequest, SetRequest,
+    self, Acl, AclEntry, CreateMode, CreateRequest, GetRequest, ListSessionsRequest, SetRequest,
 };
 use quorate_server::config::Settings;
 use quorate_server::environment::Environment;
@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
+use crate::rights_table::message;
 use crate::support::PATIENCE;
 
 /// In the order of what they may.
@@ -61,6 +62,7 @@ pub async fn start() -> Member {
         tls_key: Some(write("own-key.pem", &own.key)),
         tls_client_ca: Some(write("ca.pem", &believed.certificate)),
         admin_access: Some(AdminAccess::Roles),
+        audit_log: Some(folder.path().join("audit.log")),
         disk_reserve_mb: Some(1),
         ..Settings::default()
     };
@@ -99,6 +101,17 @@ impl Member {
         ZnodesClient::new(endpoint.connect().await.expect("connected"))
     }
 
+    /// Waits until the audit log has this text.
+    async fn wait_for_audit(&self, text: &str) {
+        let audit = || std::fs::read_to_string(self.folder.path().join("audit.log")).expect("a file");
+        let noted = async {
+            while !audit().contains(text) {
+                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            }
+        };
+        timeout(PATIENCE, noted).await.unwrap_or_else(|_| panic!("no {text} in {}", audit()));
+    }
+
     /// Gives roles.
     pub async fn grant(&self) {
         let mut root = self.root().await;
@@ -131,6 +144,33 @@ async fn no_client_makes_itself_admin_of_a_new_cluster() {
     client.create(create("/quorate", "")).await.expect("it is open");
     let refused = client.create(create("/quorate/roles", "")).await.expect_err("only an admin writes there");
     assert_eq!(refused.code(), Code::PermissionDenied);
+}
+
+#[tokio::test]
+async fn members_change_and_are_noted_while_a_role_closes_the_whole_tree() {
+    let member = start().await;
+    member.grant().await;
+    member.root().await.create(create("/quorate/roles/apps", "cdrw /")).await.expect("created");
+    let mut admin = ClusterClient::new(member.channel_of("admin").await);
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = silent.local_addr().expect("an address").to_string();
+    let add = message!(AddLearnerRequest, id: 2_u64, peer_address: &address, client_address: &address);
+    admin.add_learner(add.clone()).await.expect("added");
+    admin.remove_member(message!(RemoveMemberRequest, id: 2_u64)).await.expect("removed");
+    admin.add_learner(add).await.expect_err("its id is spent");
+    member.wait_for_audit(r#""what":"remove_member","members":[2],"outcome":"done""#).await;
+    member.wait_for_audit(r#""what":"add_learner","members":[2],"outcome":"BadArguments""#).await;
+}
+
+#[tokio::test]
+async fn only_an_admin_changes_quotas() {
+    let member = start().await;
+    member.grant().await;
+    for (who, expected) in [("operator", Some(Code::PermissionDenied)), ("admin", None)] {
+        let created =
+            ZnodesClient::new(member.channel_of(who).await).create(create("/zookeeper/quota/a", "")).await;
+        assert_eq!(created.err().map(|status| status.code()), expected, "{who}");
+    }
 }
 
 /// A right that is taken away ends at once, on connections that are open, too. And names and passwords work where

@@ -15,7 +15,7 @@ use quorate_core::rules;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{Callers, caller_of, credentials_in, refused};
+use super::caller::{Callers, refused};
 use crate::coordinator::Coordinator;
 use crate::coordinator::backup::{LogPart, Reach};
 use crate::coordinator::digests::{self, MemberDigest};
@@ -41,19 +41,25 @@ impl ClusterDoor {
 
     /// Lets a caller in who has the role, and gives its message.
     async fn admit<M>(&self, what: &'static str, request: Request<M>, role: Role) -> Result<M, Status> {
-        let (request, identities) = {
-            let proofs = credentials_in(request.metadata()).map_err(refused)?;
-            let identities = self.callers.identities(&caller_of(&request), &proofs).map_err(refused)?;
-            (request.into_inner(), identities)
-        };
+        let (request, identities) = self.callers.open(request, |_| &[])?;
         let coordinator = &self.callers.coordinator;
         self.administration.admit(coordinator, what, &identities, role).await.map_err(refused)?;
         Ok(request)
     }
 
-    async fn change(&self, change: MembershipChange) -> Result<Response<v1::MembershipResponse>, Status> {
-        let replica = self.callers.coordinator.replica();
-        replica.change_membership(change).await.map_err(refused)?;
+    /// Runs a change of these members for a caller who may, and answers with all members.
+    async fn change(
+        &self,
+        what: &'static str,
+        identities: &[Identity],
+        members: Vec<u64>,
+        change: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let coordinator = &self.callers.coordinator;
+        self.administration
+            .change_members(coordinator, what, identities, members, change)
+            .await
+            .map_err(refused)?;
         Ok(Response::new(v1::MembershipResponse { members: self.members() }))
     }
 
@@ -137,41 +143,54 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::AddLearnerRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let message = self.admit("add_learner", request, Role::Admin).await?;
-        let address = address(message.id, message.peer_address, message.client_address).map_err(refused)?;
-        self.change(MembershipChange::AddLearner { member: message.id, address }).await
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let member = message.id;
+        let change = async {
+            let address = address(member, message.peer_address, message.client_address)?;
+            self.callers
+                .coordinator
+                .replica()
+                .change_membership(MembershipChange::AddLearner { member, address })
+                .await
+        };
+        self.change("add_learner", &identities, vec![member], change).await
     }
 
     async fn promote(
         &self,
         request: Request<v1::PromoteRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let member = self.admit("promote", request, Role::Admin).await?.id;
-        self.change(MembershipChange::Promote { member }).await
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let replica = self.callers.coordinator.replica();
+        let change = replica.change_membership(MembershipChange::Promote { member: message.id });
+        self.change("promote", &identities, vec![message.id], change).await
     }
 
     async fn remove_member(
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let member = self.admit("remove_member", request, Role::Admin).await?.id;
-        self.change(MembershipChange::Remove { member }).await
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let replica = self.callers.coordinator.replica();
+        let change = replica.change_membership(MembershipChange::Remove { member: message.id });
+        self.change("remove_member", &identities, vec![message.id], change).await
     }
 
     async fn replace_member(
         &self,
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let message = self.admit("replace_member", request, Role::Admin).await?;
-        let address =
-            address(message.new_id, message.peer_address, message.client_address).map_err(refused)?;
+        let (message, identities) = self.callers.open(request, |_| &[])?;
         let (lost, member) = (message.old_id, message.new_id);
-        if !message.even_if_healthy {
-            return self.change(MembershipChange::Replace { lost, member, address }).await;
-        }
         let replica = self.callers.coordinator.replica();
-        replica.replace_healthy(lost, member, address).await.map_err(refused)?;
-        Ok(Response::new(v1::MembershipResponse { members: self.members() }))
+        let change = async {
+            let address = address(member, message.peer_address, message.client_address)?;
+            match message.even_if_healthy {
+                true => replica.replace_healthy(lost, member, address).await,
+                false => replica.change_membership(MembershipChange::Replace { lost, member, address }).await,
+            }
+        };
+        self.change("replace_member", &identities, vec![lost, member], change).await
     }
 
     async fn upgrade(

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use quorate_core::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{State, published_version};
 use tokio::time::timeout;
@@ -51,15 +50,28 @@ pub async fn change(door: &Door, identities: &[Identity], asked: &MembersAsked) 
     if !door.may_reconfigure {
         return Err(Error::new(ErrorKind::ReconfigDisabled, "zookeeper_reconfig is off"));
     }
-    let published = published(door);
+    let published = door.coordinator.local().with_state(State::published_members);
     let version = published_version(published.as_bytes()).and_then(|version| i64::try_from(version).ok());
     if asked.version != -1 && Some(asked.version) != version {
         return Err(Error::new(ErrorKind::BadVersion, "the members have changed since"));
     }
-    let replica = door.coordinator.replica();
-    let members = replica.members();
+    let members = door.coordinator.replica().members();
     let (joining, leaving) = plan(asked, &members)?;
-    check_right(door, identities)?;
+    let ids = joining.keys().chain(&leaving).copied().collect();
+    let change = async {
+        check_right(door, identities)?;
+        carry_out(door, &members, joining, leaving).await
+    };
+    door.administration.change_members(&door.coordinator, "reconfig", identities, ids, change).await
+}
+
+async fn carry_out(
+    door: &Door,
+    members: &[Member],
+    joining: BTreeMap<u64, Joining>,
+    leaving: BTreeSet<u64>,
+) -> Result<(), Error> {
+    let replica = door.coordinator.replica();
     // Afterwards it would be too late: an id that was in the membership once is used up.
     for (id, server) in &joining {
         if server.votes
@@ -117,13 +129,6 @@ pub async fn change(door: &Door, identities: &[Identity], asked: &MembersAsked) 
 /// Returns the read whose answer is also that of reconfig.
 pub fn configuration() -> ReadRequest {
     ReadRequest::Get { path: PUBLISHED.into(), watch: None }
-}
-
-fn published(door: &Door) -> String {
-    match door.coordinator.local().read(&[], &configuration()).result {
-        Ok(ReadResult::Data { data: Some(data), .. }) => String::from_utf8_lossy(&data).into_owned(),
-        _ => String::new(),
-    }
 }
 
 fn check_right(door: &Door, identities: &[Identity]) -> Result<(), Error> {
