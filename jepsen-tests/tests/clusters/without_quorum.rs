@@ -44,7 +44,8 @@ fn each_command_says_at_once_that_there_is_no_quorum() -> Result<(), Failure> {
         assert!(!said.contains("leads"), "nobody leads: {said}");
         // A state is said once, not ten times a second.
         let log = std::fs::read_to_string(&cluster.member(left).log)?;
-        let warnings: Vec<&str> = log.lines().filter(|line| line.contains(" WARN ")).collect();
+        let (_, since_start) = log.split_once("member runs").expect("it has started");
+        let warnings: Vec<&str> = since_start.lines().filter(|line| line.contains(" WARN ")).collect();
         assert!(matches!(warnings[..], [only] if only.contains("no quorum")), "{warnings:#?}");
         Ok(())
     })
