@@ -18,7 +18,7 @@ use tokio::sync::{oneshot, watch};
 use crate::audit::Audit;
 use crate::config::{Config, ConfigError, Settings};
 use crate::coordinator::Coordinator;
-use crate::coordinator::expiry::Deadlines;
+use crate::coordinator::deadlines::Deadlines;
 use crate::environment::Environment;
 use crate::frontends::administration::Administration;
 use crate::frontends::arrivals::{Arrivals, Reception};

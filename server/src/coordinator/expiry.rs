@@ -9,22 +9,20 @@
 //!   longer than its TTL, never shorter.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{CloseReason, Operation};
-use quorate_core::id::{AttachEpoch, SessionId, Zxid};
-use quorate_core::state::{Expirable, ExpirableNode, SessionView};
+use quorate_core::id::Zxid;
+use quorate_core::state::{Expirable, ExpirableNode};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Coordinator;
-use crate::replica::SessionTouches;
+use super::calm::Calm;
+use super::deadlines::Ending;
 
 /// How often sessions are checked. An expiry is at most this late.
 const SESSION_TICK: Duration = Duration::from_millis(200);
-/// A session's end that has not applied, perhaps for want of a quorum, is proposed again after this time.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 /// A leader that gets no answer from a quorum within this time has lost it. Then no session may be ended.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
@@ -39,90 +37,11 @@ const CONTAINER_UNUSED: Duration = Duration::from_secs(300);
 /// Most containers, and most TTL nodes, removed in one check, so that they do not fill the queue.
 const NODES_A_LOOK: usize = 3_000;
 
-/// When each session will have been silent for its timeout. Meaningful on the leader only.
-#[derive(Debug, Default)]
-pub struct Deadlines {
-    heard: Mutex<BTreeMap<SessionId, Heard>>,
-}
-
-/// What the leader knows of a session.
-#[derive(Clone, Copy, Debug)]
-struct Heard {
-    epoch: AttachEpoch,
-    since: Instant,
-    /// When its end was last proposed. Later heartbeats come too late.
-    ending: Option<Instant>,
-}
-
-impl SessionTouches for Deadlines {
-    fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)> {
-        let now = Instant::now();
-        let mut heard = self.lock();
-        let mut ending = Vec::new();
-        for (session, epoch) in sessions {
-            // Only a session that is already counted: others start with a full timeout anyway.
-            if let Some(entry) = heard.get_mut(session)
-                && entry.epoch <= *epoch
-            {
-                if entry.ending.is_some() && entry.epoch == *epoch {
-                    ending.push((*session, *epoch));
-                } else {
-                    *entry = Heard { epoch: *epoch, since: now, ending: None };
-                }
-            }
-        }
-        ending
-    }
-
-    fn silence(&self, session: SessionId) -> Option<Duration> {
-        self.lock().get(&session).map(|heard| heard.since.elapsed())
-    }
-}
-
-impl Deadlines {
-    /// Returns the sessions that have been silent for their timeout, except those whose end was just
-    /// proposed. Forgets all sessions that are not in the list.
-    fn silent(heard: &mut BTreeMap<SessionId, Heard>, sessions: &[SessionView]) -> Vec<SessionId> {
-        let now = Instant::now();
-        let mut still = BTreeMap::new();
-        let mut silent = Vec::new();
-        for session in sessions {
-            let timeout = Duration::from_millis(u64::from(session.timeout_ms));
-            let entry = match heard.get(&session.session) {
-                Some(known) if known.epoch >= session.epoch => *known,
-                _ if is_broken(Break::NewLeaderExpiresAll) => {
-                    let since = now.checked_sub(2 * timeout).unwrap_or(now);
-                    Heard { epoch: session.epoch, since, ending: None }
-                }
-                _ => Heard { epoch: session.epoch, since: now, ending: None },
-            };
-            let timeout = if is_broken(Break::HalfTheTimeout) { timeout / 2 } else { timeout };
-            if now.duration_since(entry.since) > timeout
-                && entry.ending.is_none_or(|at| now.duration_since(at) >= PROPOSE_AGAIN)
-            {
-                silent.push(session.session);
-            }
-            still.insert(session.session, entry);
-        }
-        *heard = still;
-        silent
-    }
-
-    /// Starts all timers again, in the same term. Sessions whose end was already proposed may still end, so
-    /// their heartbeats stay unanswered.
-    fn restart(&self) {
-        self.lock().retain(|_, entry| entry.ending.is_some());
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<SessionId, Heard>> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 /// Since when each TTL and container node has been as it is, as far as this member has seen.
 #[derive(Debug, Default)]
 struct NodeAges {
     seen: BTreeMap<String, Seen>,
+    calm: Calm,
 }
 
 /// A node as this member first saw it since its last change.
@@ -133,8 +52,17 @@ struct Seen {
 }
 
 impl NodeAges {
-    /// Notes the nodes that there are now; which of them may go.
-    fn look(&mut self, nodes: Vec<ExpirableNode>, now: Instant) -> Vec<ExpirableNode> {
+    /// Notes the nodes that the state of this log index has; which of them may go.
+    fn look(
+        &mut self,
+        index: u64,
+        nodes: impl IntoIterator<Item = ExpirableNode>,
+        now: Instant,
+    ) -> Vec<ExpirableNode> {
+        if self.calm.lasts(index, now) {
+            return Vec::new();
+        }
+        self.calm = Calm::at(index);
         let mut still = BTreeMap::new();
         let mut due = Vec::new();
         for node in nodes {
@@ -143,12 +71,17 @@ impl NodeAges {
                 Some(seen) if seen.changed == changed => seen.since,
                 _ => now,
             };
-            let age = now.duration_since(since);
-            let is_over = match node.kind {
-                Expirable::Ttl { ttl_ms } => age > Duration::from_millis(ttl_ms.max(0) as u64),
-                Expirable::Container { ever_used } => ever_used || age > CONTAINER_UNUSED,
+            let last_moment = match node.kind {
+                _ if !node.childless => None,
+                Expirable::Ttl { ttl_ms } => since.checked_add(Duration::from_millis(ttl_ms.max(0) as u64)),
+                Expirable::Container { ever_used: false } => Some(since + CONTAINER_UNUSED),
+                Expirable::Container { ever_used: true } => Some(now),
             };
-            if is_over && node.childless {
+            if let Some(moment) = last_moment {
+                self.calm.end_by(moment);
+            }
+            let is_used = matches!(node.kind, Expirable::Container { ever_used: true });
+            if last_moment.is_some_and(|moment| is_used || now > moment) {
                 still.insert(node.path.clone(), Seen { changed, since });
                 due.push(node);
             } else {
@@ -187,7 +120,7 @@ impl Coordinator {
                 }
                 term_served = Some(current.term);
                 if !is_broken(Break::OldDeadlines) {
-                    self.shared.deadlines.lock().clear();
+                    self.shared.deadlines.clear();
                 }
                 nodes_next = Instant::now();
             } else {
@@ -198,8 +131,10 @@ impl Coordinator {
                 continue;
             }
             nodes_next = now + if leads { TTL_TICK } else { FOLLOWER_TICK };
-            let nodes = self.shared.local.with_state(|state| state.expirable_nodes().collect());
-            let due = ages.look(nodes, now);
+            let due = self
+                .shared
+                .local
+                .with_applied_state(|index, state| ages.look(index, state.expirable_nodes(), now));
             if leads {
                 let with_containers = now >= containers_next;
                 let is_done = self.expire_nodes(current.term, due, with_containers).await;
@@ -212,37 +147,25 @@ impl Coordinator {
 
     /// Ends the sessions that were silent for their timeout, if a quorum answers now.
     async fn expire_sessions(&self, term: u64) {
-        let sessions = || -> Vec<_> { self.shared.local.with_state(|state| state.sessions().collect()) };
-        let before = sessions();
-        if Deadlines::silent(&mut self.shared.deadlines.lock(), &before).is_empty() {
+        let (local, deadlines) = (&self.shared.local, &self.shared.deadlines);
+        if !local.with_applied_state(|index, state| deadlines.any_silent(index, state.sessions())) {
             return;
         }
         if !self.has_quorum().await {
             // Heartbeats could not reach this leader, so all sessions get their full timeout again.
             if self.shared.replica.read_barrier().await.is_ok() {
-                self.shared.deadlines.restart();
+                deadlines.restart();
             }
             return;
         }
         // Heartbeats that waited for the same quorum arrive now, some batches later.
         sleep(SESSION_TICK).await;
-        let mut due = Vec::new();
-        {
-            let now = Instant::now();
-            let sessions = sessions();
-            let mut heard = self.shared.deadlines.lock();
-            for session in Deadlines::silent(&mut heard, &sessions) {
-                let Some(entry) = heard.get_mut(&session) else { continue };
-                if entry.ending.is_none() {
-                    tracing::info!(%session, "session was silent for its timeout; ending it");
-                    self.shared.metrics.sessions_expired.inc();
-                }
-                // Noted before it is proposed: from here on no heartbeat of it is answered.
-                entry.ending = Some(now);
-                due.push((session, entry.epoch));
-            }
+        let endings = local.with_applied_state(|index, state| deadlines.end_silent(index, state.sessions()));
+        for Ending { session, .. } in endings.iter().filter(|ending| ending.is_new) {
+            tracing::info!(%session, "session was silent for its timeout; ending it");
+            self.shared.metrics.sessions_expired.inc();
         }
-        for (session, epoch) in due {
+        for Ending { session, epoch, .. } in endings {
             let reason = CloseReason::Expired { epoch };
             if self.propose_for_house(term, Operation::CloseSession { session, reason }).is_err() {
                 return; // overloaded: they are proposed again
@@ -285,8 +208,6 @@ impl Coordinator {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::id::{MemberId, WriteNumber};
-
     use super::*;
 
     const TTL: Duration = Duration::from_secs(10);
@@ -306,13 +227,13 @@ mod tests {
         let (mut ages, begin) = (NodeAges::default(), Instant::now());
         let grain = Duration::from_millis(1);
         // Whatever its time says, and the log's: both come from clocks.
-        assert!(ages.look(with_ttl(1), begin).is_empty());
-        assert!(ages.look(with_ttl(1), begin + TTL).is_empty());
-        assert_eq!(ages.look(with_ttl(1), begin + TTL + grain), with_ttl(1));
-        assert!(ages.look(with_ttl(2), begin + TTL + grain).is_empty(), "changed");
-        assert_eq!(ages.look(with_ttl(2), begin + 2 * (TTL + grain)), with_ttl(2));
-        ages.look(Vec::new(), begin + 3 * TTL);
-        assert!(ages.look(with_ttl(2), begin + 3 * TTL).is_empty(), "new here");
+        assert!(ages.look(1, with_ttl(1), begin).is_empty());
+        assert!(ages.look(1, with_ttl(1), begin + TTL).is_empty());
+        assert_eq!(ages.look(1, with_ttl(1), begin + TTL + grain), with_ttl(1));
+        assert!(ages.look(2, with_ttl(2), begin + TTL + grain).is_empty(), "changed");
+        assert_eq!(ages.look(2, with_ttl(2), begin + 2 * (TTL + grain)), with_ttl(2));
+        ages.look(3, Vec::new(), begin + 3 * TTL);
+        assert!(ages.look(4, with_ttl(2), begin + 3 * TTL).is_empty(), "new here");
     }
 
     #[tokio::test(start_paused = true)]
@@ -320,39 +241,19 @@ mod tests {
         let (mut ages, begin) = (NodeAges::default(), Instant::now());
         let container = |ever_used| vec![node("/container", 1, Expirable::Container { ever_used })];
         let soon = begin + Duration::from_secs(1);
-        assert!(ages.look(container(false), begin).is_empty());
-        assert!(ages.look(container(false), begin + CONTAINER_UNUSED).is_empty());
-        assert_eq!(ages.look(container(true), soon), container(true));
-        assert_eq!(ages.look(container(false), soon + CONTAINER_UNUSED).len(), 1);
-    }
-
-    fn session() -> SessionView {
-        SessionView {
-            session: SessionId(1),
-            member: MemberId(1),
-            epoch: AttachEpoch(1),
-            timeout_ms: 10_000,
-            last_applied: WriteNumber(0),
-            ephemerals: 0,
-        }
+        assert!(ages.look(1, container(false), begin).is_empty());
+        assert!(ages.look(1, container(false), begin + CONTAINER_UNUSED).is_empty());
+        assert_eq!(ages.look(2, container(true), soon), container(true));
+        assert_eq!(ages.look(3, container(false), soon + CONTAINER_UNUSED).len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn behind_a_lost_quorum_a_session_has_its_whole_time_again_unless_its_end_may_come() {
-        let deadlines = Deadlines::default();
-        let silent = || !Deadlines::silent(&mut deadlines.lock(), &[session()]).is_empty();
-        assert!(!silent());
-        sleep(Duration::from_secs(11)).await;
-        assert!(silent());
-        deadlines.restart();
-        assert!(!silent());
-        sleep(Duration::from_secs(11)).await;
-        assert!(silent());
-
-        let now = Instant::now();
-        deadlines.lock().values_mut().for_each(|entry| entry.ending = Some(now));
-        deadlines.restart();
-        let heard = (SessionId(1), AttachEpoch(1));
-        assert_eq!(deadlines.touch(&[heard]), [heard], "its heartbeat is not answered");
+    async fn nodes_are_not_looked_through_while_nothing_changes_or_is_due() {
+        let (mut ages, begin) = (NodeAges::default(), Instant::now());
+        let forever = node("/forever", 1, Expirable::Ttl { ttl_ms: i64::MAX });
+        ages.look(1, [with_ttl(1), vec![forever]].concat(), begin);
+        let mut unread = with_ttl(1).into_iter();
+        assert!(ages.look(1, &mut unread, begin + TTL / 2).is_empty());
+        assert_eq!(unread.len(), 1);
     }
 }

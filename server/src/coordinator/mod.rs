@@ -4,7 +4,8 @@
 //! - [`write`](mod@write): turns a request into a command and keeps it until it has applied here;
 //! - [`read`]: waits until this member's state is fresh enough;
 //! - [`heartbeat`]: gathers heartbeats and passes them to the leader;
-//! - [`expiry`]: the leader's timers, which end sessions and remove nodes through the log;
+//! - [`expiry`]: the leader's timers, which end sessions and remove nodes through the log; [`deadlines`]: which
+//!   sessions are silent;
 //! - [`directory`]: the registry on this member; [`registrar`]: registers and removes instances; [`reports`]:
 //!   what instances report of themselves; [`checks`]: the leader's health checks;
 //! - [`links`]: services of other clusters;
@@ -17,8 +18,10 @@
 
 pub mod auth;
 pub mod backup;
+mod calm;
 pub mod checks;
 pub mod connection;
+pub mod deadlines;
 pub mod demand;
 pub mod digests;
 pub mod directory;
@@ -43,7 +46,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate_core::id::MemberId;
 use tokio::sync::{Semaphore, watch};
 
-use crate::coordinator::expiry::Deadlines;
+use crate::coordinator::deadlines::Deadlines;
 use crate::coordinator::heartbeat::Heartbeats;
 use crate::limits::Limits;
 use crate::local_state::LocalState;

@@ -26,7 +26,8 @@ use crate::sessions::outbox::{OutboxReader, Outgoing, outbox};
 const LIST_MESSAGE: usize = 1000;
 /// and bytes of their names and data: gRPC clients take 4 MiB unless told otherwise.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
-/// A quiet watch says this often how far it has come.
+/// A quiet watch says this often how far it has come, even if that is no further: `quorate watch` takes silence for
+/// a member that is gone.
 const QUIET: Duration = Duration::from_secs(1);
 /// Events taken at once.
 const EVENTS: usize = 256;
