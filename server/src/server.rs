@@ -348,13 +348,8 @@ pub async fn serve(
             clients.next_server()
         }
     };
-    let grpc = grpc::serve(
-        callers,
-        coordinator.clone(),
-        config.authenticator.clone(),
-        administration.clone(),
-        is_stopping,
-    );
+    let grpc =
+        grpc::serve(callers, coordinator.clone(), config.authenticator.clone(), administration.clone());
     let door = zookeeper::Door::new(
         coordinator.clone(),
         config.authenticator.clone(),
@@ -372,6 +367,7 @@ pub async fn serve(
     }
     let guard = coordinator.clone().run_room_guard(config.data_dir.clone(), config.disk_reserve_bytes);
     tasks.push(TaskGuard::spawn("room guard", guard));
+    tasks.push(TaskGuard::spawn("readiness", coordinator.clone().run_readiness(is_stopping)));
     tasks.push(TaskGuard::spawn("sight", coordinator.clone().run_sight()));
     let targets = config.limits.check_targets.clone();
     let checks = coordinator.clone().run_checks(Arc::new(grpc::prober::NetworkProber::new(targets)));

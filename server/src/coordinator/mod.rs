@@ -2,7 +2,7 @@
 //!
 //! - [`connection`]: opens and resumes sessions, and serves a session's requests in order;
 //! - [`write`](mod@write): turns a request into a command and keeps it until it has applied here;
-//! - [`read`]: waits until this member's state is fresh enough;
+//! - [`read`]: waits until this member's state is fresh enough; [`readiness`]: whether it can serve;
 //! - [`heartbeat`]: gathers heartbeats and passes them to the leader;
 //! - [`expiry`]: the leader's timers, which end sessions and remove nodes through the log; [`deadlines`]: which
 //!   sessions are silent;
@@ -33,6 +33,7 @@ pub mod locks;
 pub mod operators;
 pub mod publication;
 pub mod read;
+pub mod readiness;
 pub mod registrar;
 pub mod reports;
 pub mod room_guard;
@@ -72,6 +73,8 @@ struct Shared {
     directory: directory::Directory,
     damper: registrar::Damper,
     reports: reports::Reports,
+    /// Whether this member could serve at the last look.
+    is_ready: watch::Sender<bool>,
     /// The members at the last look around.
     seen: watch::Sender<Arc<sight::Seen>>,
     /// Allows one long read of the tree at a time.
@@ -105,6 +108,7 @@ impl Coordinator {
             directory: Default::default(),
             damper: Default::default(),
             reports: Default::default(),
+            is_ready: watch::Sender::new(false),
             seen: watch::Sender::default(),
             long_read: Semaphore::new(1),
             ticket: AtomicU64::new(first_ticket),

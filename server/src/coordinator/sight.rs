@@ -95,9 +95,10 @@ impl Coordinator {
         let replica = &self.shared.replica;
         let mut known: BTreeSet<String> = BTreeSet::new();
         let mut checkpoint = None;
+        // A first look before there is a leader would show for seconds a cluster without one.
+        let _ = self.wait_ready().await;
         loop {
-            let (ready, peers) = tokio::join!(self.wait_ready(), replica.ask_peers());
-            self.shared.metrics.gauges.has_leader.set(ready.is_ok().into());
+            let peers = replica.ask_peers().await;
             let members = replica.members();
             let voters = members.iter().filter(|member| member.is_voter).count();
             meters.members.with_label_values(&["voter"]).set(voters as i64);

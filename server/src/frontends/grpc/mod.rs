@@ -39,7 +39,6 @@ use quorate_proto::quorate::peer::v1::peer_server::PeerServer;
 use quorate_proto::v1;
 use quorate_proto::xds::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
 use tokio::sync::watch;
-use tokio::time::sleep;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -56,7 +55,6 @@ use crate::frontends::scaler::ScalerDoor;
 use crate::frontends::xds::XdsDoor;
 use crate::replica::peer_listener::PeerListener;
 use crate::security::socket::Socket;
-use crate::state_log::StateLog;
 use crate::tasks::TaskGuard;
 
 /// Most bytes of a client's message: the largest request, with room for its frame.
@@ -68,10 +66,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const GIVEN_UP_MAX: usize = 4096;
 /// Streams that one connection may have open.
 const STREAMS_MAX: u32 = 4096;
-/// How often it is looked whether this member can still serve.
-const HEALTH_LOOK: Duration = Duration::from_secs(1);
-/// How soon it is looked again whether it can serve by now. Each look waits for a quorum.
-const HEALTH_LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// The names for which health is reported: the whole server, and each service.
 const HEALTH_OF: [&str; 9] = [
     "",
@@ -85,18 +79,17 @@ const HEALTH_OF: [&str; 9] = [
     v1::cluster_server::SERVICE_NAME,
 ];
 
-/// Serves clients until the future is dropped. Its health says so once `stopping` is true.
+/// Serves clients until the future is dropped.
 pub async fn serve(
     arrivals: BoxStream<'static, Socket>,
     coordinator: Coordinator,
     authenticator: Authenticator,
     administration: Administration,
-    stopping: watch::Receiver<bool>,
 ) {
     let (health, health_service) = tonic_health::server::health_reporter();
     // Before anybody can ask: it serves once that is known.
     report_health(&health, ServingStatus::NotServing).await;
-    let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.clone(), stopping));
+    let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
     let counting = Counting::new(coordinator.metrics());
     let callers = Callers::new(coordinator, authenticator);
     let reflection = || {
@@ -156,30 +149,14 @@ pub async fn serve(
     }
 }
 
-/// Lets health say what `/readyz` does, until the member stops.
-async fn run_health(health: HealthReporter, coordinator: Coordinator, mut stopping: watch::Receiver<bool>) {
-    let mut log = StateLog::default();
-    let following = async {
-        loop {
-            let ready = coordinator.wait_ready().await;
-            log.note(ready.as_ref().copied().map_err(|error| &*error.detail));
-            let (status, pause) = match ready {
-                Ok(()) => (ServingStatus::Serving, HEALTH_LOOK),
-                Err(_) => (ServingStatus::NotServing, HEALTH_LOOK_AGAIN),
-            };
-            report_health(&health, status).await;
-            sleep(pause).await;
-        }
-    };
-    let stop = async {
-        // An error means that its sender has gone: the member stops as well.
-        let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
-    };
-    tokio::select! {
-        () = following => {}
-        () = stop => {}
+/// Lets health say what `/readyz` does.
+async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>) {
+    readiness.mark_changed();
+    while readiness.changed().await.is_ok() {
+        let is_ready = *readiness.borrow_and_update();
+        report_health(&health, if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing })
+            .await;
     }
-    report_health(&health, ServingStatus::NotServing).await;
 }
 
 async fn report_health(health: &HealthReporter, status: ServingStatus) {
