@@ -33,7 +33,7 @@ use quorate_server::replica::types::{
 };
 
 #[global_allocator]
-static ALLOCATOR: quorate_allocator::MiMalloc = quorate_allocator::MiMalloc;
+static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
 const RUN: Duration = Duration::from_secs(2);
 

@@ -10,7 +10,7 @@ use quorate_server::say::say;
 use quorate_server::{dev, recovery, server};
 
 #[global_allocator]
-static ALLOCATOR: quorate_allocator::MiMalloc = quorate_allocator::MiMalloc;
+static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
 /// Where `dev` begins, unless told otherwise.
 const DEV_PORT: u16 = 7400;

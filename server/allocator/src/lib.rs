@@ -4,10 +4,13 @@
 //! what an ended thread has freed until another thread needs it, which never happens on an idle member. The
 //! option that changes this has no build-time default, and a member's memory must not depend on an
 //! environment variable, so it is set here. mimalloc also keeps what a living thread has freed until that
-//! thread frees more, so the member asks for it regularly. These two calls are the only `unsafe` code in
-//! Quorate.
+//! thread frees more, so the member asks for it regularly.
+//!
+//! This crate has the only `unsafe` code of a member.
 
-pub use mimalloc::MiMalloc;
+mod zeros;
+
+pub use zeros::Allocator;
 
 /// `mi_option_abandoned_page_purge` of mimalloc 2; the crate names only the older options.
 const ABANDONED_PAGE_PURGE: libmimalloc_sys::mi_option_t = 12;

@@ -2,8 +2,8 @@
 
 use crate::support::Member;
 
-/// Half of what it would be with the histograms that sled and openraft keep and nobody reads.
-const OWN_MIB_MAX: usize = 25;
+/// Exceeded if the histograms of sled or openraft take memory, or the empty part of sled's page table.
+const OWN_MIB_MAX: usize = 9;
 
 #[test]
 fn a_member_that_has_nothing_to_do_takes_little_memory() {

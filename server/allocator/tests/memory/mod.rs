@@ -1,7 +1,7 @@
 //! Takes memory and frees nearly all of it, for tests.
 
 #[global_allocator]
-static ALLOCATOR: quorate_allocator::MiMalloc = quorate_allocator::MiMalloc;
+static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
 pub const MIB: usize = 1 << 20;
 /// What a test takes.
