@@ -4,6 +4,8 @@
 //! tree. Chains run through [`super::node::Node::next`]. Their order depends on history, but only exact
 //! look-ups use them.
 
+use std::hint::black_box;
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::node::{NO_SLOT, Slot};
@@ -12,6 +14,8 @@ use super::slab::Slab;
 /// Heads a block: the table grows by 16 KiB at a time.
 const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
+/// Buckets whose nodes are loaded together before they are split. It divides the buckets of every round.
+const AHEAD: usize = MASK_FIRST as usize + 1;
 
 /// The table.
 #[derive(Debug)]
@@ -113,6 +117,9 @@ impl NameIndex {
 
     fn split_one(&mut self, slab: &mut Slab) {
         let bucket = self.split;
+        if (bucket as usize).is_multiple_of(AHEAD) {
+            self.prefetch_from(slab, bucket);
+        }
         let added = self.mask + 1 + self.split;
         if added as usize == self.heads.len() * BLOCK {
             self.heads.push(vec![NO_SLOT; BLOCK].into_boxed_slice());
@@ -131,6 +138,20 @@ impl NameIndex {
             self.push(slab, target, slot);
             slot = next;
         }
+    }
+
+    /// Loads the nodes and names of the next buckets into the cache, side by side as [`super::prefetch`] does.
+    fn prefetch_from(&self, slab: &Slab, first: u32) {
+        let mut chains: [Slot; AHEAD] = std::array::from_fn(|ahead| *self.head(first + ahead as u32));
+        let mut seen = 0;
+        while chains != [NO_SLOT; AHEAD] {
+            for slot in chains.iter_mut().filter(|slot| **slot != NO_SLOT) {
+                let node = &slab[*slot];
+                seen ^= node.text().first().copied().unwrap_or_default();
+                *slot = node.next;
+            }
+        }
+        black_box(seen);
     }
 
     fn push(&mut self, slab: &mut Slab, bucket: u32, slot: Slot) {

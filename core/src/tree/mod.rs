@@ -158,8 +158,9 @@ impl Tree {
             return Some(ROOT);
         }
         let mut slot = ROOT;
-        for name in path.strip_prefix('/')?.split('/') {
-            slot = self.index.find(&self.slab, slot, name.as_bytes())?;
+        // By bytes: the search of `str::split` is made for long texts.
+        for name in path.strip_prefix('/')?.as_bytes().split(|byte| *byte == b'/') {
+            slot = self.index.find(&self.slab, slot, name)?;
         }
         Some(slot)
     }

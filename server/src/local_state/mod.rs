@@ -16,7 +16,7 @@
 mod audience;
 mod watching;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -30,6 +30,7 @@ use quorate_core::request::ReadRequest;
 use quorate_core::state::{Applied, QuotaUse, State};
 use quorate_core::tenants::Tenants;
 use quorate_core::watches::{WatcherId, Watches};
+use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
@@ -80,10 +81,10 @@ pub struct LocalState {
 struct Inner {
     state: State,
     watches: Watches,
-    attached: HashMap<SessionId, Attached>,
-    watchers: HashMap<WatcherId, Watcher>,
+    attached: FxHashMap<SessionId, Attached>,
+    watchers: FxHashMap<WatcherId, Watcher>,
     watcher_last: u64,
-    calls: HashMap<u64, PendingCall>,
+    calls: FxHashMap<u64, PendingCall>,
     applied_index: u64,
     /// When the state's time was last what it is.
     timed: Instant,
@@ -128,10 +129,10 @@ impl LocalState {
             inner: Mutex::new(Inner {
                 state,
                 watches,
-                attached: HashMap::new(),
-                watchers: HashMap::new(),
+                attached: FxHashMap::default(),
+                watchers: FxHashMap::default(),
                 watcher_last: 0,
-                calls: HashMap::new(),
+                calls: FxHashMap::default(),
                 applied_index,
                 timed: Instant::now(),
                 gap_seen: false,
