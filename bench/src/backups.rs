@@ -76,8 +76,7 @@ impl Backups {
             .args(["--", "--member-id", "1"]);
         println!("restore  {}", finish(restore).await?);
 
-        let subject =
-            Subject { protocol: Protocol::Quorate, endpoints: cluster.endpoints(), pids: cluster.pids() };
+        let subject = Subject::of(&cluster);
         let load = async || -> Outcome<Figures> {
             let figures = workloads::run_steady(Workload::Set, &subject, &shape).await?;
             figures.into_iter().next().ok_or_else(|| "the load was not measured".into())

@@ -139,7 +139,7 @@ impl Comparison {
         for target in &self.targets {
             course.bar.set_message(format!("starting {}", target.name()));
             let cluster = Cluster::start(*target, programs).await?;
-            let subject = Subject { protocol: *target, endpoints: cluster.endpoints(), pids: cluster.pids() };
+            let subject = Subject::of(&cluster);
             for warm_up in [Workload::Set, Workload::Get] {
                 workloads::run_steady(warm_up, &subject, &self.shape(warm_up)).await?;
             }
@@ -209,7 +209,7 @@ impl Course {
 }
 
 /// Shown on a terminal only.
-fn progress_bar(steps: u64) -> ProgressBar {
+pub fn progress_bar(steps: u64) -> ProgressBar {
     let bar = ProgressBar::new(steps);
     let style = ProgressStyle::with_template("{elapsed_precise} [{bar:30}] {pos}/{len} {wide_msg}");
     bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));

@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
+use crate::cluster::Cluster;
 use crate::cluster::processes::{cpu_micros, most_resident_mib, resident_mib};
 use crate::failure::Outcome;
 
@@ -27,6 +28,8 @@ const ASSIGNMENTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterL
 const PATIENCE: Duration = Duration::from_secs(300);
 /// 10.0.0.1
 const FIRST_ADDRESS: u32 = 10 << 24 | 1;
+/// Changes that are measured, unless the command line says otherwise.
+const CHANGES: usize = 20;
 /// Registrations under way at once.
 const AT_ONCE: usize = 64;
 /// Envoys that share a connection of this process: each has its own in truth, but a process may not have so many files
@@ -52,7 +55,7 @@ pub struct Followers {
     #[arg(long, default_value_t = 20)]
     instances: usize,
     /// How many changes are measured.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, default_value_t = CHANGES)]
     changes: usize,
     /// The member's process id, for CPU time and memory.
     #[arg(long)]
@@ -61,7 +64,7 @@ pub struct Followers {
 
 /// What followers speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Api {
+pub enum Api {
     /// As Envoys do, all services on one stream.
     Xds,
     /// `Registry.WatchService`, a stream for each service.
@@ -80,24 +83,56 @@ struct Envoy {
     answers: Streaming<xds::DeltaDiscoveryResponse>,
 }
 
+/// What followers have cost their member.
+pub struct Found {
+    /// CPU time for the first answer to a stream.
+    pub first_answer_ms: f64,
+    /// Memory that a stream keeps.
+    pub kib_a_stream: f64,
+    /// The member's memory before they came.
+    mib_before: f64,
+    /// The most memory that the member has had.
+    pub mib_at_most: f64,
+    /// CPU time for telling all of a change.
+    pub change_ms: f64,
+    /// What a stream is sent for a change.
+    change_bytes: usize,
+    /// Until all knew of each change, the shortest first.
+    times: Vec<Duration>,
+}
+
 impl Followers {
-    /// Registers, follows, changes, and prints the figures.
+    /// Clients that all follow one service, on a cluster's first member.
+    pub fn of_one_service(cluster: &Cluster, api: Api, streams: usize, instances: usize) -> Followers {
+        let (endpoint, pid) = (cluster.endpoint(0).to_owned(), cluster.pids()[0]);
+        Followers { endpoint, api, streams, services: 1, instances, changes: CHANGES, pid }
+    }
+
+    /// Measures, and prints the figures.
     pub async fn run(self) -> Outcome<()> {
+        let found = self.measure().await?;
+        println!("{} streams, {} services of {} instances", self.streams, self.services, self.instances);
+        println!("first answer      {:.1} ms of CPU a stream", found.first_answer_ms);
+        println!("memory            {:.0} KiB a stream", found.kib_a_stream);
+        println!("the member's      {:.0} MiB before, {:.0} at most", found.mib_before, found.mib_at_most);
+        println!("a change          {:.1} ms of CPU, {} bytes a stream", found.change_ms, found.change_bytes);
+        let (median, last) = (found.times[found.times.len() / 2], found.times[found.times.len() - 1]);
+        println!("until all know    {median:.1?}, at most {last:.1?}");
+        Ok(())
+    }
+
+    /// Registers, follows, and changes.
+    pub async fn measure(&self) -> Outcome<Found> {
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
         self.register_all(&registry).await?;
-        let (cpu, memory) = (cpu_micros(&[self.pid]), resident_mib(&[self.pid]));
+        let resident = || resident_mib(&[self.pid]).ok_or("--pid: there is no such process");
+        let (cpu, mib_before, streams) = (cpu_micros(&[self.pid]), resident()?, self.streams as f64);
         let mut followers = self.open_all().await?;
-        let (cpu, before) = (cpu_micros(&[self.pid]) - cpu, memory);
+        let first_answer_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / streams;
         // What a large answer needed for a moment is given back after some seconds.
         sleep(Duration::from_secs(8)).await;
-        let memory = resident_mib(&[self.pid]).zip(before).map(|(now, before)| (now - before) * 1024.0);
-        let streams = self.streams as f64;
-        println!("{} streams, {} services of {} instances", self.streams, self.services, self.instances);
-        println!("first answer      {:.1} ms of CPU a stream", cpu as f64 / 1000.0 / streams);
-        println!("memory            {:.0} KiB a stream", memory.unwrap_or_default() / streams);
-        if let Some((most, before)) = most_resident_mib(self.pid).zip(before) {
-            println!("the member's      {before:.0} MiB before, {most:.0} at most");
-        }
+        let kib_a_stream = (resident()? - mib_before) * 1024.0 / streams;
+        let mib_at_most = most_resident_mib(self.pid).unwrap_or_default();
 
         let (mut times, mut bytes) = (Vec::new(), 0);
         let cpu = cpu_micros(&[self.pid]);
@@ -114,15 +149,10 @@ impl Followers {
             }
             times.push(began.elapsed());
         }
-        let cpu = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / self.changes as f64;
+        let change_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / self.changes as f64;
+        let change_bytes = bytes / self.changes / self.streams;
         times.sort();
-        println!(
-            "a change          {cpu:.1} ms of CPU, {} bytes a stream",
-            bytes / self.changes / self.streams
-        );
-        let (median, last) = (times[times.len() / 2], times[times.len() - 1]);
-        println!("until all know    {median:.1?}, at most {last:.1?}");
-        Ok(())
+        Ok(Found { first_answer_ms, kib_a_stream, mib_before, mib_at_most, change_ms, change_bytes, times })
     }
 
     async fn open_all(&self) -> Outcome<Vec<Follower>> {
@@ -154,7 +184,8 @@ impl Followers {
     }
 }
 
-async fn connect(endpoint: &str) -> Outcome<Channel> {
+/// Opens a connection to a member.
+pub async fn connect(endpoint: &str) -> Outcome<Channel> {
     Ok(Endpoint::from_shared(format!("http://{endpoint}"))?.connect().await?)
 }
 

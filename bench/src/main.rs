@@ -3,8 +3,10 @@
 //! - `compare` starts three members of each on loopback, runs the same workloads in turn and shows the
 //!   figures side by side;
 //! - `run` runs workloads on a cluster that is already running;
+//! - `scale` measures what sessions, watches and the like cost with N of them and with 10 N;
 //! - `followers` measures what a change costs a member that many clients follow;
 //! - `backup` measures a backup of a large tree, its restore, and what a backup costs that follows a load;
+//! - `train` gives members work of every kind, for deploy/tune.sh;
 //! - `floor` shows what the machine and gRPC can do when a server does nothing.
 //!
 //! targets/ has the clients, cluster/ the processes; workloads/, floor/ and report/ are what their names say.
@@ -17,7 +19,9 @@ mod floor;
 mod followers;
 mod generated;
 mod report;
+mod scale;
 mod targets;
+mod training;
 mod workloads;
 
 use std::path::PathBuf;
@@ -25,12 +29,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::backups::Backups;
 use crate::compare::Comparison;
 use crate::failure::Outcome;
 use crate::followers::Followers;
 use crate::report::{Report, Run};
+use crate::scale::Scale;
 use crate::targets::Protocol;
 use crate::workloads::{Shape, Subject, Workload};
 
@@ -60,10 +66,14 @@ enum Command {
     },
     /// Run workloads on a running cluster.
     Run(Load),
+    /// Measure what sessions, watches, locks and the like cost with N of them and with ten times as many.
+    Scale(Scale),
     /// Measure what it costs a member to tell many clients of a change.
     Followers(Followers),
     /// Measure a backup of a large tree, its restore, and what a backup costs that follows a load.
     Backup(Backups),
+    /// Start members, give them work of every kind and stop them, so that deploy/tune.sh learns what code is hot.
+    Train,
     /// Measure a gRPC echo and an fsync without a server behind them.
     Floor {
         /// How long each measurement runs, in seconds.
@@ -102,6 +112,9 @@ struct Load {
 }
 
 fn main() -> ExitCode {
+    // Shells allow 1,024 open files. If that must stay so, a workload with more connections says it.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     // One thread: on a machine that servers share, a second one takes what they need.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -138,6 +151,7 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             Ok(if report.broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Run(load) => load.run().await,
+        Command::Scale(scale) => Ok(if scale.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
         Command::Followers(followers) => {
             followers.run().await?;
             Ok(ExitCode::SUCCESS)
@@ -146,6 +160,7 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             backups.run().await?;
             Ok(ExitCode::SUCCESS)
         }
+        Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
         Command::Floor { seconds } => {
             let floor = floor::run(Duration::from_secs_f64(seconds.clamp(0.1, 3600.0))).await?;
             print!("{}", report::floor_text(&floor));

@@ -189,6 +189,23 @@ impl Cluster {
         Ok(())
     }
 
+    /// SIGTERM, and waits until the member has ended by itself.
+    pub async fn stop(&mut self, index: usize) -> Outcome<()> {
+        let Some(child) = &mut self.members[index].child else { return Ok(()) };
+        kill_process(Pid::from_child(child), Signal::TERM)?;
+        within(READY_PATIENCE, "a member's end", async {
+            while child.try_wait()?.is_none() {
+                tokio::time::sleep(ASK_AGAIN).await;
+            }
+            Ok(())
+        })
+        .await?;
+        let pid = child.id();
+        self.members[index].child = None;
+        self.guard.forget(pid)?;
+        Ok(())
+    }
+
     /// Waits until a write through this member is acknowledged.
     pub async fn wait_ready(&self, index: usize) -> Outcome<()> {
         let started = Instant::now();

@@ -12,8 +12,7 @@ const SMALL: u64 = 1000;
 const LONGER: u32 = 4;
 
 pub(super) async fn run(cluster: &Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
-    let subject =
-        Subject { protocol: cluster.protocol(), endpoints: cluster.endpoints(), pids: cluster.pids() };
+    let subject = Subject::of(cluster);
     let mut figures = Vec::new();
     tree::fill(cluster, shape, 0, SMALL.min(shape.nodes)).await?;
     // Once to warm up, as a server that has been up for a while is.

@@ -6,7 +6,7 @@
 //!   of a set, then memory), restart; tree fills it;
 //! - closed_loop: sessions that keep a number of requests under way; figures: the results.
 
-mod beside;
+pub mod beside;
 mod churn;
 mod closed_loop;
 mod create;
@@ -142,13 +142,18 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// A cluster that this program has started.
+    pub fn of(cluster: &Cluster) -> Subject {
+        Subject { protocol: cluster.protocol(), endpoints: cluster.endpoints(), pids: cluster.pids() }
+    }
+
     async fn connect(&self, index: usize) -> Outcome<Box<dyn Connection>> {
         let endpoint = self.endpoints[index % self.endpoints.len()].clone();
         self.protocol.connect(&[endpoint]).await
     }
 
     /// Waits until the servers have done what an earlier workload left them to do (bounded).
-    async fn settle(&self) {
+    pub async fn settle(&self) {
         let until = Instant::now() + SETTLE_PATIENCE;
         while !self.pids.is_empty() && Instant::now() < until {
             let before = cpu_micros(&self.pids);
@@ -183,7 +188,7 @@ pub async fn run_steady(workload: Workload, subject: &Subject, shape: &Shape) ->
         Workload::Churn => churn::run(subject, shape).await,
         Workload::Lock => lock::run(subject, shape).await,
         Workload::Unary => unary::run(subject, shape).await,
-        Workload::Beside => beside::run(subject, shape).await,
+        Workload::Beside => beside::run(subject, shape, 100).await,
         Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart => {
             Err("this workload needs a cluster of its own: use `compare`".into())
         }

@@ -1,0 +1,75 @@
+//! What an operation costs in a long queue, a large service or a long list, and beside large writes.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Cost;
+use crate::cluster::Cluster;
+use crate::cluster::tls::client;
+use crate::failure::Outcome;
+use crate::followers::{Api, Followers};
+use crate::workloads::{Meter, Shape, Subject, Workload, beside, run_steady};
+
+/// One session that has one small request under way.
+const LONE: Shape = Shape {
+    connections: 1,
+    in_flight: 1,
+    value_bytes: 100,
+    duration: Duration::from_secs(5),
+    nodes: 0,
+    kills: 0,
+};
+/// Sessions among which the contenders are shared out.
+const CONTENDING: usize = 15;
+/// Clients that follow the service.
+const FOLLOWERS: usize = 200;
+/// Children created in one transaction.
+const BATCH: usize = 500;
+/// How often the children are listed: CPU time is counted in steps of 10 ms.
+const LISTS: usize = 20;
+
+pub(super) async fn contenders(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    let shape = Shape { connections: count.min(CONTENDING), in_flight: count.div_ceil(CONTENDING), ..LONE };
+    let rows = run_steady(Workload::Lock, &Subject::of(cluster), &shape).await?;
+    let amount = rows.first().and_then(|row| row.server_cpu).ok_or("the lock was never handed over")?;
+    Ok(vec![Cost { what: "CPU time of a hand-over", amount, unit: "µs" }])
+}
+
+pub(super) async fn instances(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    let found = Followers::of_one_service(cluster, Api::Registry, FOLLOWERS, count).measure().await?;
+    Ok(vec![
+        Cost { what: "CPU time of a change", amount: found.change_ms, unit: "ms" },
+        Cost { what: "CPU time of a first answer", amount: found.first_answer_ms, unit: "ms" },
+        Cost { what: "memory for each client", amount: found.kib_a_stream, unit: "KiB" },
+        Cost { what: "the member's peak while all connect", amount: found.mib_at_most, unit: "MiB" },
+    ])
+}
+
+pub(super) async fn children(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    let writer = cluster.connect(0).await?;
+    writer.create("/many", &Bytes::new()).await?;
+    for first in (0..count).step_by(BATCH) {
+        let paths: Vec<String> = (first..count).take(BATCH).map(|child| format!("/many/{child}")).collect();
+        writer.create_many(&paths, &Bytes::new()).await?;
+    }
+    Subject::of(cluster).settle().await;
+    let reader = client(&cluster.endpoints()).connect().await?;
+    let meter = Meter::start(&cluster.pids());
+    let mut names = 0;
+    for _ in 0..LISTS {
+        names += reader.list("/many").await?.children.len() as u64;
+    }
+    let micros = meter.finish("list", names).server_cpu.ok_or("the lists were empty")?;
+    Ok(vec![Cost { what: "CPU time of a whole list, a name", amount: micros * 1000.0, unit: "ns" }])
+}
+
+pub(super) async fn large(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    let rows = beside::run(&Subject::of(cluster), &LONE, count).await?;
+    let (median, slow) =
+        rows.first().and_then(|row| row.p50.zip(row.p99)).ok_or("no small set was answered")?;
+    Ok(vec![
+        Cost { what: "a small set beside them, p50", amount: median / 1000.0, unit: "ms" },
+        Cost { what: "a small set beside them, p99", amount: slow / 1000.0, unit: "ms" },
+    ])
+}

@@ -1,0 +1,79 @@
+//! What clients cost that are connected and ask for nothing, beyond what the members take without them.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use quorate_proto::v1;
+use quorate_proto::v1::znodes_client::ZnodesClient;
+use tokio::time::sleep;
+
+use super::{Cost, GIVEN_BACK, resident_kib};
+use crate::cluster::processes::cpu_micros;
+use crate::cluster::{Cluster, MEMBERS};
+use crate::failure::Outcome;
+use crate::followers::connect;
+use crate::targets::Freshness;
+
+/// Some heartbeats of each session fall into this time.
+const WATCHED: Duration = Duration::from_secs(10);
+/// Sessions that connect at a time.
+const CONNECTING: usize = 64;
+/// Watch streams that share a connection.
+const STREAMS_A_CONNECTION: usize = 100;
+
+/// What the members take together.
+struct Usage {
+    kib: f64,
+    micros_a_second: f64,
+}
+
+impl Usage {
+    async fn over(time: Duration, cluster: &Cluster) -> Usage {
+        let before = cpu_micros(&cluster.pids());
+        sleep(time).await;
+        let used = cpu_micros(&cluster.pids()).saturating_sub(before);
+        Usage { kib: resident_kib(cluster), micros_a_second: used as f64 / time.as_secs_f64() }
+    }
+
+    /// What each of so many clients has added to this.
+    async fn added_by_each(&self, count: usize, cluster: &Cluster) -> Vec<Cost> {
+        let (now, count) = (Usage::over(WATCHED, cluster).await, count as f64);
+        let micros = now.micros_a_second - self.micros_a_second;
+        vec![
+            Cost { what: "memory for each", amount: (now.kib - self.kib) / count, unit: "KiB" },
+            Cost { what: "CPU time for each, a second", amount: micros / count, unit: "µs" },
+        ]
+    }
+}
+
+pub(super) async fn sessions(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    let without = Usage::over(GIVEN_BACK, cluster).await;
+    let connecting = stream::iter(0..count).map(|index| cluster.connect(index));
+    let sessions: Vec<_> = connecting.buffer_unordered(CONNECTING).try_collect().await?;
+    let costs = without.added_by_each(count, cluster).await;
+    // The figures count only if all have lived.
+    try_join_all(sessions.iter().map(|session| session.get("/", Freshness::Local))).await?;
+    Ok(costs)
+}
+
+pub(super) async fn streams(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    let without = Usage::over(GIVEN_BACK, cluster).await;
+    let mut streams = Vec::new();
+    for (index, first) in (0..count).step_by(STREAMS_A_CONNECTION).enumerate() {
+        let znodes = ZnodesClient::new(connect(cluster.endpoint(index % MEMBERS)).await?);
+        let watch = async |number| {
+            let (path, kind) = (format!("/quiet/{number}"), v1::WatchKind::Persistent.into());
+            let request = v1::WatchRequest { path, kind, ..v1::WatchRequest::default() };
+            znodes.clone().watch(request).await.map(tonic::Response::into_inner)
+        };
+        streams.extend(try_join_all((first..count).take(STREAMS_A_CONNECTION).map(watch)).await?);
+    }
+    tokio::select! {
+        costs = without.added_by_each(count, cluster) => Ok(costs),
+        ended = stream::select_all(streams).try_for_each(async |_| Ok(())) => {
+            ended?;
+            Err("the watch streams have ended".into())
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! `quorate-bench scale`: what a thing costs with N of its kind and with ten times as many.
+//!
+//! Each measurement has a new cluster of three members. [`idle`] has clients that do nothing, [`watches`] many watches,
+//! and [`busy`] long queues, long lists, large services and large writes.
+
+mod busy;
+mod idle;
+mod watches;
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+use crate::cluster::{Cluster, Programs, processes};
+use crate::compare::progress_bar;
+use crate::failure::Outcome;
+use crate::targets::Protocol;
+
+/// Members give freed memory back every five seconds.
+const GIVEN_BACK: Duration = Duration::from_secs(7);
+
+/// What to measure.
+#[derive(Args)]
+pub struct Scale {
+    /// What there are many of. Default: each in turn.
+    #[arg(value_enum)]
+    things: Vec<Thing>,
+    /// N. Default: each thing's own.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    count: Option<u32>,
+}
+
+/// What there are many of.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Thing {
+    /// Idle sessions, each with a connection of its own. N is 1,000.
+    Sessions,
+    /// Idle watch streams without a session. N is 1,000.
+    Streams,
+    /// Watches on one member. N is 100,000.
+    Watches,
+    /// Contenders for one lock. N is 300.
+    Contenders,
+    /// Instances of a service that 200 clients follow. N is 2,000.
+    Instances,
+    /// Children of one node. N is 50,000.
+    Children,
+    /// Sets of 1 MB under way beside a small one. N is 10.
+    Large,
+}
+
+/// One figure of a measurement.
+struct Cost {
+    what: &'static str,
+    amount: f64,
+    unit: &'static str,
+}
+
+impl Thing {
+    /// What the table calls it, and its N.
+    fn name_and_count(self) -> (&'static str, usize) {
+        match self {
+            Thing::Sessions => ("idle sessions", 1_000),
+            Thing::Streams => ("idle watch streams", 1_000),
+            Thing::Watches => ("watches", 100_000),
+            Thing::Contenders => ("contenders for a lock", 300),
+            Thing::Instances => ("instances that 200 follow", 2_000),
+            Thing::Children => ("children", 50_000),
+            Thing::Large => ("sets of 1 MB under way", 10),
+        }
+    }
+
+    async fn measure(self, programs: &Programs, count: usize) -> Outcome<Vec<Cost>> {
+        let cluster = &Cluster::start(Protocol::Quorate, programs).await?;
+        match self {
+            Thing::Sessions => idle::sessions(cluster, count).await,
+            Thing::Streams => idle::streams(cluster, count).await,
+            Thing::Watches => watches::run(cluster, count).await,
+            Thing::Contenders => busy::contenders(cluster, count).await,
+            Thing::Instances => busy::instances(cluster, count).await,
+            Thing::Children => busy::children(cluster, count).await,
+            Thing::Large => busy::large(cluster, count).await,
+        }
+    }
+}
+
+impl Scale {
+    /// Measures, and prints a table that is Markdown too. Returns whether every measurement succeeded.
+    pub async fn run(self) -> Outcome<bool> {
+        let programs = Programs::find()?;
+        let things = if self.things.is_empty() { Thing::value_variants() } else { &self.things };
+        println!("{}\n|---|---|--:|--:|", row("N", "cost", "with N", "with 10 N"));
+        let bar = progress_bar(things.len() as u64);
+        let mut is_whole = true;
+        for thing in bar.wrap_iter(things.iter()) {
+            let (name, own_count) = thing.name_and_count();
+            let count = self.count.map_or(own_count, |count| count as usize);
+            bar.set_message(name);
+            let both = async {
+                Outcome::Ok((
+                    thing.measure(&programs, count).await?,
+                    thing.measure(&programs, 10 * count).await?,
+                ))
+            };
+            match both.await {
+                Ok((few, many)) => bar.suspend(|| print_rows(&format!("{count} {name}"), &few, &many)),
+                Err(error) => {
+                    bar.suspend(|| eprintln!("{name}: {error}"));
+                    is_whole = false;
+                }
+            }
+        }
+        bar.finish_and_clear();
+        Ok(is_whole)
+    }
+}
+
+fn print_rows(mut thing: &str, few: &[Cost], many: &[Cost]) {
+    let cell = |cost: &Cost| format!("{:.*} {}", usize::from(cost.amount < 10.0), cost.amount, cost.unit);
+    for (few, many) in few.iter().zip(many) {
+        println!("{}", row(std::mem::take(&mut thing), few.what, &cell(few), &cell(many)));
+    }
+}
+
+fn row(thing: &str, what: &str, few: &str, many: &str) -> String {
+    format!("| {thing:<30} | {what:<38} | {few:>10} | {many:>10} |")
+}
+
+/// Resident memory of all members together, in KiB.
+fn resident_kib(cluster: &Cluster) -> f64 {
+    cluster.pids().into_iter().filter_map(|pid| processes::resident_mib(&[pid])).sum::<f64>() * 1024.0
+}

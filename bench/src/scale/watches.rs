@@ -1,0 +1,80 @@
+//! What watches cost a member while they stand, and when they have gone.
+//!
+//! They are sent as plain frames: a million of the SDK's would measure this process.
+
+use std::ops::Range;
+
+use futures_util::{StreamExt, stream};
+use quorate_proto::v1;
+use quorate_proto::v1::session_client::SessionClient;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Streaming;
+
+use super::{Cost, GIVEN_BACK, resident_kib};
+use crate::cluster::Cluster;
+use crate::failure::Outcome;
+use crate::followers::connect;
+
+/// Half of what a connection may have.
+const WATCHES_A_SESSION: usize = 50_000;
+const WATCHES_A_FRAME: usize = 500;
+/// The longest that members grant. These sessions send no heartbeats.
+const TIMEOUT_MS: u32 = 40_000;
+
+/// Both ends of a session's stream, which stays open while either is kept.
+type Open = (mpsc::Sender<v1::ClientFrame>, Streaming<v1::ServerFrame>);
+
+pub(super) async fn run(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
+    sleep(GIVEN_BACK).await;
+    let before = resident_kib(cluster);
+    let mut sessions = Vec::new();
+    for first in (0..count).step_by(WATCHES_A_SESSION) {
+        sessions.push(watch_all(cluster.endpoint(0), first..count.min(first + WATCHES_A_SESSION)).await?);
+    }
+    sleep(GIVEN_BACK).await;
+    let with = resident_kib(cluster) - before;
+    drop(sessions);
+    sleep(GIVEN_BACK).await;
+    let left = resident_kib(cluster) - before;
+    Ok(vec![
+        Cost { what: "memory for each", amount: with * 1024.0 / count as f64, unit: "bytes" },
+        Cost { what: "memory that stays when all have gone", amount: left / 1024.0, unit: "MiB" },
+    ])
+}
+
+/// Opens a session that watches a path for each number.
+async fn watch_all(endpoint: &str, numbers: Range<usize>) -> Outcome<Open> {
+    let mut unanswered = numbers.len();
+    let hello = v1::Connect { timeout_ms: TIMEOUT_MS, ..v1::Connect::default() };
+    let hello = v1::ClientFrame { connect: Some(hello), ..v1::ClientFrame::default() };
+    let watches = stream::iter(numbers.map(add_watch)).chunks(WATCHES_A_FRAME);
+    let watches = watches.map(|requests| v1::ClientFrame { requests, ..v1::ClientFrame::default() });
+    let (requests, later) = mpsc::channel(1);
+    let frames = stream::iter([hello]).chain(watches).chain(ReceiverStream::new(later));
+    let mut answers = SessionClient::new(connect(endpoint).await?).open(frames).await?.into_inner();
+    while unanswered > 0 {
+        for message in answers.message().await?.ok_or("the session has ended")?.messages {
+            match message.message {
+                Some(v1::server_message::Message::Reply(v1::Reply {
+                    outcome: Some(v1::reply::Outcome::Read(_)),
+                    ..
+                })) => unanswered -= 1,
+                other => return Err(format!("a watch was answered with {other:?}").into()),
+            }
+        }
+    }
+    Ok((requests, answers))
+}
+
+fn add_watch(number: usize) -> v1::Request {
+    let id = number as u64 + 1;
+    let (path, kind) = (format!("/watched/{number}"), v1::WatchKind::Persistent.into());
+    let watch = v1::AddWatch { id, path, kind, ..v1::AddWatch::default() };
+    v1::Request {
+        xid: id,
+        operation: Some(v1::request::Operation::AddWatch(watch)),
+        ..v1::Request::default()
+    }
+}
