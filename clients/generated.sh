@@ -54,25 +54,7 @@ prepare_stubs() {
 start_cluster() {
   prepare_stubs
 
-  # A base port with room for three members' client, peer (+1), HTTP (+80) and console (+85) ports, ten apart, below
-  # the range from which the kernel draws ports for outgoing connections.
-  port="$("$python" - <<'PY'
-import random, socket
-def free(port):
-    with socket.socket() as s:
-        try:
-            s.bind(("127.0.0.1", port))
-            return True
-        except OSError:
-            return False
-while True:
-    base = random.randrange(12000, 31000, 10)
-    if all(free(base + 10 * m + offset) for m in range(3) for offset in (0, 1, 80, 85)):
-        print(base)
-        break
-PY
-  )"
-
+  port="$(PYTHONPATH="$root/clients" "$python" -B -c 'import ports; print(ports.dev_port(3))')"
   "$quorated" dev --members 3 --port "$port" --data-dir "$work/data" "${further[@]}" >"$work/server.log" 2>&1 &
   server=$!
   for _ in $(seq 600); do

@@ -1,31 +1,17 @@
 """A second cluster for tests of clients: the one under test links it as `west`, and calls itself `east`."""
 
 import os
-import random
-import socket
 import subprocess
 import tempfile
 import time
 from types import TracebackType
 
 import grpc
+from ports import dev_port
 
 from quorate.v1 import links_pb2, links_pb2_grpc, registry_pb2_grpc
 
 CALL = 20.0
-
-
-def free_ports() -> int:
-    """A port for clients whose neighbours for members, metrics and the console are free, too."""
-    while True:
-        base = random.randrange(12000, 31000, 10)
-        try:
-            for offset in (0, 1, 80, 85):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", base + offset))
-            return base
-        except OSError:
-            continue
 
 
 class Linked:
@@ -35,7 +21,7 @@ class Linked:
         self.endpoint, self.service = endpoint, service
 
     def __enter__(self) -> registry_pb2_grpc.RegistryStub:
-        port = free_ports()
+        port = dev_port(1)
         # pylint: disable-next=consider-using-with
         self.folder = tempfile.TemporaryDirectory(dir=os.environ["WORK"])
         command = [os.environ["QUORATED"], "dev", "--members", "1", "--port", str(port), "--data-dir", self.folder.name]

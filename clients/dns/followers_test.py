@@ -6,7 +6,6 @@ Instances are HTTP servers on loopback that answer with their own name.
 import contextlib
 import json
 import os
-import socket
 import subprocess
 import threading
 import time
@@ -15,13 +14,8 @@ import urllib.request
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
+from ports import free_port
 from services import DNS, DOMAIN, PORT, WORK, Registry, run, wait_for
-
-
-def free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
 
 
 class Instances:

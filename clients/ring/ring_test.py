@@ -11,7 +11,6 @@ Envoy's program in ENVOY (without it only gRPC is asked).
 import json
 import os
 import queue
-import socket
 import subprocess
 import sys
 import tempfile
@@ -25,6 +24,7 @@ from envoy.config.route.v3 import route_pb2
 from envoy.extensions.filters.http.router.v3 import router_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from envoy.service.discovery.v3 import ads_pb2_grpc, discovery_pb2
+from ports import free_port
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
 
@@ -279,10 +279,8 @@ def envoy_config(ring, port):
 
 
 def through_envoy(ring, keys):
-    with socket.socket() as free, tempfile.TemporaryDirectory() as folder:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-        free.close()
+    with tempfile.TemporaryDirectory() as folder:
+        port = free_port()
         config = os.path.join(folder, "envoy.json")
         with open(config, "w", encoding="utf-8") as file:
             json.dump(envoy_config(ring, port), file)

@@ -18,5 +18,5 @@ fi
 
 start_cluster
 
-PYTHONPATH="$work/stubs" PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ENVOY="$ENVOY" \
+PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ENVOY="$ENVOY" \
   timeout 300 "$python" "$here/ring_test.py"

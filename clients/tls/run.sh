@@ -32,6 +32,6 @@ mkdir "$work/foreign"
 "$quorate" tls create-ca --dir "$work/foreign"
 "$quorate" tls create-cert --dir "$work/foreign" client web
 
-PYTHONPATH="$work/stubs" PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ZOOKEEPER_PORT=31500 CERTIFICATES="$certificates" \
+PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" ZOOKEEPER_PORT=31500 CERTIFICATES="$certificates" \
   FOREIGN="$work/foreign" ENVOY="$ENVOY" GRPCURL="$GRPCURL" QUORATE="$quorate" WORK="$work" \
   timeout 120 "$python" "$here/tls_test.py"

@@ -1,7 +1,6 @@
 """What foreign clients rely on with TLS. run.sh starts the cluster and makes the certificates."""
 
 import os
-import socket
 import subprocess
 import sys
 import threading
@@ -16,6 +15,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id
+from ports import free_port
 
 from quorate.v1 import cluster_pb2, cluster_pb2_grpc, registry_pb2, registry_pb2_grpc, znodes_pb2, znodes_pb2_grpc
 
@@ -156,9 +156,7 @@ def test_envoy_follows_services_with_a_certificate():
         instance = registry_pb2.Instance(id="h-1", address="127.0.0.1", ports={"main": server.server_port})
         request = registry_pb2.RegisterRequest(service="hello", instance=instance)
         registry_pb2_grpc.RegistryStub(web).Register(request, timeout=CALL)
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        listen = f"127.0.0.1:{free.getsockname()[1]}"
+    listen = f"127.0.0.1:{free_port()}"
     quorate = [QUORATE, "--endpoints", GRPC, "--tls-ca", CERTIFICATES / "ca.pem"]
     quorate += ["--tls-cert", CERTIFICATES / "web.pem", "--tls-key", CERTIFICATES / "web-key.pem"]
     config = subprocess.run([*quorate, "xds", "bootstrap", "--envoy", "--listen", listen], capture_output=True, check=True)

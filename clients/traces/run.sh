@@ -10,5 +10,5 @@ fi
 # shellcheck source=clients/generated.sh
 . "$here/../generated.sh"
 prepare_stubs
-PYTHONPATH="$work/stubs" PYTHONDONTWRITEBYTECODE=1 QUORATED="$quorated" WORK="$work" \
+PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATED="$quorated" WORK="$work" \
   timeout 60 "$python" "$here/traces_test.py"

@@ -1,13 +1,13 @@
 """A collector that keeps what it gets, a member that sends there, and a caller with a trace of its own."""
 
 import os
-import socket
 import subprocess
 import time
 from concurrent import futures
 
 import grpc
 from opentelemetry.proto.collector.trace.v1 import trace_service_pb2, trace_service_pb2_grpc
+from ports import free_port
 
 from quorate.v1 import znodes_pb2, znodes_pb2_grpc
 
@@ -24,12 +24,6 @@ class Collector(trace_service_pb2_grpc.TraceServiceServicer):
             for scope in resource.scope_spans:
                 self.spans += scope.spans
         return trace_service_pb2.ExportTraceServiceResponse()
-
-
-def free_port() -> int:
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
 
 
 def main() -> None:

@@ -6,13 +6,13 @@ that `quorate xds bootstrap --envoy` has configured.
 
 import json
 import os
-import socket
 import subprocess
 import threading
 import time
 from concurrent import futures
 
 import grpc
+from ports import free_port
 
 from quorate.v1 import registry_pb2
 
@@ -133,12 +133,6 @@ class NodeFailure(grpc.RpcError):
 
     def details(self):
         return "told by Node"
-
-
-def free_port():
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        return free.getsockname()[1]
 
 
 def start_envoy(endpoints, name, variant):

@@ -8,7 +8,8 @@ import sys
 import time
 
 import grpc
-from callers import WORK, Clients, Instances, Load, free_port
+from callers import WORK, Clients, Instances, Load
+from ports import free_port
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc
 

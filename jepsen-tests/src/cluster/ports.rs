@@ -5,8 +5,10 @@
 //! clusters of simultaneous tests apart.
 
 use std::fs::{File, TryLockError};
-use std::net::TcpListener;
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
+
+use tokio::net::TcpSocket;
 
 use super::ClusterError;
 
@@ -38,8 +40,7 @@ impl PortBlock {
         for index in 0..blocks {
             let first = FIRST + (start + index) % blocks * BLOCK;
             let Some(lock) = try_lock(first) else { continue };
-            let is_free = (first..first + BLOCK).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-            if is_free {
+            if (first..first + BLOCK).all(|port| probe(port).is_ok()) {
                 return Ok(PortBlock { first, _lock: lock });
             }
         }
@@ -65,6 +66,13 @@ impl PortBlock {
         let port = self.first + slot * PORTS;
         (port, port + 1, port + 2, port + 3)
     }
+}
+
+/// Fails if the port is taken. It does not listen: a child that is being started would keep the port until its exec.
+fn probe(port: u16) -> std::io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv4Addr::LOCALHOST, port).into())
 }
 
 /// Locks the block that begins here, if nobody has it. Whatever else a cluster makes on this machine

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use jepsen_tests::cluster::admin::http_get;
 use jepsen_tests::cluster::network::namespaces;
-use jepsen_tests::cluster::{Cluster, Options, Weather};
+use jepsen_tests::cluster::{Cluster, Options, PortBlock, Weather};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate_core::acl::AclEntry;
@@ -28,6 +28,7 @@ const RESERVE_MIB: u64 = 16;
 struct Watch {
     process: Child,
     address: String,
+    _ports: PortBlock,
 }
 
 impl Drop for Watch {
@@ -57,14 +58,15 @@ impl Watch {
             members.join(", ")
         );
         std::fs::write(folder.join("prometheus.yml"), config)?;
-        let address = format!("127.0.0.1:{}", free_port()?);
+        let ports = PortBlock::take()?;
+        let address = format!("127.0.0.1:{}", ports.first());
         let log = File::create(folder.join("prometheus.log"))?;
         let mut command = Command::new("prometheus");
         command.arg(format!("--config.file={}", folder.join("prometheus.yml").display()));
         command.arg(format!("--storage.tsdb.path={}", folder.join("metrics").display()));
         command.arg(format!("--web.listen-address={address}"));
         match command.stdout(Stdio::null()).stderr(log).spawn() {
-            Ok(process) => Ok(Some(Watch { process, address })),
+            Ok(process) => Ok(Some(Watch { process, address, _ports: ports })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 println!("no prometheus in the PATH: the alerts are left out");
                 Ok(None)
@@ -87,10 +89,6 @@ impl Watch {
             sleep(Duration::from_millis(200)).await;
         }
     }
-}
-
-fn free_port() -> std::io::Result<u16> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
 /// Waits until `cluster check` says this of a member, and that something is wrong.

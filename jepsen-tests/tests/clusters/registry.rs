@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::cluster::{Cluster, Options, PortBlock};
 use jepsen_tests::run_local;
 use quorate::registry::{Check, CheckKind, Health, Instance, Mode, ServiceFollower};
 use quorate::{Client, ErrorKind, balance};
@@ -207,11 +207,10 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
     run(async {
         let cluster = cluster().await;
         let client = client(&cluster).await;
+        let ports = PortBlock::take().expect("free ports");
         let mut processes = Vec::new();
         for number in 0..3 {
-            let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-            let port = listener.local_addr().expect("bound").port();
-            drop(listener);
+            let port = ports.first() + number;
             processes.push(Process::start(&format!("127.0.0.1:{port}")));
             let instance = Instance::new(format!("p-{number}"), "127.0.0.1", port);
             client.registry().register_lasting("health", instance).await.expect("registered");

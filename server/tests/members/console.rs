@@ -28,6 +28,8 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
+use crate::ports::free_port;
+
 /// The longest that a test waits for anything.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// What a page must never take for more than text.
@@ -45,11 +47,6 @@ impl Drop for Member {
     fn drop(&mut self) {
         self.running.abort();
     }
-}
-
-fn free_port() -> u16 {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    free.local_addr().expect("an address").port()
 }
 
 pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {

@@ -4,6 +4,8 @@ use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use crate::ports::free_ports;
+
 /// The longest that a test waits for anything.
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -34,28 +36,12 @@ fn run(arguments: &[&str]) -> (bool, String) {
     }
 }
 
-/// A listener on a port that can be the second member's, as all others of two members are free.
-fn second_client_port() -> (TcpListener, u16) {
-    for _ in 0..100 {
-        let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let second = taken.local_addr().expect("an address").port();
-        let first = second - 10;
-        let others = [first, first + 1, first + 80, first + 85, second + 1].map(Some);
-        let mut others = others.into_iter().chain([second.checked_add(80)]);
-        let is_free =
-            |port: Option<u16>| port.is_some_and(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-        if others.all(is_free) {
-            return (taken, second);
-        }
-    }
-    panic!("no free ports")
-}
-
 #[test]
 fn a_port_of_any_member_that_is_taken_ends_it_with_an_error_that_names_it() {
-    let (_taken, second) = second_client_port();
-    let base = (second - 10).to_string();
-    let (succeeded, said) = run(&["--members", "2", "--port", &base]);
+    let base = free_ports(100);
+    let second = base + 10;
+    let _taken = TcpListener::bind(("127.0.0.1", second)).expect("a free port");
+    let (succeeded, said) = run(&["--members", "2", "--port", &base.to_string()]);
     assert!(!succeeded);
     assert!(said.contains("client_listen") && said.contains(&format!("127.0.0.1:{second}")), "{said}");
 }

@@ -11,13 +11,14 @@ use tokio::net::TcpStream;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use crate::ports::free_port;
+
 /// The longest that a test waits for anything.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A member alone, or one of these; and its HTTP port.
 fn config(folder: &tempfile::TempDir, founders: Option<&str>) -> (Config, u16) {
-    let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = free.local_addr().expect("an address").port();
+    let port = free_port();
     let settings = Settings {
         member_id: Some(1),
         data_dir: Some(folder.path().join("data")),

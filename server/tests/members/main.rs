@@ -18,6 +18,7 @@ mod http_door;
 mod linkerd_door;
 mod members_change;
 mod new_addresses;
+mod ports;
 mod registry_watch;
 mod rights;
 mod rights_table;

@@ -18,6 +18,7 @@ use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
+use crate::ports::free_port;
 use crate::rights_table::message;
 use crate::support::PATIENCE;
 
@@ -46,9 +47,7 @@ pub async fn start() -> Member {
         std::fs::write(&path, text).expect("a file");
         path
     };
-    let free = [(); 3].map(|()| std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
-    let [port, peers, pages] = free.each_ref().map(|free| free.local_addr().expect("an address").port());
-    drop(free);
+    let (port, peers, pages) = (free_port(), free_port(), free_port());
     let settings = Settings {
         member_id: Some(1),
         data_dir: Some(folder.path().join("data")),

@@ -2,11 +2,12 @@
 //! itself, because shared code would hide mistakes.
 
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
+
+use crate::ports::free_ports;
 
 /// The longest that a test waits for anything.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -25,7 +26,7 @@ const PORTS: u16 = 5;
 impl Member {
     /// Starts one alone and waits until it serves.
     pub fn start(further: &[(&str, &str)]) -> Member {
-        let member = Member::spawn(1, free_ports(1), further);
+        let member = Member::spawn(1, free_ports(PORTS), further);
         member.wait_until("it serves", Member::serves);
         member
     }
@@ -35,7 +36,7 @@ impl Member {
         let mut shell = Command::new("sh");
         shell.args(["-c", "exec \"$0\" \"$@\" 2>\"$LOG\"", env!("CARGO_BIN_EXE_quorated")]);
         shell.env("LOG", log).env("RUST_LOG", "trace");
-        let member = Member::spawn_by(shell, 1, free_ports(1), further);
+        let member = Member::spawn_by(shell, 1, free_ports(PORTS), further);
         member.wait_until("it serves", Member::serves);
         member
     }
@@ -48,14 +49,14 @@ impl Member {
             &format!("ulimit -n {files} && exec \"$0\" \"$@\""),
             env!("CARGO_BIN_EXE_quorated"),
         ]);
-        let member = Member::spawn_by(shell, 1, free_ports(1), further);
+        let member = Member::spawn_by(shell, 1, free_ports(PORTS), further);
         member.wait_until("it serves", Member::serves);
         member
     }
 
     /// Starts a cluster of two, which has a quorum only while both live.
     pub fn start_pair(further: &[(&str, &str)]) -> [Member; 2] {
-        let first = free_ports(2);
+        let first = free_ports(2 * PORTS);
         let members = [1, 2].map(|id| Member::founder_of_two(id, first, further));
         for member in &members {
             member.wait_until("it serves", Member::serves);
@@ -65,13 +66,13 @@ impl Member {
 
     /// Starts a cluster of two that may never serve.
     pub fn start_ill_pair(further: &[(&str, &str)]) -> [Member; 2] {
-        let first = free_ports(2);
+        let first = free_ports(2 * PORTS);
         [1, 2].map(|id| Member::founder_of_two(id, first, further))
     }
 
     /// Starts one founder of two, which waits for the other.
     pub fn start_half_a_pair() -> Member {
-        let member = Member::founder_of_two(1, free_ports(2), &[]);
+        let member = Member::founder_of_two(1, free_ports(2 * PORTS), &[]);
         member.wait_until("it answers", |member| member.word("ruok") == "imok");
         member
     }
@@ -83,7 +84,7 @@ impl Member {
 
     /// Starts a server as ZooKeeper's handbook says: its file names those that run, and itself.
     pub fn start_newcomer(id: u16, running: &[&Member]) -> Member {
-        let first = free_ports(1);
+        let first = free_ports(PORTS);
         let doors = running.iter().map(|member| member.client_door()).chain([first]);
         let ids = (1..=running.len()).chain([usize::from(id)]);
         let founder = |(id, port): (usize, u16)| format!("{id}=127.0.0.1:{}/127.0.0.1:{port}", port + 1);
@@ -253,21 +254,6 @@ pub fn is_isolated(test: &str) -> bool {
 pub fn run(program: &str, arguments: &[&str]) {
     let status = Command::new(program).args(arguments).status().expect("it starts");
     assert!(status.success(), "{program} {arguments:?}");
-}
-
-/// The first of free ports for so many members, below those that the kernel gives to outgoing
-/// connections. Tests of one process run side by side: none gets another's.
-fn free_ports(members: u16) -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = std::process::id() as u16 % 1_500 * 12;
-    for _ in 0..1_500 {
-        let offset = NEXT.fetch_add(members * PORTS, Ordering::Relaxed);
-        let first = 11_000 + start.wrapping_add(offset) % 18_000;
-        if (0..members * PORTS).all(|index| TcpListener::bind(("127.0.0.1", first + index)).is_ok()) {
-            return first;
-        }
-    }
-    panic!("no free ports")
 }
 
 /// A session as a client knows it; the default asks for a new one.

@@ -22,6 +22,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Streaming};
 
+use crate::ports::free_port;
+
 /// The longest that a test waits for anything.
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Nothing comes in this time.
@@ -40,9 +42,7 @@ struct Member {
 
 async fn start() -> Member {
     let folder = tempfile::tempdir().expect("a folder");
-    let free = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    let port = free.local_addr().expect("an address").port();
-    drop(free);
+    let port = free_port();
     let settings = Settings {
         member_id: Some(1),
         data_dir: Some(folder.path().join("data")),
