@@ -1,12 +1,12 @@
 //! Beside: small sets, one at a time, while other sessions keep many large ones under way.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{Figures, Shape, Subject, closed_loop, ensure};
@@ -22,23 +22,33 @@ const IN_FLIGHT: usize = 4;
 pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<Figures>> {
     let small = subject.connect_all(shape.connections).await?;
     ensure(&*small[0], "/bench/beside/small").await;
+    // All nodes are made before the load begins: behind it, that takes as long as a server makes small writes wait.
+    let paths: Vec<String> =
+        (0..count.div_ceil(IN_FLIGHT)).map(|index| format!("/bench/beside/{index}")).collect();
+    for path in &paths {
+        ensure(&*small[0], path).await;
+    }
+    let connections = subject.connect_all(paths.len()).await?;
     let large = Bytes::from(vec![b'x'; LARGE_BYTES]);
-    let written = Arc::new(AtomicU64::new(0));
+    let (written, mut progress) = watch::channel(0);
     // Ends with this workload.
     let mut writers = JoinSet::new();
-    for (index, connection) in subject.connect_all(count.div_ceil(IN_FLIGHT)).await?.into_iter().enumerate() {
-        let path = format!("/bench/beside/{index}");
-        ensure(&*connection, &path).await;
+    for (index, (connection, path)) in connections.into_iter().zip(paths).enumerate() {
         let in_flight = IN_FLIGHT.min(count - index * IN_FLIGHT);
         writers.spawn(write(connection, path, large.clone(), in_flight, written.clone()));
+    }
+    // Warm-up: the queues fill, and the servers take the memory for them.
+    tokio::select! {
+        _ = progress.wait_for(|written| *written >= count) => {}
+        Some(ended) = writers.join_next() => ended??,
     }
     let value = shape.value();
     let send: Arc<closed_loop::Send> =
         Arc::new(move |connection, _, _| connection.set("/bench/beside/small", &value));
-    let (before, started) = (written.load(Ordering::Relaxed), Instant::now());
+    let (before, started) = (*progress.borrow(), Instant::now());
     let mut figures =
         closed_loop::run(&format!("set, beside {count} large"), small, &subject.pids, shape, send).await?;
-    let rate = (written.load(Ordering::Relaxed) - before) as f64 / started.elapsed().as_secs_f64();
+    let rate = (*progress.borrow() - before) as f64 / started.elapsed().as_secs_f64();
     // They did the large ones, too.
     (figures.server_cpu, figures.client_cpu) = (None, None);
     if let Some(ended) = writers.try_join_next() {
@@ -55,12 +65,12 @@ async fn write(
     path: String,
     value: Bytes,
     in_flight: usize,
-    written: Arc<AtomicU64>,
+    written: watch::Sender<usize>,
 ) -> Outcome<()> {
     let mut under_way: FuturesUnordered<_> = (0..in_flight).map(|_| connection.set(&path, &value)).collect();
     while let Some(answer) = under_way.next().await {
         answer?;
-        written.fetch_add(1, Ordering::Relaxed);
+        written.send_modify(|written| *written += 1);
         under_way.push(connection.set(&path, &value));
     }
     Ok(())
