@@ -107,7 +107,7 @@ enum Command {
 
 fn main() -> ExitCode {
     checkpoint::abort_on_panic();
-    quorate_allocator::give_back_when_threads_end();
+    quorate_allocator::configure();
     server::raise_file_limit();
     let result = match Arguments::parse().command {
         Command::Dev { members, data_dir, port, zookeeper_port, dns_port, tls } => {

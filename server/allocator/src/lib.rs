@@ -14,14 +14,22 @@ pub use zeros::Allocator;
 
 /// `mi_option_abandoned_page_purge` of mimalloc 2; the crate names only the older options.
 const ABANDONED_PAGE_PURGE: libmimalloc_sys::mi_option_t = 12;
+/// `mi_option_purge_delay` of mimalloc 2.
+const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
+/// How long freed memory waits to be used again before it goes back to the system. With mimalloc's 10 ms, most
+/// buffers for large values are new pages, and their faults cost more than the copies.
+const KEPT_MS: std::ffi::c_long = 500;
 
-/// From now on the memory that a thread has freed goes back to the system when the thread ends.
+/// Sets when freed memory goes back to the system: after [`KEPT_MS`], or when its thread ends.
 ///
 /// To be called first in `main`, before there is a second thread.
-pub fn give_back_when_threads_end() {
-    // SAFETY: it writes one number of mimalloc's table of options, whose bounds it checks itself. It is
+pub fn configure() {
+    // SAFETY: each writes one number of mimalloc's table of options, whose bounds it checks itself. It is
     // not synchronised, so the caller is alone.
-    unsafe { libmimalloc_sys::mi_option_set_enabled(ABANDONED_PAGE_PURGE, true) }
+    unsafe {
+        libmimalloc_sys::mi_option_set_enabled(ABANDONED_PAGE_PURGE, true);
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, KEPT_MS);
+    }
 }
 
 /// What this thread has freed, and ended threads have left, goes back to the system now. It takes about a
@@ -29,4 +37,17 @@ pub fn give_back_when_threads_end() {
 pub fn give_back() {
     // SAFETY: it may be called at any time, by any thread.
     unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_options_numbers_name_options_with_the_documented_defaults() {
+        // SAFETY: they read one number each, which no other test of this program writes.
+        let defaults = [ABANDONED_PAGE_PURGE, PURGE_DELAY]
+            .map(|option| unsafe { libmimalloc_sys::mi_option_get(option) });
+        assert_eq!(defaults, [0, 10], "see mi_option_e in mimalloc.h");
+    }
 }

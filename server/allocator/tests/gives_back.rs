@@ -6,7 +6,7 @@ use memory::{MIB, TAKEN, free_nearly_all, many_small_blocks, resident};
 
 #[test]
 fn what_an_ended_thread_freed_goes_back_although_some_of_it_lives_on() {
-    quorate_allocator::give_back_when_threads_end();
+    quorate_allocator::configure();
     let before = resident();
     let thread = std::thread::spawn(|| {
         let mut blocks = many_small_blocks();
