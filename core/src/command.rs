@@ -355,6 +355,22 @@ impl Command {
         *out = encoded.expect("a command has no unencodable part");
     }
 
+    /// Returns the stored form. It is measured first, because a growing buffer would copy a large value twice.
+    pub fn encoded(&self) -> Bytes {
+        let length = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
+        let mut bytes = Vec::with_capacity(length.expect("a command has no unencodable part"));
+        self.encode(&mut bytes);
+        bytes.into()
+    }
+
+    /// Reads only the origin of a stored form, without copying the command's values.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the bytes do not begin as a command does.
+    pub fn decode_origin(bytes: &[u8]) -> Result<Origin, DecodeError> {
+        postcard::from_bytes(bytes).map_err(|_| DecodeError::new("command"))
+    }
+
     /// Reads a stored form; bytes behind it are an error.
     ///
     /// # Errors

@@ -10,7 +10,6 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_core::acl::Identity;
 use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{Command, Operation, Origin, RequestId};
@@ -85,7 +84,7 @@ impl Coordinator {
     ) -> CallResult {
         let is_resent = request.is_some();
         let origin = Origin::Call { member: self.shared.member, ticket, request };
-        let command = encode(&Command { origin, identities, operation });
+        let command = Command { origin, identities, operation }.encoded();
         self.shared.limits.check_encoded(command.len())?;
         if let Some(why) = self.shared.replica.refusal() {
             return Err(Error::new(ErrorKind::Overloaded, why));
@@ -111,15 +110,15 @@ impl Coordinator {
     pub(super) fn propose_for_house(&self, term: u64, operation: Operation) -> Result<(), Error> {
         let command = Command { origin: Origin::House, identities: Vec::new(), operation };
         if is_broken(Break::ExpireByLocalClock) {
-            return self.shared.replica.try_propose(encode(&command));
+            return self.shared.replica.try_propose(command.encoded());
         }
-        self.shared.replica.try_propose_as_leader(term, encode(&command))
+        self.shared.replica.try_propose_as_leader(term, command.encoded())
     }
 
     /// Proposes a command without waiting for its answer.
     pub(super) fn propose_for_nobody(&self, operation: Operation) -> Result<(), Error> {
         let origin = Origin::Call { member: self.shared.member, ticket: self.next_ticket(), request: None };
-        self.shared.replica.try_propose(encode(&Command { origin, identities: Vec::new(), operation }))
+        self.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }
 
     /// A session's next write, refused ones included: they fill their number with the refusal.
@@ -138,11 +137,11 @@ impl Coordinator {
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
         let mut command = Command { origin, identities: identities.to_vec(), operation };
-        let mut encoded = encode(&command);
+        let mut encoded = command.encoded();
         if let Err(refusal) = self.shared.limits.check_encoded(encoded.len()) {
             // What is too large may be who the caller is.
             (command.identities, command.operation) = (Vec::new(), Operation::Refused(refusal));
-            encoded = encode(&command);
+            encoded = command.encoded();
         }
         self.shared.local.expect_write(&command, encoded.clone())
             && self.shared.replica.propose(vec![encoded]).await.is_ok()
@@ -220,10 +219,4 @@ impl Drop for ForgetCall<'_> {
     fn drop(&mut self) {
         self.coordinator.shared.local.forget_call(self.ticket);
     }
-}
-
-fn encode(command: &Command) -> Bytes {
-    let mut bytes = Vec::with_capacity(256);
-    command.encode(&mut bytes);
-    bytes.into()
 }

@@ -597,9 +597,7 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
         return;
     }
     let operation = Operation::Started { member: inner.member, start };
-    let mut encoded = Vec::new();
-    Command { origin: Origin::House, identities: Vec::new(), operation }.encode(&mut encoded);
-    let encoded = Bytes::from(encoded);
+    let encoded = Command { origin: Origin::House, identities: Vec::new(), operation }.encoded();
     let mut progress = inner.local.progress();
     loop {
         progress.mark_unchanged();

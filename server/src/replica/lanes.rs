@@ -54,19 +54,15 @@ impl Lanes {
 
     /// Adds a command behind all others of its lane.
     pub fn push(&mut self, tenants: &Tenants, command: Bytes) {
-        let (session, tenant) = match Command::decode(&command) {
-            Ok(Command { origin, operation, .. }) => {
-                let tenant = operation.path().and_then(|path| deepest(tenants, path, Some));
-                let session = match origin {
-                    Origin::Session { session, .. } => Some(session),
-                    Origin::Call { .. } | Origin::House => None,
-                };
-                (session, tenant.map_or("", |(tenant, _)| tenant))
-            }
-            Err(_) => (None, ""),
+        let session = match Command::decode_origin(&command) {
+            Ok(Origin::Session { session, .. }) => Some(session),
+            Ok(Origin::Call { .. } | Origin::House) | Err(_) => None,
         };
         let home = session.and_then(|session| self.homes.get(&session)).map(|(home, _)| home.clone());
-        let name = home.unwrap_or_else(|| Name { tenant: tenant.into(), is_large: is_large(&command) });
+        let name = home.unwrap_or_else(|| Name {
+            tenant: tenant_of(tenants, &command).unwrap_or_default().into(),
+            is_large: is_large(&command),
+        });
         if let Some(session) = session {
             self.homes.entry(session).or_insert_with(|| (name.clone(), 0)).1 += 1;
         }
@@ -101,6 +97,16 @@ impl Lanes {
         self.count -= taken.len();
         taken
     }
+}
+
+/// Returns the deepest path with a quota that a command writes below.
+fn tenant_of<'a>(tenants: &'a Tenants, command: &[u8]) -> Option<&'a str> {
+    // Decoding copies the command's values.
+    if tenants.is_empty() {
+        return None;
+    }
+    let operation = Command::decode(command).ok()?.operation;
+    deepest(tenants, operation.path()?, Some).map(|(tenant, _)| tenant)
 }
 
 fn leave(homes: &mut HashMap<SessionId, (Name, usize)>, session: Option<SessionId>) {

@@ -257,9 +257,9 @@ impl PeerService {
                     changed = leadership.changed() => if changed.is_err() { return },
                     message = input.next() => {
                         let Some(Ok(bytes)) = message else { return };
-                        let group = match decode::<Group>(&bytes).and_then(|(envelope, group)| {
+                        let group = match decode::<Vec<&[u8]>>(&bytes).and_then(|(envelope, commands)| {
                             service.check(&envelope)?;
-                            Ok(group)
+                            Ok(commands.into_iter().map(|command| bytes.slice_ref(command)).collect::<Group>())
                         }) {
                             Ok(group) => group,
                             Err(error) => { let _ = answers.send(Err(error)).await; return }

@@ -18,7 +18,6 @@ use futures_util::future::BoxFuture;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, SessionId};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::session_facts::SessionFacts;
@@ -243,16 +242,17 @@ pub struct SnapshotOffer {
     pub meta: SnapshotMeta,
 }
 
-/// Encodes a message behind its envelope.
+/// Encodes a message behind its envelope. It is measured first, because a growing buffer would copy large entries twice.
 pub fn encode<M: Serialize>(envelope: &Envelope, message: &M) -> Bytes {
-    let bytes = postcard::to_allocvec(envelope)
-        .and_then(|head| postcard::to_extend(message, head))
+    let both = (envelope, message);
+    let bytes = postcard::serialize_with_flavor(&both, postcard::ser_flavors::Size::default())
+        .and_then(|length| postcard::to_extend(&both, Vec::with_capacity(length)))
         .expect("peer messages hold nothing that postcard cannot encode");
     bytes.into()
 }
 
 /// Takes a message out of its envelope.
-pub fn decode<M: DeserializeOwned>(bytes: &[u8]) -> Result<(Envelope, M), PeerError> {
+pub fn decode<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(Envelope, M), PeerError> {
     postcard::take_from_bytes::<Envelope>(bytes)
         .and_then(|(envelope, rest)| Ok((envelope, postcard::from_bytes(rest)?)))
         .map_err(|error| PeerError::Refused(format!("{MALFORMED}: {error}")))

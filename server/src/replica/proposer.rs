@@ -579,9 +579,7 @@ fn without_growth(encoded: Bytes, why: &'static str) -> Bytes {
         return encoded;
     }
     command.operation = Operation::Refused(Error::new(ErrorKind::Overloaded, why));
-    let mut refusal = Vec::with_capacity(256);
-    command.encode(&mut refusal);
-    refusal.into()
+    command.encoded()
 }
 
 /// Cuts commands into messages of bounded size, in order.

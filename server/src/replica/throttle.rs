@@ -59,9 +59,7 @@ impl Throttle {
         };
         let detail = format!("the quota of {path} allows {most} writes a second; retry with backoff");
         command.operation = Operation::Refused(Error::new(ErrorKind::Overloaded, detail));
-        let mut refusal = Vec::with_capacity(256);
-        command.encode(&mut refusal);
-        refusal.into()
+        command.encoded()
     }
 
     /// Adds what a path has earned since the last look, and returns how many writes it has left.

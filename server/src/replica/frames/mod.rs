@@ -10,9 +10,9 @@ pub mod calling;
 
 use std::io;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::{FutureExt, SinkExt, Stream, StreamExt};
-use tokio::io::{ReadHalf, WriteHalf};
+use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio_util::codec::{Decoder, Encoder, FramedRead, FramedWrite, LengthDelimitedCodec};
 
 use super::peer_transport::MESSAGE_BYTES_MAX;
@@ -23,8 +23,10 @@ use crate::security::socket::Socket;
 const GREETING: &[u8; 7] = b"quorate";
 /// The length of [`GREETING`] and the purpose.
 const OPENING_BYTES: usize = GREETING.len() + 1;
-/// A buffer that a large message has made larger than this is given back when the message is sent.
-const BUFFER_KEPT: usize = 1 << 20;
+/// A stream sends a larger message from where it is, without a copy into the connection's buffer.
+const BUFFERED_MAX: usize = 64 << 10;
+/// The kind of a [`Frame::Message`].
+const MESSAGE: u8 = 0;
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +105,7 @@ impl Decoder for Codec {
         }
         let kind = frame.split_to(1)[0];
         match kind {
-            0 => Ok(Some(Frame::Message(frame.freeze()))),
+            MESSAGE => Ok(Some(Frame::Message(frame.freeze()))),
             1 => Ok(Some(Frame::End)),
             2 => postcard::from_bytes(&frame)
                 .map(|error| Some(Frame::Failed(error)))
@@ -118,22 +120,26 @@ impl Encoder<Frame> for Codec {
 
     fn encode(&mut self, frame: Frame, to: &mut BytesMut) -> io::Result<()> {
         let (kind, body) = match frame {
-            Frame::Message(body) => (0, body),
+            Frame::Message(body) => (MESSAGE, body),
             Frame::End => (1, Bytes::new()),
             Frame::Failed(error) => (2, postcard::to_allocvec(&error).map_err(io::Error::other)?.into()),
         };
-        let length = 1 + body.len();
-        let counted = u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX);
-        let counted = counted.ok_or_else(|| {
-            let limit = format!("a message of {} bytes; the limit is {MESSAGE_BYTES_MAX}", body.len());
-            io::Error::new(io::ErrorKind::InvalidInput, limit)
-        })?;
-        to.reserve(size_of::<u32>() + length);
-        to.put_u32(counted);
-        to.put_u8(kind);
+        to.put_slice(&head(kind, &body)?);
         to.put_slice(&body);
         Ok(())
     }
+}
+
+/// Returns what stands before a frame's body: its length and its kind.
+fn head(kind: u8, body: &[u8]) -> io::Result<[u8; 5]> {
+    let length = 1 + body.len();
+    let counted = u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX);
+    let counted = counted.ok_or_else(|| {
+        let limit = format!("a message of {} bytes; the limit is {MESSAGE_BYTES_MAX}", body.len());
+        io::Error::new(io::ErrorKind::InvalidInput, limit)
+    })?;
+    let [a, b, c, d] = counted.to_be_bytes();
+    Ok([a, b, c, d, kind])
 }
 
 type Reader = FramedRead<ReadHalf<Socket>, Codec>;
@@ -169,20 +175,25 @@ pub fn messages_in(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
 }
 
 /// Sends frames until there are no more, then [`Frame::End`]. Those that are ready together leave together.
-async fn send_all(writer: &mut Writer, frames: impl Stream<Item = Frame>) -> io::Result<()> {
+async fn send_all(
+    writer: &mut FramedWrite<impl AsyncWrite + Unpin, Codec>,
+    frames: impl Stream<Item = Frame>,
+) -> io::Result<()> {
     let mut frames = std::pin::pin!(frames);
     loop {
         let ready = match frames.next().now_or_never() {
             Some(ready) => ready,
             None => {
                 writer.flush().await?;
-                if writer.write_buffer().capacity() > BUFFER_KEPT {
-                    *writer.write_buffer_mut() = BytesMut::new();
-                }
                 frames.next().await
             }
         };
         match ready {
+            Some(Frame::Message(body)) if body.len() > BUFFERED_MAX => {
+                writer.flush().await?;
+                let head = head(MESSAGE, &body)?;
+                writer.get_mut().write_all_buf(&mut head.chain(body)).await?;
+            }
             Some(frame) => writer.feed(frame).await?,
             None => return writer.send(Frame::End).await,
         }
@@ -220,6 +231,17 @@ mod tests {
             read.extend(codec.decode(&mut arrived).expect("whole frames"));
         }
         assert_eq!(read, sent);
+    }
+
+    #[tokio::test]
+    async fn large_messages_keep_their_place_among_small_ones_and_leave_no_buffer() {
+        let sizes = [1, BUFFERED_MAX + 1, 0, 2, 1 << 20, BUFFERED_MAX + 2, BUFFERED_MAX, 3];
+        let sent = sizes.map(|size| (0..size).map(|at| at as u8).collect::<Bytes>());
+        let mut writer = FramedWrite::new(Vec::new(), Codec::new());
+        let frames = futures_util::stream::iter(sent.clone()).map(Frame::Message);
+        send_all(&mut writer, frames).await.expect("written to memory");
+        assert!(messages_in(writer.get_ref()).eq(sent));
+        assert!(writer.write_buffer().capacity() <= 4 * BUFFERED_MAX);
     }
 
     #[test]
