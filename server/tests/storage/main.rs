@@ -5,6 +5,7 @@
 
 mod checkpoint;
 mod churn;
+mod closing;
 mod full_disk;
 mod kill;
 mod log;

@@ -152,8 +152,15 @@ impl Batch {
 
     /// Empties it, and gives memory back if one huge batch had grown it beyond `keep`.
     pub fn clear(&mut self, keep: usize) {
+        if self.bytes.capacity() > keep {
+            *self = Batch::new();
+        }
         self.bytes.truncate(BATCH_HEADER);
-        self.bytes.shrink_to(keep);
+    }
+
+    /// Makes room for records of about so many bytes, so that adding them copies nothing twice.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.bytes.reserve(bytes);
     }
 
     /// Whether no record was added.

@@ -249,7 +249,7 @@ impl LogStore {
     /// # Cancel safety
     ///
     /// A cancelled call has either accepted the job whole or not at all.
-    async fn send(&self, job: Job, accept: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
+    async fn send(&mut self, job: Job, accept: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
         let queue = match &self.hand {
             Hand::Thread { queue, .. } => queue.as_ref(),
             Hand::Task(queue) => Some(queue),
@@ -259,22 +259,23 @@ impl LogStore {
             Hand::Thread { .. } | Hand::Task(_) => {
                 let queue = queue.ok_or_else(writer_gone)?;
                 let place = queue.reserve().await.map_err(|_| writer_gone())?;
-                let mut view = lock(&self.view);
-                view.check()?;
-                accept(&mut view)?;
+                self.accept(accept)?;
                 place.send(job);
             }
             Hand::Inline(writer) => {
-                {
-                    let mut view = lock(&self.view);
-                    view.check()?;
-                    accept(&mut view)?;
-                }
+                self.accept(accept)?;
                 let mut writer = writer.lock().expect("the writer does not panic");
                 writer.process(&mut vec![job]);
             }
         }
         Ok(())
+    }
+
+    /// Changes what readers see. The view is unlocked before the writer wakes, because it needs the view first.
+    fn accept(&self, change: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
+        let mut view = lock(&self.view);
+        view.check()?;
+        change(&mut view)
     }
 }
 

@@ -16,7 +16,7 @@ use super::LogOptions;
 use super::error::LogError;
 use super::format::{Batch, Control, Malformed, SegmentHeader};
 use super::locations::Location;
-use super::segment::ActiveSegment;
+use super::segment::{ActiveSegment, Segment};
 use super::state::State;
 use super::view::View;
 use crate::replica::types::{Entry, EntryPayload, IoFlushed, LogId, Vote};
@@ -29,6 +29,10 @@ const GROUP_BYTES: usize = 4 << 20;
 const GROUP_JOBS: usize = 4096;
 /// How much memory the batch buffer keeps between batches.
 const BUFFER_KEPT: usize = 1 << 20;
+/// Room in the batch buffer for what is not payload. Beyond it the buffer grows by itself.
+const BUFFER_SPARE: usize = 4 << 10;
+/// Deleted segments that can wait to be closed. Beyond that, the writer closes them itself.
+const CLOSING_MAX: usize = 64;
 
 /// Something to write.
 pub enum Job {
@@ -112,10 +116,23 @@ impl Writer {
     }
 
     /// Takes jobs from the queue until every sender is gone.
+    ///
+    /// The file system frees a deleted file when it is closed (unlink(2)), which takes tens of milliseconds for a
+    /// segment. A second thread closes them, so that no append waits for it.
     pub fn run(mut self, mut queue: mpsc::Receiver<Job>) {
-        while let Some(job) = queue.blocking_recv() {
-            self.process(&mut group(job, &mut queue));
-        }
+        std::thread::scope(|scope| {
+            let (closing, deleted) = std::sync::mpsc::sync_channel(CLOSING_MAX);
+            let closer = std::thread::Builder::new().name("quorate-purge".into());
+            if let Err(error) = closer.spawn_scoped(scope, || deleted.into_iter().for_each(drop)) {
+                tracing::warn!(%error, "no thread for closing old log segments; writes will wait for that");
+            }
+            while let Some(job) = queue.blocking_recv() {
+                for segment in self.process(&mut group(job, &mut queue)) {
+                    // One that is not taken is closed here.
+                    drop(closing.try_send(segment));
+                }
+            }
+        });
     }
 
     /// The same, without blocking, and with a pause before each group reaches the disk.
@@ -131,8 +148,9 @@ impl Writer {
         }
     }
 
-    /// Writes jobs as one batch and tells everybody. Leaves `jobs` empty.
-    pub fn process(&mut self, jobs: &mut Vec<Job>) {
+    /// Writes jobs as one batch and tells everybody. Leaves `jobs` empty. Returns the segments that it has
+    /// deleted, still open.
+    pub fn process(&mut self, jobs: &mut Vec<Job>) -> Vec<Segment> {
         let failed_before = lock(&self.view).failure.clone();
         let failure = match failed_before {
             Some(reason) => Some(reason),
@@ -141,11 +159,13 @@ impl Writer {
         for job in jobs.drain(..) {
             job.finish(failure.as_deref());
         }
+        let mut deleted = Vec::new();
         if failure.is_none()
-            && let Err(error) = self.remove_purged()
+            && let Err(error) = self.remove_purged(&mut deleted)
         {
             self.fail(error);
         }
+        deleted
     }
 
     fn fail(&mut self, error: LogError) -> Arc<str> {
@@ -161,6 +181,7 @@ impl Writer {
             self.rotate()?;
         }
         self.batch.clear(BUFFER_KEPT);
+        self.batch.reserve(jobs.iter().map(Job::bytes).sum::<usize>() + BUFFER_SPARE);
         self.effects.clear();
         self.encode(jobs).map_err(|Malformed(what)| self.unencodable(what))?;
         if !self.batch.is_empty() {
@@ -282,7 +303,7 @@ impl Writer {
     }
 
     /// Deletes segments whose every entry is purged, oldest first, so that a crash leaves no gap.
-    fn remove_purged(&mut self) -> Result<(), LogError> {
+    fn remove_purged(&mut self, deleted: &mut Vec<Segment>) -> Result<(), LogError> {
         let Some(purged) = self.state.purged else { return Ok(()) };
         loop {
             let victim = {
@@ -301,6 +322,7 @@ impl Writer {
                 .remove(&victim.path)
                 .and_then(|()| files.sync_directory(&self.options.directory))
                 .map_err(LogError::io("remove", &victim.path))?;
+            deleted.push(victim);
         }
     }
 
