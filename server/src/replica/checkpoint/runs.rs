@@ -26,6 +26,8 @@ use quorate_core::record_file::{
 
 /// A run's chunks are small, since a merge holds one of every run.
 const CHUNK: usize = 64 << 10;
+/// A run is synced after so many bytes. The log's syncs share the disk, and wait for no more than this.
+const UNSYNCED_MAX: u64 = 1 << 20;
 
 /// The name of a run file.
 pub fn file_name(number: u32) -> String {
@@ -73,6 +75,7 @@ struct RunWriter {
     path: PathBuf,
     file: Arc<dyn File>,
     offset: u64,
+    synced: u64,
     writer: ChunkWriter,
 }
 
@@ -87,7 +90,7 @@ impl RunWriter {
             _ => {}
         }
         let file = DiskFiles.create(&path).map_err(CheckpointError::io("create", &path))?;
-        let mut run = RunWriter { path, file, offset: 0, writer: ChunkWriter::new(CHUNK) };
+        let mut run = RunWriter { path, file, offset: 0, synced: 0, writer: ChunkWriter::new(CHUNK) };
         run.put(&record_file::encode_header(Kind::Run, &number.to_le_bytes()))?;
         Ok(run)
     }
@@ -95,7 +98,12 @@ impl RunWriter {
     fn put(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
         self.file.write_at(self.offset, bytes).map_err(CheckpointError::io("write", &self.path))?;
         self.offset += bytes.len() as u64;
-        Ok(())
+        if self.offset - self.synced >= UNSYNCED_MAX { self.sync() } else { Ok(()) }
+    }
+
+    fn sync(&mut self) -> Result<(), CheckpointError> {
+        self.synced = self.offset;
+        self.file.sync().map_err(CheckpointError::io("sync", &self.path))
     }
 
     /// Adds a change; keys arrive in order.
@@ -110,7 +118,7 @@ impl RunWriter {
         let (last, footer) = std::mem::replace(&mut self.writer, ChunkWriter::new(0)).finish();
         self.put(&last.unwrap_or_default())?;
         self.put(&footer)?;
-        self.file.sync().map_err(CheckpointError::io("sync", &self.path))
+        self.sync()
     }
 }
 

@@ -182,7 +182,9 @@ impl SledCheckpoints {
         let directory = &self.0.directory;
         let (runs, blocks_bytes) = {
             let current = self.current();
-            (current.runs.clone(), current.blocks_bytes)
+            // Smaller blocks count as this large. Their runs are mostly change log, which is soon gone again.
+            let blocks_min = (RUNS_MAX * self.0.gather_bytes) as u64;
+            (current.runs.clone(), current.blocks_bytes.max(blocks_min))
         };
         let bytes = runs::bytes(directory, &runs)?;
         if bytes > blocks_bytes.saturating_mul(RUNS_SHARE) && self.apply_runs(bytes, meta)? {
@@ -644,6 +646,21 @@ mod tests {
             most_runs > RUNS_MAX / 2 && times_merged > 1 && times_applied > 1,
             "{most_runs} runs, merged {times_merged} times, applied {times_applied} times"
         );
+    }
+
+    #[test]
+    fn a_small_tree_that_changes_much_stays_in_few_runs_and_gets_no_new_blocks() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let store = SledCheckpoints::open_sized(directory.path(), 30_000, 1000).expect("opens");
+        let mut model = BTreeMap::new();
+        for round in 1..=40_u8 {
+            let changes = changes(round, 0, 1);
+            note(&mut model, &changes);
+            checkpoint(&store, changes, round.into());
+            assert_eq!(contents(&store), model, "round {round}");
+            assert!((1..=RUNS_MAX).contains(&store.current().runs.len()), "round {round}");
+        }
+        assert_eq!(store.current().number, 1);
     }
 
     #[test]
