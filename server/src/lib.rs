@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Replies do not travel back through them: they leave by the session's outbox. Any module may use
-//! `check_targets`, `config`, `environment`, `limits`, `metrics`, `security` and `tasks`.
+//! `beat`, `check_targets`, `config`, `environment`, `limits`, `metrics`, `security` and `tasks`.
 
 pub mod dev;
 pub mod server;
@@ -23,6 +23,7 @@ pub mod local_state;
 pub mod sessions;
 
 pub mod audit;
+pub mod beat;
 pub mod check_targets;
 pub mod config;
 pub mod environment;

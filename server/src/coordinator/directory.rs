@@ -26,7 +26,6 @@ use quorate_core::state::{Caller, State};
 use quorate_core::watches::WatcherId;
 use quorate_core::znode::Stat;
 use tokio::sync::{Notify, broadcast, watch};
-use tokio::time::sleep;
 
 use super::Coordinator;
 use crate::local_state::LocalState;
@@ -260,7 +259,7 @@ impl Coordinator {
                     }
                     tokio::select! {
                         () = self.shared.directory.wanted.notified() => {}
-                        () = sleep(LOOK) => {}
+                        () = self.replica().beat().next(LOOK) => {}
                     }
                 }
             }

@@ -18,7 +18,6 @@ use std::time::Duration;
 use quorate_core::command::Operation;
 use quorate_core::error::Error;
 use quorate_core::state::published_version;
-use tokio::time::sleep;
 
 use super::Coordinator;
 use crate::replica::membership::used_ids;
@@ -30,7 +29,7 @@ impl Coordinator {
     /// Publishes the membership while this member leads, for as long as it lives.
     pub async fn run_publication(self) {
         loop {
-            sleep(LOOK).await;
+            self.replica().beat().next(LOOK).await;
             if self.shared.replica.leadership().borrow().leader != Some(self.shared.member) {
                 continue;
             }

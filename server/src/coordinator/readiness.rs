@@ -37,7 +37,8 @@ impl Coordinator {
             let is_ready = ready.is_ok();
             self.shared.metrics.gauges.has_leader.set(is_ready.into());
             self.shared.is_ready.send_if_modified(|was| std::mem::replace(was, is_ready) != is_ready);
-            sleep(if is_ready { LOOK } else { LOOK_AGAIN }).await;
+            let pause = if is_ready { self.replica().beat().next(LOOK) } else { sleep(LOOK_AGAIN) };
+            pause.await;
         }
     }
 }

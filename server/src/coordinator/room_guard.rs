@@ -10,7 +10,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Coordinator;
 use crate::memory::{self, Memory};
@@ -69,7 +69,7 @@ impl Coordinator {
                 self.shared.replica.hand_over().await;
             }
             before = room;
-            sleep(LOOK).await;
+            self.replica().beat().next(LOOK).await;
         }
     }
 }

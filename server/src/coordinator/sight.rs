@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use prometheus::{Histogram, HistogramOpts, HistogramVec, IntCounter, IntGauge, IntGaugeVec, Opts};
 use quorate_core::id::{MemberId, SessionId};
-use tokio::time::sleep;
 
 use super::Coordinator;
 use crate::metrics::Metrics;
@@ -125,7 +124,7 @@ impl Coordinator {
                 checkpoint = reached;
                 meters.checkpoint.set(replica.time().0 / 1000);
             }
-            sleep(LOOK).await;
+            self.replica().beat().next(LOOK).await;
         }
     }
 }

@@ -91,6 +91,7 @@ use self::state_machine::StateMachine;
 use self::succession::Succession;
 use self::throttle::Throttle;
 use self::types::{EntryPayload, TypeConfig};
+use crate::beat::Beat;
 use crate::environment::Environment;
 use crate::local_state::LocalState;
 use crate::metrics::Metrics;
@@ -175,6 +176,7 @@ pub(in crate::replica) struct Inner {
     refusal: watch::Sender<Option<String>>,
     clock: Arc<ClusterClock>,
     link_lags: LinkLags,
+    beat: Beat,
 }
 
 /// What a replica is wired from.
@@ -276,6 +278,7 @@ impl Replica {
             refusal,
             clock,
             link_lags: LinkLags::default(),
+            beat: Beat::start(),
         });
         let tasks = vec![
             TaskGuard::spawn("leadership", follow_leadership(wiring.raft, leadership_sender)),
@@ -289,6 +292,11 @@ impl Replica {
             TaskGuard::spawn("starts", acquaintances::count_start(inner.clone())),
         ];
         (Replica { inner }, tasks)
+    }
+
+    /// Returns the beat that this member's periodic tasks share.
+    pub fn beat(&self) -> Beat {
+        self.inner.beat
     }
 
     /// Greets all other members, once. A member serves after that.

@@ -49,15 +49,15 @@ pub(super) async fn run(inner: Arc<Inner>) {
             if inner.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            pacemaker.heartbeat
+            inner.beat.next(pacemaker.heartbeat)
         } else {
             let may_elect = leader.is_none() || left.is_zero();
             inner.raft.runtime_config().tick(may_elect);
-            if may_elect { pacemaker.lease.length() } else { left }
+            sleep(if may_elect { pacemaker.lease.length() } else { left })
         };
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },
-            () = sleep(pause) => {}
+            () = pause => {}
         }
     }
 }

@@ -24,7 +24,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::record::RecordWrite;
 use quorate_core::state::State;
-use tokio::time::{Duration, Instant, sleep};
+use tokio::time::{Duration, Instant};
 
 use super::Inner;
 use super::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource};
@@ -319,7 +319,7 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
     let mut purged = before;
     let mut told = Duration::ZERO;
     loop {
-        sleep(LOOK).await;
+        inner.beat.next(LOOK).await;
         let durable = snapshots.durable_index();
         if durable > last {
             (before, last) = (last, durable);

@@ -187,7 +187,7 @@ impl Coordinator {
                 self.forget_imports(&names).await;
             }
             tokio::select! {
-                () = sleep(LOOK) => {}
+                () = self.replica().beat().next(LOOK) => {}
                 changed = leadership.changed() => if changed.is_err() { return },
             }
         }
