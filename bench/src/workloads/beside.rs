@@ -1,7 +1,6 @@
 //! Beside: small sets, one at a time, while other sessions keep many large ones under way.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -9,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Figures, Shape, Subject, closed_loop, ensure};
+use super::{Figures, Meter, Shape, Subject, closed_loop, ensure};
 use crate::failure::Outcome;
 use crate::targets::Connection;
 
@@ -45,19 +44,17 @@ pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<
     let value = shape.value();
     let send: Arc<closed_loop::Send> =
         Arc::new(move |connection, _, _| connection.set("/bench/beside/small", &value));
-    let (before, started) = (*progress.borrow(), Instant::now());
+    let (before, meter) = (*progress.borrow(), Meter::start(&subject.pids));
     let mut figures =
         closed_loop::run(&format!("set, beside {count} large"), small, &subject.pids, shape, send).await?;
-    let rate = (*progress.borrow() - before) as f64 / started.elapsed().as_secs_f64();
+    let large =
+        meter.finish(&format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
     // They did the large ones, too.
     (figures.server_cpu, figures.client_cpu) = (None, None);
     if let Some(ended) = writers.try_join_next() {
         ended??;
     }
-    Ok(vec![
-        figures,
-        Figures { throughput: Some(rate), ..Figures::named(format!("set of 1 MB, {count} in flight")) },
-    ])
+    Ok(vec![figures, large])
 }
 
 async fn write(
