@@ -9,25 +9,25 @@ use openraft::storage::RaftLogStorage;
 use quorate_server::replica::files::{File, Files, MemoryFiles};
 use quorate_server::replica::log_store::{Begin, LogOptions, LogStore};
 
-use crate::support::{append, block_on, entry, id};
+use crate::support::{appended, entry, id};
 
 /// Only a test that fails waits so long.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-#[test]
-fn appends_go_on_while_a_purged_segment_is_freed() {
+#[tokio::test]
+async fn appends_go_on_while_a_purged_segment_is_freed() {
     let (release, released) = mpsc::channel();
     let (freed, all_freed) = mpsc::channel();
     let files = Slow { files: MemoryFiles::new(), released: Arc::new(Mutex::new(released)), freed };
     let options = LogOptions { files: Arc::new(files), segment_bytes: 1000, ..LogOptions::new("/log") };
     let (mut log, _) = LogStore::open(options, Begin::New).expect("a new log");
     for index in 0..3 {
-        append(&mut log, [entry(1, index, 1000)]).expect("durable");
+        appended(&mut log, [entry(1, index, 1000)]).await.expect("durable");
     }
-    block_on(log.purge(id(1, 0))).expect("purged");
+    log.purge(id(1, 0)).await.expect("purged");
     // The first may share a batch with the purge.
     for index in 3..5 {
-        append(&mut log, [entry(1, index, 10)]).expect("durable");
+        appended(&mut log, [entry(1, index, 10)]).await.expect("durable");
     }
     release.send(()).expect("the log has its files");
     assert_eq!(all_freed.recv_timeout(PATIENCE), Ok(true), "it is freed, and no append waited for it");

@@ -31,12 +31,17 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Appends and waits until the entries are durable.
+/// Does [`appended`] for an inline writer.
 pub fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
+    block_on(appended(log, entries))
+}
+
+/// Appends, and waits until that is durable.
+pub async fn appended(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
     let entries: Vec<Entry> = entries.into_iter().collect();
     let (sender, answer) = TypeConfig::oneshot();
-    block_on(log.append(entries, IOFlushed::signal(sender)))?;
-    block_on(answer).expect("the callback is told")
+    log.append(entries, IOFlushed::signal(sender)).await?;
+    answer.await.expect("the callback is told")
 }
 
 pub fn read_all(log: &mut LogStore) -> Vec<Entry> {
