@@ -47,8 +47,7 @@ pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<
     let (before, meter) = (*progress.borrow(), Meter::start(&subject.pids));
     let mut figures =
         closed_loop::run(&format!("set, beside {count} large"), small, &subject.pids, shape, send).await?;
-    let large =
-        meter.finish(&format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
+    let large = meter.finish(format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
     // They did the large ones, too.
     (figures.server_cpu, figures.client_cpu) = (None, None);
     if let Some(ended) = writers.try_join_next() {
