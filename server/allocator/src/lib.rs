@@ -20,7 +20,7 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// buffers for large values are new pages, and their faults cost more than the copies.
 const KEPT_MS: std::ffi::c_long = 500;
 
-/// Sets when freed memory goes back to the system: after [`KEPT_MS`], or when its thread ends.
+/// Sets when freed memory goes back to the system: after half a second, or when its thread ends.
 ///
 /// To be called first in `main`, before there is a second thread.
 pub fn configure() {
