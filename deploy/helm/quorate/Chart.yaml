@@ -2,8 +2,8 @@ apiVersion: v2
 name: quorate
 description: A coordination service with locks, watches and a service registry
 type: application
-version: 0.2.0
-appVersion: 0.2.0
+version: 0.3.0
+appVersion: 0.3.0
 kubeVersion: ">=1.27.0-0"
 home: https://github.com/quorate/quorate
 icon: https://raw.githubusercontent.com/quorate/quorate/main/docs/performance.svg
