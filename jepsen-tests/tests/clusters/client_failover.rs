@@ -1,0 +1,1 @@
+//! The CLI and the SDK survive frozen endpoints, outages and pauses.

@@ -1,0 +1,1 @@
+//! `cluster check`, metrics and probes report what is true during a fault.

@@ -1,0 +1,1 @@
+//! Long partial failures, checked while they last.

@@ -1,0 +1,1 @@
+//! A member that is cut off, removed or unable to apply stops serving.

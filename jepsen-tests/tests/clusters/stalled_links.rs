@@ -1,0 +1,1 @@
+//! Replication and forwarding recover from lost connections, slow links and stalled leaders.
