@@ -102,6 +102,10 @@ breaks! {
     OneVoterConfirms = "one_voter_confirms",
     /// Members stamp what they apply with times of their own.
     TimeByMember = "time_by_member",
+    /// A deposed leader forwards its queued leader-only writes to the new leader.
+    UnfencedLeaderWrites = "unfenced_leader_writes",
+    /// A peer connection that receives nothing stays open forever.
+    NoPeerIdleTimeout = "no_peer_idle_timeout",
 }
 
 /// Whether the environment chooses.

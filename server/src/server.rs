@@ -497,11 +497,12 @@ pub async fn open_rooms(
 ) -> Result<Rooms, ServerError> {
     let Ground { environment, transport, switch, disk, observer } = ground;
     let starts_file = StartsFile::new(disk.files.clone(), &config.data_dir);
-    let starts = founding::read_starts(&starts_file, config.member.0, founded.is_new)?;
+    let starts = founding::read_starts(&starts_file, config.member.0, &founded)?;
     let acquaintances = Arc::new(Acquaintances::new(Introduction {
         member: config.member.0,
         cluster: founded.cluster,
         starts,
+        is_verified: founded.is_verified,
         mark: environment.random_u64(),
         address: config.present.clone(),
         named: config.founders.clone(),

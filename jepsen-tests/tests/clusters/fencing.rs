@@ -1,1 +1,330 @@
-//! Decisions of a former leader or an old disk do not take effect.
+//! Decisions of a former leader or an old disk do not take effect, and no membership change stops the cluster.
+
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use futures_util::future::join_all;
+use jepsen_tests::cluster::{Cluster, Options, admin};
+use jepsen_tests::run_local;
+use jepsen_tests::scenarios::Failure;
+use quorate_core::error::ErrorKind;
+use quorate_proto::convert::error_from_status;
+use quorate_proto::v1::cluster_client::ClusterClient;
+use quorate_proto::v1::registry_client::RegistryClient;
+use quorate_proto::v1::znodes_client::ZnodesClient;
+use quorate_proto::v1::{self, Health};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(50);
+
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let poll = async {
+        while !condition().await {
+            sleep(POLL).await;
+        }
+    };
+    timeout(TIMEOUT, poll).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+}
+
+async fn channel(cluster: &Cluster, id: u64) -> Channel {
+    admin::channel(&cluster.member(id).client).await.expect("the member accepts connections")
+}
+
+/// Runs a command until it succeeds, and returns its output.
+async fn run(cluster: &Cluster, command: &str) -> String {
+    let arguments: Vec<&str> = command.split(' ').collect();
+    let mut stdout = Vec::new();
+    wait_until(command, async || {
+        let output = cluster.quorate(&arguments).await.expect("the command starts");
+        stdout = output.stdout;
+        output.status.success()
+    })
+    .await;
+    String::from_utf8_lossy(&stdout).into_owned()
+}
+
+/// Returns the leader of three members, and the two followers.
+async fn roles(cluster: &Cluster) -> Result<(u64, [u64; 2]), Failure> {
+    let leader = cluster.leader().await?;
+    Ok((leader, [leader % 3 + 1, (leader + 1) % 3 + 1]))
+}
+
+/// Commits a write through one member, and with it everything that the member has queued before.
+async fn write_through(cluster: &Cluster, id: u64) {
+    let mut znodes = ZnodesClient::new(channel(cluster, id).await);
+    let mode = v1::CreateMode::PersistentSequential.into();
+    let request = v1::CreateRequest { path: "/marker-".into(), mode, ..Default::default() };
+    wait_until("a write commits", async || znodes.create(request.clone()).await.is_ok()).await;
+}
+
+async fn instances(cluster: &Cluster, id: u64) -> Vec<v1::Instance> {
+    let request = v1::DiscoverRequest { service: "billing".into(), ..Default::default() };
+    let response = RegistryClient::new(channel(cluster, id).await).discover(request).await;
+    response.map(|response| response.into_inner().instances).unwrap_or_default()
+}
+
+#[test]
+fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), Failure> {
+    run_local(async {
+        let west = Cluster::start(Options::members(1)).await?;
+        let mut east = Cluster::start(Options::members(3)).await?;
+        let register =
+            async |id: &str| run(&west, &format!("service register billing {id} --port 80 --lasting")).await;
+        register("a").await;
+        run(&west, "service export billing --to east").await;
+        run(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await;
+        wait_until("a is imported", async || instances(&east, 1).await.len() == 1).await;
+
+        let (old, followers) = roles(&east).await?;
+        let znodes = ZnodesClient::new(channel(&east, old).await);
+        followers.iter().try_for_each(|id| east.kill(*id))?;
+        // These cannot commit and fill the leader's pipeline, so the import of b stays in its queue.
+        for _ in 0..4 {
+            let request = v1::CreateRequest { path: "/blocked".into(), ..Default::default() };
+            let _ = timeout(POLL, znodes.clone().create(request)).await;
+        }
+        register("b").await;
+        // The exporting cluster sends a change within two seconds.
+        sleep(Duration::from_millis(2500)).await;
+        east.pause(old)?;
+        followers.iter().try_for_each(|id| east.launch(*id))?;
+        register("c").await;
+        east.wait_ready(followers[0]).await?;
+        wait_until("c is imported", async || instances(&east, followers[0]).await.len() == 3).await;
+
+        east.resume(old)?;
+        write_through(&east, old).await;
+        assert_eq!(instances(&east, old).await.len(), 3, "the import went back");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3)).await?;
+        run(&cluster, "service register billing a --port 80 --lasting").await;
+        let (leader, [cut_off, other]) = roles(&cluster).await?;
+        let report = async |cluster: &Cluster, id: u64, health: Health| {
+            let report = v1::InstanceReport {
+                instance_id: "a".into(),
+                health: Some(health.into()),
+                ..Default::default()
+            };
+            let request =
+                v1::ReportRequest { service: "billing".into(), reports: vec![report], ..Default::default() };
+            let response = RegistryClient::new(channel(cluster, id).await).report(request).await;
+            assert_eq!(response.expect("the report is accepted").into_inner().unknown, 0);
+        };
+        let health =
+            async |cluster: &Cluster, id: u64| instances(cluster, id).await.first().map(v1::Instance::health);
+        wait_until("the instance is known", async || health(&cluster, cut_off).await.is_some()).await;
+
+        [leader, other].iter().try_for_each(|id| cluster.pause(*id))?;
+        report(&cluster, cut_off, Health::Critical).await;
+        // The outage outlasts the report's normal delay.
+        sleep(Duration::from_millis(1500)).await;
+        cluster.pause(cut_off)?;
+        [leader, other].iter().try_for_each(|id| cluster.resume(*id))?;
+        write_through(&cluster, other).await;
+        report(&cluster, other, Health::Warning).await;
+        wait_until("the newer report is written", async || {
+            health(&cluster, other).await == Some(Health::Warning)
+        })
+        .await;
+
+        cluster.resume(cut_off)?;
+        // A member retries a report once a second.
+        for _ in 0..20 {
+            write_through(&cluster, cut_off).await;
+            assert_eq!(health(&cluster, cut_off).await, Some(Health::Warning));
+            sleep(2 * POLL).await;
+        }
+        Ok(())
+    })
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    let status = std::process::Command::new("cp").arg("-aT").args([from, to]).status();
+    assert!(status.expect("cp starts").success());
+}
+
+/// Copies a member's data directory as soon as `file` exists in it.
+async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf, Failure> {
+    let (data, copy) =
+        (cluster.member(id).data_dir.clone(), cluster.folder().join(format!("copy-{id}-{file}")));
+    wait_until(file, async || data.join(file).exists()).await;
+    cluster.pause(id)?;
+    copy_directory(&data, &copy);
+    cluster.resume(id)?;
+    Ok(copy)
+}
+
+/// Stops a member and copies its directory, with the starts file that it had before its first start was counted. That
+/// state lasts only milliseconds.
+fn copy_with_starts(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
+    let copy = cluster.folder().join(starts);
+    cluster.kill(id)?;
+    copy_directory(&cluster.member(id).data_dir, &copy);
+    let body = format!("quorate starts 1\n{starts}\n");
+    std::fs::write(copy.join("starts"), format!("{body}sum {:08x}\n", crc32fast::hash(body.as_bytes())))?;
+    Ok(copy)
+}
+
+/// Waits until all members have applied the record of this member's first start.
+async fn wait_first_start(cluster: &Cluster, id: u64) -> Result<(), Failure> {
+    // A link can be created only at cluster version 2, which records starts.
+    run(cluster, "link create unused --endpoints 127.0.0.1:1 --as east --replace").await;
+    let file = cluster.member(id).data_dir.join("starts");
+    let is_counted = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("latest 1 "));
+    wait_until("the start is counted", async || is_counted()).await;
+    // The member checks every 20 ms whether it can propose the record.
+    for _ in 0..3 {
+        write_through(cluster, id).await;
+        sleep(POLL).await;
+    }
+    cluster.wait_digests_agree(TIMEOUT).await?;
+    Ok(())
+}
+
+/// Starts a member on a copy, and expects it to exit with `message`.
+async fn expect_rejected(cluster: &mut Cluster, id: u64, copy: &Path, message: &str) -> Result<(), Failure> {
+    cluster.kill(id)?;
+    cluster.wipe(id)?;
+    copy_directory(copy, &cluster.member(id).data_dir);
+    cluster.launch(id)?;
+    assert!(!cluster.reap(id, TIMEOUT).await?.success());
+    let log = cluster.member(id).log_tail(8);
+    assert!(log.contains(message), "{log}");
+    Ok(())
+}
+
+#[test]
+fn a_copy_from_during_bootstrap_does_not_vote_but_a_restart_during_bootstrap_works() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::prepare(Options::members(3))?;
+        cluster.launch(2)?;
+        let waiting = copy_with(&mut cluster, 2, "founding").await?;
+        cluster.kill(2)?;
+        [1, 2, 3].iter().try_for_each(|id| cluster.launch(*id))?;
+        cluster.wait_all_ready().await?;
+        wait_first_start(&cluster, 2).await?;
+
+        let uncounted = copy_with_starts(&mut cluster, 2, "anew")?;
+        for copy in [waiting, uncounted] {
+            expect_rejected(&mut cluster, 2, &copy, "older copy").await?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_copy_from_during_a_join_does_not_vote() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1)).await?;
+        let joiner = cluster.add_slot(2, true)?;
+        let add = format!("cluster add 2 --peer {} --client {}", joiner.peer, joiner.client);
+        cluster.launch(2)?;
+        let waiting = copy_with(&mut cluster, 2, "founding").await?;
+        run(&cluster, &add).await;
+        run(&cluster, "cluster promote 2").await;
+        wait_first_start(&cluster, 2).await?;
+        cluster.join().await?;
+
+        // Release 0.2.0 wrote the first form, this release writes the second.
+        for starts in ["anew", "latest 0 0000000000000000"] {
+            let uncounted = copy_with_starts(&mut cluster, 2, starts)?;
+            expect_rejected(&mut cluster, 2, &uncounted, "older copy").await?;
+        }
+        expect_rejected(&mut cluster, 2, &waiting, "took part in this cluster before").await
+    })
+}
+
+#[test]
+fn a_change_that_depends_on_a_member_that_just_died_is_rejected() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let learner = cluster.add_slot(4, true)?;
+        let add = format!("cluster add 4 --peer {} --client {}", learner.peer, learner.client);
+        cluster.launch(4)?;
+        run(&cluster, &add).await;
+        cluster.wait_ready(4).await?;
+        run(&cluster, "cluster digest").await;
+        let (leader, [healthy, dead]) = roles(&cluster).await?;
+        let mut api = ClusterClient::new(channel(&cluster, healthy).await);
+        cluster.kill(dead)?;
+        cluster.kill(4)?;
+
+        let expect = |response: Result<(), tonic::Status>, kind: ErrorKind, member: u64| {
+            let error = error_from_status(&response.expect_err("the change is rejected"));
+            assert_eq!(error.kind, kind, "{error}");
+            assert!(error.detail.contains(&format!("member {member} is unreachable")), "{error}");
+        };
+        for id in [healthy, leader] {
+            let removal = timeout(TIMEOUT, api.remove_member(v1::RemoveMemberRequest { id })).await;
+            expect(removal.expect("the cluster has stopped").map(drop), ErrorKind::NewConfigNoQuorum, dead);
+        }
+        expect(api.promote(v1::PromoteRequest { id: 4 }).await.map(drop), ErrorKind::NewConfigNoQuorum, 4);
+        let transfer = api.transfer_leader(v1::TransferLeaderRequest { to: Some(dead) }).await;
+        expect(transfer.map(drop), ErrorKind::Unavailable, dead);
+        write_through(&cluster, healthy).await;
+
+        for id in [dead, 4, leader] {
+            run(&cluster, &format!("cluster remove {id}")).await;
+        }
+        write_through(&cluster, healthy).await;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change() -> Result<(), Failure> {
+    const WRITERS: u64 = 48;
+    run_local(async {
+        let cluster = Cluster::start(Options::members(3)).await?;
+        run(&cluster, "create /limited").await;
+        // The leader counts, so a new one accepts writes that the old one has rejected.
+        run(&cluster, "quota set /limited --writes 50").await;
+        let is_done = Cell::new(false);
+        let write = async |writer: u64| {
+            let mut znodes = ZnodesClient::new(channel(&cluster, writer % 3 + 1).await);
+            let mut rejected = Vec::new();
+            for number in (0_u64..).take_while(|_| !is_done.get()) {
+                let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is after 1970");
+                let nonce = [writer.to_be_bytes(), number.to_be_bytes()].concat().into();
+                let request_id = Some(v1::RequestId { issued_at_ms: now.as_millis() as i64, nonce });
+                let name = format!("{writer}-{number}");
+                let request =
+                    v1::CreateRequest { path: format!("/limited/{name}"), request_id, ..Default::default() };
+                if let Err(status) = znodes.create(request).await
+                    && error_from_status(&status).kind == ErrorKind::Overloaded
+                {
+                    rejected.push(name);
+                }
+            }
+            rejected
+        };
+        let transfers = async {
+            for _ in 0..8 {
+                // Long enough to use up the new leader's quota.
+                sleep(Duration::from_millis(400)).await;
+                run(&cluster, "cluster transfer").await;
+            }
+            is_done.set(true);
+        };
+        let (rejected, ()) = tokio::join!(join_all((0..WRITERS).map(write)), transfers);
+        for id in 1..=3 {
+            write_through(&cluster, id).await;
+        }
+        let rejected = rejected.concat();
+        assert!(!rejected.is_empty(), "the quota has rejected nothing");
+        let listing = run(&cluster, "ls /limited").await;
+        let executed: Vec<&str> =
+            listing.lines().filter(|name| rejected.iter().any(|other| other == name)).collect();
+        assert!(!listing.is_empty() && executed.is_empty(), "rejected, but executed: {executed:?}");
+        Ok(())
+    })
+}

@@ -102,11 +102,10 @@ impl Coordinator {
         let data =
             serde_json::to_vec(reach).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
         let (path, data) = (format!("{ROOT}/{name}"), Some(Bytes::from(data)));
-        let set = Operation::SetData { path: path.clone(), data: data.clone(), version: -1 };
         let superuser = || vec![Identity::superuser()];
-        match self.write(superuser(), set, None).await?.result {
+        match self.set_status_node(&path, data.clone(), &superuser()).await {
             Err(error) if error.kind == ErrorKind::NoNode => {}
-            outcome => return outcome.map(drop),
+            outcome => return outcome,
         }
         self.make_nodes([("/quorate".to_owned(), CreateMode::Persistent)], &superuser()).await?;
         // Others may see how far it is, but not say so.

@@ -30,8 +30,6 @@ use super::Coordinator;
 
 /// How often the leader looks what has changed.
 const LOOK: Duration = Duration::from_millis(100);
-/// How often a member looks that has nothing to check. It hears at once that it leads.
-const LOOK_IDLE: Duration = Duration::from_secs(1);
 /// Checks under way at once; others wait for their turn.
 const PROBES_MAX: usize = 512;
 /// Results being written at once; others wait for their turn, at most one for each instance.
@@ -133,8 +131,11 @@ struct Ward {
 impl Coordinator {
     /// Checks instances and ends drain windows while this member leads, for as long as it lives.
     pub async fn run_checks(self, prober: Arc<dyn Prober>) {
-        let mut leadership = self.shared.replica.leadership();
-        let mut term_served = None;
+        self.while_leader(|leader| leader.check_instances(prober.clone())).await;
+    }
+
+    /// Runs the checks of one term.
+    async fn check_instances(self, prober: Arc<dyn Prober>) {
         let mut ward = Ward::default();
         let mut probes = FuturesUnordered::new();
         let mut writes = FuturesUnordered::new();
@@ -146,27 +147,11 @@ impl Coordinator {
                     ward.take_in(&probed, &finding);
                 }
                 Some(name) = writes.next(), if !writes.is_empty() => ward.written(&name),
-                Ok(()) = leadership.changed() => look_next = Instant::now(),
                 () = sleep_until(wake) => {}
             }
             let now = Instant::now();
             if now >= look_next {
                 look_next = now + LOOK;
-                let current = *leadership.borrow_and_update();
-                if current.leader != Some(self.shared.member) {
-                    look_next = now + LOOK_IDLE;
-                    term_served = None;
-                    ward = Ward::default();
-                    probes.clear();
-                    writes.clear();
-                    continue;
-                }
-                if term_served != Some(current.term) {
-                    term_served = Some(current.term);
-                    ward = Ward::default();
-                    probes.clear();
-                    writes.clear();
-                }
                 if let Some(changes) = self.directory_changes()
                     && ward.changes_seen != Some(changes)
                 {

@@ -58,10 +58,9 @@ impl Coordinator {
             ));
         }
         let data = Some(waiting.to_string().into());
-        let set = Operation::SetData { path: path.clone(), data: data.clone(), version: -1 };
-        match self.write(identities.to_vec(), set, None).await?.result {
+        match self.set_status_node(&path, data.clone(), identities).await {
             Err(error) if error.kind == ErrorKind::NoNode => {}
-            outcome => return outcome.map(drop),
+            outcome => return outcome,
         }
         let above = &parent[..parent.rfind('/').unwrap_or_default()];
         let parents = [

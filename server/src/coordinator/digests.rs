@@ -113,10 +113,9 @@ impl Coordinator {
     pub async fn run_comparisons(self) {
         loop {
             sleep(COMPARE).await;
-            if self.shared.replica.leadership().borrow().leader != Some(self.shared.member) {
-                continue;
-            }
-            if let Err(error) = self.stop_damaged().await {
+            if let Some(leader) = self.as_leader()
+                && let Err(error) = leader.stop_damaged().await
+            {
                 tracing::debug!(%error, "digests could not be compared; trying again");
             }
         }

@@ -8,7 +8,7 @@
 //!   sessions are silent;
 //! - [`directory`]: the registry on this member; [`registrar`]: registers and removes instances; [`reports`]:
 //!   what instances report of themselves; [`checks`]: the leader's health checks;
-//! - [`links`]: services of other clusters;
+//! - [`links`]: services of other clusters; `leader`: fences leader-only work by term;
 //! - [`locks`]: locks and elections, for people who look at them; [`operators`]: what these do to a running cluster;
 //! - [`digests`], [`publication`], [`room_guard`]: regular tasks of the leader;
 //! - [`upgrade`]: raises the rules of the whole cluster; [`backup`]: the log for `quorate backup`;
@@ -28,6 +28,7 @@ pub mod directory;
 pub mod expiry;
 pub mod gauges;
 pub mod heartbeat;
+mod leader;
 pub mod links;
 pub mod locks;
 pub mod operators;
@@ -38,6 +39,7 @@ pub mod registrar;
 pub mod reports;
 pub mod room_guard;
 pub mod sight;
+mod status_node;
 pub mod upgrade;
 pub mod write;
 
@@ -58,6 +60,8 @@ use crate::replica::Replica;
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     shared: Arc<Shared>,
+    /// The only term in which writes through this handle may be appended; see `leader`.
+    fence: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -113,7 +117,7 @@ impl Coordinator {
             long_read: Semaphore::new(1),
             ticket: AtomicU64::new(first_ticket),
         };
-        Coordinator { shared: Arc::new(shared) }
+        Coordinator { shared: Arc::new(shared), fence: None }
     }
 
     /// This member.

@@ -28,11 +28,12 @@ const LOOK: Duration = Duration::from_millis(500);
 impl Coordinator {
     /// Publishes the membership while this member leads, for as long as it lives.
     pub async fn run_publication(self) {
+        self.while_leader(Coordinator::keep_members_published).await;
+    }
+
+    async fn keep_members_published(self) {
         loop {
             self.replica().beat().next(LOOK).await;
-            if self.shared.replica.leadership().borrow().leader != Some(self.shared.member) {
-                continue;
-            }
             let (published, nothing_said) = (self.published(), BTreeMap::new());
             if self.wanted(&published, &nothing_said) != published
                 && let Err(error) = self.publish_members(&nothing_said).await

@@ -5,7 +5,8 @@
 //! instance whose health changes a hundred times a second is written once a second.
 //!
 //! A report that could not be written, for want of a leader perhaps, waits until it is written, a newer one
-//! arrives, or the registration has gone.
+//! arrives, or the registration has gone. The newer one may arrive at another member: a delayed report is dropped if
+//! the record shows that.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,6 +29,8 @@ use super::Coordinator;
 const HEALTH_PACE: Duration = Duration::from_secs(1);
 /// From one written load of an instance to the next.
 const LOAD_PACE: Duration = Duration::from_secs(5);
+/// A report that is written this long after it was due was held up by an outage.
+const DELAYED_AFTER: Duration = Duration::from_secs(1);
 /// How often due reports are written.
 const TICK: Duration = Duration::from_millis(100);
 /// Instances with reports; beyond this, reports of others are refused.
@@ -63,11 +66,33 @@ struct Waiting {
     identities: Arc<[Identity]>,
     health_written: Option<Instant>,
     load_written: Option<Instant>,
+    /// The record when the latest report arrived.
+    base: Option<Arc<Entry>>,
+    /// When the latest report was first due.
+    due_since: Option<Instant>,
+    /// What this member last tried to write. The outcome may be unknown.
+    proposed: Option<Instance>,
 }
 
 impl Reports {
     fn is_empty(&self) -> bool {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
+    /// Returns whether a report may replace `current`, and if so records the proposal. A delayed report must not
+    /// overwrite one that another member has written meanwhile.
+    fn may_propose(&self, due: &Due, current: &Entry, proposal: &Instance) -> bool {
+        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let waits = waiting.get_mut(&(due.service.clone(), due.id.clone()));
+        let is_own = waits.as_ref().is_some_and(|waits| waits.proposed.as_ref() == Some(&current.instance));
+        let has_reported = due.base.as_ref().is_some_and(|base| may_have_reported(base, current));
+        if due.since.elapsed() > DELAYED_AFTER && has_reported && !is_own {
+            return false;
+        }
+        if let Some(waits) = waits {
+            waits.proposed = Some(proposal.clone());
+        }
+        true
     }
 }
 
@@ -144,7 +169,7 @@ impl Coordinator {
     fn gather(
         &self,
         service: &ServiceName,
-        entry: &Entry,
+        entry: &Arc<Entry>,
         report: Report,
         identities: &Arc<[Identity]>,
     ) -> Result<(), Error> {
@@ -165,6 +190,7 @@ impl Coordinator {
         waits.health = report.health.or(waits.health.take());
         waits.load = report.load.or(waits.load);
         waits.identities = identities.clone();
+        (waits.base, waits.due_since) = (Some(entry.clone()), None);
         self.shared.reports.arrived.notify_one();
         Ok(())
     }
@@ -180,6 +206,8 @@ impl Coordinator {
         let waits = waiting.entry(key).or_insert_with(|| Waiting {
             registered: due.registered,
             identities: due.identities.clone(),
+            base: due.base.clone(),
+            due_since: Some(due.since),
             ..Waiting::default()
         });
         if waits.registered == due.registered {
@@ -217,7 +245,8 @@ impl Coordinator {
                 }
                 let (registered, identities) = (waiting.registered, waiting.identities.clone());
                 let (service, id) = (service.clone(), id.clone());
-                due.push(Due { service, id, registered, health, load, identities });
+                let (base, since) = (waiting.base.clone(), *waiting.due_since.get_or_insert(now));
+                due.push(Due { service, id, registered, health, load, identities, base, since });
             }
             !waiting.is_idle(now)
         });
@@ -234,7 +263,9 @@ impl Coordinator {
             return;
         }
         let change = |entry: &Entry| {
-            news(entry).map(|instance| registration::change(&due.service, entry, &instance)).transpose()
+            let instance =
+                news(entry).filter(|instance| self.shared.reports.may_propose(due, entry, instance));
+            instance.map(|instance| registration::change(&due.service, entry, &instance)).transpose()
         };
         let Err(error) = self.change_entry(&due.service, &due.id, &due.identities, change).await else {
             return;
@@ -270,6 +301,16 @@ struct Due {
     health: Option<(Health, String)>,
     load: Option<u32>,
     identities: Arc<[Identity]>,
+    base: Option<Arc<Entry>>,
+    since: Instant,
+}
+
+/// Returns whether the instance may have reported between two versions of its record. Only a change of other fields,
+/// such as an operator's new weight, shows that it has not.
+fn may_have_reported(before: &Entry, after: &Entry) -> bool {
+    let (old, new) = (&before.instance, &after.instance);
+    let is_report_equal = (old.health, &old.reason, old.load) == (new.health, &new.reason, new.load);
+    before.changed != after.changed && (!is_report_equal || old == new)
 }
 
 /// The record with what was reported, if that says anything new.

@@ -62,14 +62,12 @@ impl Coordinator {
     pub async fn run_first_upgrade(self) {
         while self.is_unraised() {
             sleep(LOOK).await;
-            if self.shared.replica.leadership().borrow().leader != Some(self.shared.member) {
-                continue;
-            }
+            let Some(leader) = self.as_leader() else { continue };
             let members = self.shared.replica.rules_of_members().await;
             // One that does not answer counts as none: nothing is known of it.
             let common = members.iter().map(|member| member.newest).min().flatten();
             if let Some(common) = common.filter(|common| *common > Rules::FIRST)
-                && let Err(error) = self.raise(common).await
+                && let Err(error) = leader.raise(common).await
             {
                 tracing::debug!(%error, "the new cluster's rules could not be raised; trying again");
             }

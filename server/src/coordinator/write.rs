@@ -3,7 +3,8 @@
 //! The local state keeps a session's writes until they apply. [`Coordinator::run_resends`] proposes them
 //! again, in order, after a leader change, a refused gap or a silence. That is safe because apply checks each
 //! write's number. A write without a session is proposed again only if it has a request id; otherwise a
-//! leader change makes its outcome unknown, and the answer says so.
+//! leader change makes its outcome unknown, and the answer says so. A write through a fenced handle (`leader`) is
+//! neither forwarded nor resent.
 //!
 //! replica/proposer passes the commands on.
 
@@ -82,7 +83,8 @@ impl Coordinator {
         request: Option<RequestId>,
         attaching: Option<Attaching>,
     ) -> CallResult {
-        let is_resent = request.is_some();
+        let fence = self.fence.filter(|_| !is_broken(Break::UnfencedLeaderWrites));
+        let is_resent = request.is_some() && fence.is_none();
         let origin = Origin::Call { member: self.shared.member, ticket, request };
         let command = Command { origin, identities, operation }.encoded();
         self.shared.limits.check_encoded(command.len())?;
@@ -92,6 +94,15 @@ impl Coordinator {
         let _started = self.shared.metrics.proposal.start_timer();
         let answer = self.shared.local.expect_call(ticket, attaching, is_resent.then(|| command.clone()));
         let _forget = ForgetCall { coordinator: self, ticket };
+        if let Some(term) = fence {
+            self.shared.replica.try_propose_as_leader(term, command)?;
+            // No timeout: while the term lasts the write may still commit, and the caller's next one must not pass it.
+            return tokio::select! {
+                biased;
+                Ok(result) = answer => result,
+                error = self.term_ended(term) => Err(error),
+            };
+        }
         self.shared.replica.try_propose(command)?;
         let committed =
             timeout(CALL_TIMEOUT, answer).instrument(trace_span!(target: TARGET, "commit and apply"));

@@ -65,6 +65,8 @@ pub(super) struct PendingCall {
     pub(super) attaching: Option<Attaching>,
     /// Kept while the call may be proposed again: only calls that carry a request id.
     pub(super) command: Option<Bytes>,
+    /// Whether more than one copy of the command may reach the log.
+    pub(super) was_resent: bool,
 }
 
 /// A resuming client is told for this many writes, the newest ones, that their answers are no longer kept.
@@ -79,7 +81,9 @@ impl LocalState {
         resend: Option<Bytes>,
     ) -> oneshot::Receiver<CallResult> {
         let (answer, receiver) = oneshot::channel();
-        self.lock().calls.insert(ticket, PendingCall { answer, attaching, command: resend });
+        self.lock()
+            .calls
+            .insert(ticket, PendingCall { answer, attaching, command: resend, was_resent: false });
         receiver
     }
 
@@ -120,6 +124,7 @@ impl LocalState {
     pub fn unapplied(&self) -> Vec<Bytes> {
         let mut inner = self.lock();
         inner.gap_seen = false;
+        inner.calls.values_mut().for_each(|call| call.was_resent = call.command.is_some());
         let mut sessions: Vec<_> =
             inner.attached.iter().filter(|(_, attached)| !attached.in_flight.is_empty()).collect();
         sessions.sort_by_key(|(session, _)| **session);
@@ -234,6 +239,15 @@ impl Inner {
         let Some(call) = self.calls.remove(&ticket) else { return };
         let result = match answer {
             Answer::Reply(reply) | Answer::Repeat(reply) => Ok(reply),
+            // A retryable error promises that the write has no effect. It is not recorded under the request id, so
+            // another copy of the command can still execute.
+            Answer::Stale(error) if call.was_resent && error.kind.is_retryable() => Err(Error::new(
+                ErrorKind::OutcomeUnknown,
+                format!(
+                    "the write was resent to the leader, and one copy was rejected ({}); retry with the same request_id",
+                    error.detail
+                ),
+            )),
             Answer::Stale(error) => Err(error),
             Answer::Forgotten | Answer::Gap { .. } => {
                 Err(Error::new(ErrorKind::OutcomeUnknown, "the write's first answer is no longer kept"))

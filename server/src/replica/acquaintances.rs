@@ -11,6 +11,9 @@
 //! all know it. What nobody notices is in docs/operations.md: a copy made since the latest start, and peers that
 //! have not heard of that start.
 //!
+//! A directory with no counted start is either a bootstrap that was interrupted, or a copy from that time. Unless this
+//! process created it, it exchanges no Raft messages until enough peers have responded to include one from every quorum.
+//!
 //! What a member says of its addresses is used once somebody has reached it there. The leader then writes it
 //! into the membership.
 
@@ -22,7 +25,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use openraft::ChangeMembers;
 use prost::Message;
 use quorate_core::cluster::Start;
 use quorate_core::command::{Command, Operation, Origin};
@@ -34,6 +36,7 @@ use super::Inner;
 use super::founding::FoundingError;
 use super::greeting::{self, Answer, Greeting};
 use super::peers::{Envelope, PeerError};
+use super::reconfiguration::Change;
 use super::starts_file::Starts;
 use super::types::MemberAddress;
 
@@ -62,6 +65,8 @@ pub struct Introduction {
     pub cluster: u128,
     /// What it found on its disk.
     pub starts: Starts,
+    /// See [`Founded::is_verified`](super::founding::Founded::is_verified).
+    pub is_verified: bool,
     /// Drawn for this start.
     pub mark: u64,
     /// Where it is reached now.
@@ -73,8 +78,26 @@ pub struct Introduction {
 impl Introduction {
     /// Whether a start that the cluster knows of is one that this disk should know, but does not.
     fn has_forgotten(&self, known: Start) -> bool {
-        let Starts::Latest(found) = self.starts else { return false };
+        let found = self.found();
         known.mark != self.mark && known != found && known.number >= found.number
+    }
+
+    /// Returns the latest start on the disk. A start is written there before it is proposed.
+    fn found(&self) -> Start {
+        match self.starts {
+            Starts::Latest(found) => found,
+            Starts::Anew | Starts::TurnedBack { .. } => Start::default(),
+        }
+    }
+
+    /// Returns how many peers must accept this disk before it exchanges Raft messages with any of them.
+    fn peers_required(&self) -> usize {
+        if self.is_verified || self.starts != Starts::Anew {
+            return 0;
+        }
+        // A quorum that committed this member's first start consists of this member and `members / 2` peers.
+        let members = self.named.len();
+        (members - members / 2).min(members.saturating_sub(1))
     }
 }
 
@@ -163,10 +186,15 @@ impl Acquaintances {
         self.note(member, |other| other.has_greeted = false);
     }
 
-    /// Whether a member had nothing against this one. A disk that begins anew has promised nothing that it
-    /// could have forgotten, and was let in as such.
+    /// Returns whether this member may exchange Raft messages with `member`.
     fn has_answered(&self, member: u64) -> bool {
-        self.own.starts == Starts::Anew || self.of(member).has_answered
+        self.own.is_verified || self.of(member).has_answered && self.peers_missing() == 0
+    }
+
+    /// Returns how many more peers must accept this disk; see [`Introduction::peers_required`].
+    fn peers_missing(&self) -> usize {
+        let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
+        self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_answered).count())
     }
 
     fn of(&self, member: u64) -> Other {
@@ -435,6 +463,14 @@ impl Inner {
         for met in futures_util::future::join_all(greetings).await {
             met?;
         }
+        let missing = self.acquaintances.peers_missing();
+        if missing > 0 {
+            tracing::warn!(
+                missing,
+                "this data directory is from an unfinished bootstrap and may be an old copy; it does not vote until more \
+                 of the initial members are running"
+            );
+        }
         Ok(())
     }
 
@@ -463,7 +499,8 @@ impl Inner {
 
     /// Brings the membership up to date with where members are.
     async fn settle_addresses(&self) {
-        if self.leadership.borrow().leader != Some(self.member) {
+        let leadership = *self.leadership.borrow();
+        if leadership.leader != Some(self.member) {
             return;
         }
         let stored = self.membership();
@@ -491,7 +528,7 @@ impl Inner {
         for (member, address) in &moved {
             tracing::info!(member, %address, "a member is reached elsewhere");
         }
-        if let Err(error) = self.steps.take(ChangeMembers::SetNodes(moved)).await {
+        if let Err(error) = self.steps.take(Change::Addresses { term: leadership.term, moved }).await {
             tracing::debug!(%error, "addresses could not be written; trying again");
         }
     }
@@ -581,16 +618,17 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
         }
     }
     let own = &inner.acquaintances.own;
-    let number = match own.starts {
-        Starts::Latest(found) => found.number + 1,
-        Starts::Anew | Starts::TurnedBack { .. } => {
-            // The id may have had other disks; what the cluster knows of them counts.
-            while inner.read_barrier().await.is_err() {
-                sleep(COUNT_AGAIN).await;
-            }
-            inner.start_of(inner.member.0).number + 1
+    if own.is_verified || own.starts == Starts::Anew {
+        // The first start counts once the member has caught up, so that every copy from before then is detected.
+        while inner.read_barrier().await.is_err() {
+            sleep(COUNT_AGAIN).await;
         }
-    };
+        if let Err(error) = inner.check_remembered(inner.start_of(inner.member.0)) {
+            inner.fatal.send_replace(Some(error.to_string()));
+            return;
+        }
+    }
+    let number = own.found().number + 1;
     let start = Start { number, mark: own.mark };
     if let Err(error) = inner.starts_file.write(Starts::Latest(start)) {
         inner.fatal.send_replace(Some(error.to_string()));
@@ -645,6 +683,7 @@ mod tests {
             member: 3,
             cluster: 1,
             starts,
+            is_verified: false,
             mark: 30,
             address: PresentAddress::default(),
             named: BTreeMap::new(),
@@ -655,7 +694,8 @@ mod tests {
         assert!(!latest.has_forgotten(start(3, 30)), "this very start");
         assert!(latest.has_forgotten(start(3, 31)), "a later one");
         assert!(latest.has_forgotten(start(2, 21)), "another copy's second start");
-        assert!(!own(Starts::Anew).has_forgotten(start(9, 9)), "another disk's");
+        assert!(own(Starts::Anew).has_forgotten(start(1, 10)), "a copy from before the first start");
+        assert!(!own(Starts::Anew).has_forgotten(Start::default()), "an interrupted bootstrap");
         assert!(!own(Starts::Latest(Start::default())).has_forgotten(Start::default()), "never counted");
     }
 }

@@ -20,11 +20,13 @@
 //! founders up, once. From then on a majority does. Until a member knows its cluster's id, which is made of
 //! these births, it calls the cluster by its name alone ([`cluster_id`]). A disk that was refused notes it, and is refused
 //! from then on, whoever else has lost a disk by then: refused founders together found nothing.
+//!
+//! A copy of a directory has the same birth as the original, so it passes here. [`super::acquaintances`] rejects it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,6 +34,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_core::breaks::{Break, is_broken};
+use quorate_core::cluster::Start;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -40,7 +43,7 @@ use super::birth_file::{self, BirthFileError, BirthRecord};
 use super::cluster_id;
 use super::data_dir::{LOCK, LOST_AND_FOUND};
 use super::files::{Files, TEMPORARY_ENDING};
-use super::greeting::{self, Answer};
+use super::greeting::{self, Answer, Greeting};
 use super::peer_listener::PeerSwitch;
 use super::peers::{
     Envelope, Inbound, PeerError, PeerHandler, PeerRequest, PeerResponse, PeerTransport, StreamKind, decode,
@@ -193,6 +196,11 @@ pub struct Founded {
     pub births: BTreeMap<u64, Birth>,
     /// Whether the disk has nothing of Raft's yet.
     pub is_new: bool,
+    /// Whether the directory cannot be an old copy of a voter's: this process created it, or a quorum has just confirmed
+    /// that the member is a learner.
+    pub is_verified: bool,
+    /// For a member that has just joined: the latest start that the cluster has recorded for its id, on an earlier disk.
+    pub earlier_start: Option<Start>,
 }
 
 impl FoundingError {
@@ -213,14 +221,23 @@ pub async fn found_or_join(
     files: &dyn Files,
 ) -> Result<Founded, FoundingError> {
     let cluster = cluster_id::by_name(&config.cluster_name);
-    let record = match birth_file::read(files, &config.data_dir)? {
+    let stored = birth_file::read(files, &config.data_dir)?;
+    let stored_birth = stored.as_ref().map(|record| record.birth);
+    let record = match stored {
         Some(record) if has_promised_nothing(&record, cluster) && record.id != config.member.0 => {
             begin(config, cluster, environment, files)?
         }
         Some(record) => {
             check_owner(config, &record)?;
             if record.is_member {
-                return Ok(Founded { cluster: record.cluster, births: record.births, is_new: false });
+                let BirthRecord { cluster, births, .. } = record;
+                return Ok(Founded {
+                    cluster,
+                    births,
+                    is_new: false,
+                    is_verified: false,
+                    earlier_start: None,
+                });
             }
             record
         }
@@ -235,7 +252,11 @@ pub async fn found_or_join(
     }
     switch.set(founding.handler());
     match founding.permission(switch).await {
-        Ok((cluster, births)) => Ok(Founded { cluster, births, is_new: true }),
+        Ok((cluster, births)) => {
+            let earlier_start = founding.earlier_start.get().copied();
+            let is_verified = earlier_start.is_some() || stored_birth != Some(record.birth);
+            Ok(Founded { cluster, births, is_new: true, is_verified, earlier_start })
+        }
         Err(refusal @ FoundingError::DiskLost { .. }) => {
             // Nobody may ever take it for a founder that starts for the first time.
             switch.clear();
@@ -251,9 +272,9 @@ pub async fn found_or_join(
 ///
 /// # Errors
 /// The cluster has told before that the disk was turned back.
-pub fn read_starts(file: &StartsFile, member: u64, is_new: bool) -> Result<Starts, FoundingError> {
-    if is_new {
-        file.write(Starts::Anew)?;
+pub fn read_starts(file: &StartsFile, member: u64, founded: &Founded) -> Result<Starts, FoundingError> {
+    if founded.is_new {
+        file.write(founded.earlier_start.map_or(Starts::Anew, Starts::Latest))?;
     }
     match file.read()? {
         Starts::TurnedBack { known } => Err(FoundingError::turned_back(member, file.directory(), known)),
@@ -337,6 +358,8 @@ pub struct Founding {
     /// Which of the others know greetings, as far as they have been asked.
     greeted: Mutex<BTreeMap<u64, Answer>>,
     name: String,
+    /// Set when this member is admitted as a learner; see [`Founded::earlier_start`].
+    earlier_start: OnceLock<Start>,
 }
 
 impl Founding {
@@ -356,6 +379,7 @@ impl Founding {
             births: Arc::new(Mutex::new(BTreeMap::from([(member, birth)]))),
             greeted: Mutex::default(),
             name: config.cluster_name.clone(),
+            earlier_start: OnceLock::new(),
         }
     }
 
@@ -466,6 +490,11 @@ impl Founding {
                         Some(true) => Err(self.disk_lost(&births, &members)),
                         Some(false) if self.has_told_id(*peer) => {
                             *self.births.lock().unwrap_or_else(PoisonError::into_inner) = births;
+                            let Ok(start) = self.recorded_start(*peer, &address.peer, self.id()?).await
+                            else {
+                                continue;
+                            };
+                            self.earlier_start.get_or_init(|| start);
                             Ok(None)
                         }
                         Some(false) => Ok(Some(format!("member {peer} is starting"))),
@@ -514,6 +543,16 @@ impl Founding {
             PeerResponse::Hello(hello) => Ok(hello),
             other => Err(PeerError::Refused(format!("unexpected answer {other:?}"))),
         }
+    }
+
+    /// Returns the latest start that a member of `cluster` has recorded for this member's id.
+    async fn recorded_start(&self, peer: u64, address: &str, cluster: u128) -> Result<Start, PeerError> {
+        let envelope = Envelope { cluster, from: self.member, to: peer };
+        let own = Greeting { cluster: greeting::id_bytes(cluster), ..greeting::of(self.member) };
+        Ok(match greeting::ask(self.transport.as_ref(), address, &envelope, &own).await? {
+            Answer::Greeting(theirs) => greeting::start_of(theirs.your_start),
+            Answer::Old => Start::default(),
+        })
     }
 
     /// Whether a member has told its cluster's id. One of release 0.1.0 knows none but that of the name.

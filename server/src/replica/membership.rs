@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
@@ -15,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::peers::{MALFORMED, PeerError, PeerRequest, PeerResponse};
+use super::reconfiguration::Change;
 use super::types::{MemberAddress, StoredMembership};
 use super::{Inner, Replica, reconfiguration};
 
@@ -125,7 +125,8 @@ impl Replica {
     /// Changes the membership, here or at the leader.
     ///
     /// # Errors
-    /// `BadArguments` for a change that makes no sense; `Unavailable` without a leader;
+    /// `BadArguments` for a change that makes no sense; `NewConfigNoQuorum` if it would stop the cluster; `Unavailable`
+    /// without a leader;
     /// `OutcomeUnknown` if the leader did not answer (look at the status before repeating).
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Error> {
         self.change(change, Healthy::Stays).await
@@ -211,7 +212,7 @@ impl Inner {
                 if voters.len() == 1 && voters.contains(&member) {
                     return Err(bad(format!("member {member} is the only voter; the cluster would end")));
                 }
-                self.remove(member, voters.contains(&member)).await
+                self.remove(member).await
             }
             MembershipChange::Replace { lost, member, address } => {
                 if !known.contains_key(&lost) && !self.ids_used().contains(&lost) {
@@ -239,6 +240,7 @@ impl Inner {
                 if to == self.member.0 {
                     return Ok(());
                 }
+                self.check_transfer_target(to).await?;
                 self.raft.trigger().transfer_leader(to).await.map_err(unavailable)?;
                 let mut leadership = self.leadership.clone();
                 let moved = leadership.wait_for(|now| now.leader == Some(MemberId(to)));
@@ -267,20 +269,11 @@ impl Inner {
     /// Gives a learner that has caught up the vote of `lost`, in one change, and removes `lost`.
     async fn put_in_place_of(&self, lost: u64, member: u64) -> Result<(), Error> {
         self.wait_caught_up(member).await?;
-        let stored = self.membership();
-        let mut voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
-        let is_known = stored.membership().get_node(&lost).is_some();
-        if is_known {
+        let remove = self.membership().membership().get_node(&lost).map(|_| lost);
+        if remove.is_some() {
             self.wait_published(lost).await?;
         }
-        let had_vote = voters.remove(&lost);
-        if voters.insert(member) || had_vote {
-            self.steps.take(ChangeMembers::ReplaceAllVoters(voters)).await?;
-        }
-        if is_known && !had_vote {
-            self.steps.take(ChangeMembers::RemoveNodes(BTreeSet::from([lost]))).await?;
-        }
-        Ok(())
+        self.steps.take(Change::Members { promote: Some(member), remove }).await
     }
 
     async fn check_new(&self, member: u64, known: &BTreeMap<u64, MemberAddress>) -> Result<(), Error> {
@@ -306,23 +299,25 @@ impl Inner {
     }
 
     async fn add_learner(&self, member: u64, address: MemberAddress) -> Result<(), Error> {
-        self.steps.take(ChangeMembers::AddNodes(BTreeMap::from([(member, address)]))).await
+        self.steps.take(Change::AddLearner { member, address }).await
     }
 
     async fn promote(&self, member: u64) -> Result<(), Error> {
         self.wait_caught_up(member).await?;
-        self.steps.take(ChangeMembers::AddVoterIds(BTreeSet::from([member]))).await
+        self.steps.take(Change::Members { promote: Some(member), remove: None }).await
     }
 
-    async fn remove(&self, member: u64, is_voter: bool) -> Result<(), Error> {
+    async fn remove(&self, member: u64) -> Result<(), Error> {
         self.wait_published(member).await?;
-        if is_voter {
-            self.steps.take(ChangeMembers::RemoveVoters(BTreeSet::from([member]))).await?;
+        self.steps.take(Change::Members { promote: None, remove: Some(member) }).await
+    }
+
+    /// Fails with `Unavailable` unless this member is the leader.
+    pub(super) fn check_leader(&self) -> Result<(), Error> {
+        match self.leadership.borrow().leader == Some(self.member) {
+            true => Ok(()),
+            false => Err(unavailable(format!("member {} is no longer the leader; try again", self.member))),
         }
-        if self.membership().membership().get_node(&member).is_some() {
-            self.steps.take(ChangeMembers::RemoveNodes(BTreeSet::from([member]))).await?;
-        }
-        Ok(())
     }
 
     /// Waits until a member's id is published: of one that is removed before, nothing would tell that it

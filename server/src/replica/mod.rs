@@ -8,7 +8,7 @@
 //!   and [`peer_listener`] over gRPC for members of release 0.1.0;
 //! - [`state_machine`]: committed entries reach the local state, the next room;
 //! - [`barrier`]: one quorum round for all reads that wait; [`confirmation`]: whether this member still leads;
-//! - [`membership`]: who is a member, [`reconfiguration`] how Raft comes to agree on it;
+//! - [`membership`]: who is a member, [`reconfiguration`] how Raft comes to agree on it, [`quorum_check`] whether it can;
 //!   [`succession`]: who stands when the leader died; [`pacemaker`]: when Raft looks at the time;
 //! - [`snapshots`]: the durable checkpoint, as Raft's snapshot; [`log_holds`]: for whom the log behind it is kept;
 //! - [`cluster_clock`]: the time that a leader stamps on entries;
@@ -41,6 +41,7 @@ pub mod peer_service;
 pub mod peer_transport;
 pub mod peers;
 pub mod proposer;
+pub mod quorum_check;
 pub mod reconfiguration;
 pub mod recover;
 pub mod restore;

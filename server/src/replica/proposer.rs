@@ -34,7 +34,7 @@ use super::cluster_clock::ClusterClock;
 use super::lanes::{Lanes, is_large};
 use super::peers::{Envelope, PeerError, PeerTransport, StreamKind, encode};
 use super::throttle::Throttle;
-use super::types::{MemberAddress, Payload, TypeConfig};
+use super::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
 use super::{Leadership, QuorateRaft};
 use crate::environment::Environment;
 use crate::metrics::Metrics;
@@ -369,11 +369,10 @@ impl Proposer {
                     }
                     // What clients ask for goes with them: thousands of sessions may end at once.
                     self.queue.take_more(&mut taken);
-                    self.throttle.admit_all(&mut taken);
                     let of_this_term = judged.drain(..).filter(|judged| judged.term == leadership.term);
-                    let commands = of_this_term.map(|judged| judged.command);
-                    let commands = commands.chain(admitted(&mut taken, room));
-                    if self.propose_all(leadership.term, commands, &mut under_way).await.is_none() {
+                    taken.insert(0, of_this_term.map(|judged| judged.command).collect());
+                    self.throttle.admit_all(&mut taken);
+                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut under_way).await.is_none() {
                         return Turn::Stopped;
                     }
                 }
@@ -425,14 +424,16 @@ impl Proposer {
         under_way: &mut FuturesOrdered<UnderWay>,
     ) -> Option<()> {
         for payload in self.gather(term, commands) {
-            under_way.push_back(self.propose(payload).await?);
+            under_way.push_back(self.propose(term, payload).await?);
         }
         Some(())
     }
 
-    async fn propose(&self, payload: Payload) -> Option<UnderWay> {
+    /// Appends an entry in `term`, or not at all: Raft may be in a later term than `leadership` shows.
+    async fn propose(&self, term: u64, payload: Payload) -> Option<UnderWay> {
         let (responder, answer) = ProgressResponder::complete_only();
-        self.raft.client_write_ff(payload.clone(), Some(responder)).await.ok()?;
+        let leader = CommittedLeaderId { term, node_id: self.envelope.from };
+        self.raft.write(payload.clone()).with_leader(leader).responder(responder).await.ok()?;
         Some(answer.map(move |result| (payload, result.ok())).boxed())
     }
 
@@ -456,7 +457,7 @@ impl Proposer {
         }
         let mut again = FuturesOrdered::new();
         for payload in refused {
-            again.push_back(self.propose(payload).await?);
+            again.push_back(self.propose(leadership.term, payload).await?);
         }
         Some(again)
     }

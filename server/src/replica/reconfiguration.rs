@@ -9,7 +9,7 @@
 //! step as soon as it can. What a change is made of, and whether it makes sense, is
 //! [`membership`](super::membership)'s.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,13 +28,22 @@ const WAITING_MAX: usize = 16;
 /// Pause before a step that a new leader owes is tried again: its first quorum may take a moment.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// What a step does to the set of members.
-pub(super) type MemberSet = ChangeMembers<u64, MemberAddress>;
+/// What a step does. It is resolved against the membership when its turn comes, so concurrent changes cannot undo each
+/// other, or together leave the cluster without a quorum.
+#[derive(Debug)]
+pub(super) enum Change {
+    /// Adds a learner.
+    AddLearner { member: u64, address: MemberAddress },
+    /// Promotes a learner, removes a voter or learner, or both at once.
+    Members { promote: Option<u64>, remove: Option<u64> },
+    /// Records the addresses at which the leader of `term` has reached members.
+    Addresses { term: u64, moved: BTreeMap<u64, MemberAddress> },
+}
 
 /// One step, and who waits for it.
 #[derive(Debug)]
 pub(super) struct Step {
-    change: Option<MemberSet>,
+    change: Option<Change>,
     done: oneshot::Sender<Result<(), Error>>,
 }
 
@@ -52,11 +61,11 @@ impl Steps {
     /// Changes the members, after whatever was cut short before.
     ///
     /// # Errors
-    /// `Unavailable` if this member does not lead, or no quorum agrees.
+    /// `Unavailable` if this member does not lead, or no quorum agrees; `NewConfigNoQuorum` if the new voters have none.
     ///
     /// # Cancel safety
     /// Once it is queued it is taken, whether or not anybody waits.
-    pub(super) async fn take(&self, change: MemberSet) -> Result<(), Error> {
+    pub(super) async fn take(&self, change: Change) -> Result<(), Error> {
         self.ask(Some(change)).await
     }
 
@@ -68,7 +77,7 @@ impl Steps {
         self.ask(None).await
     }
 
-    async fn ask(&self, change: Option<MemberSet>) -> Result<(), Error> {
+    async fn ask(&self, change: Option<Change>) -> Result<(), Error> {
         let stopping = || Error::new(ErrorKind::Unavailable, "this member is stopping");
         let (done, answer) = oneshot::channel();
         self.0.send(Step { change, done }).await.map_err(|_| stopping())?;
@@ -104,13 +113,43 @@ pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
     }
 }
 
-async fn take(inner: &Inner, change: Option<MemberSet>) -> Result<(), Error> {
+async fn take(inner: &Inner, change: Option<Change>) -> Result<(), Error> {
     if is_joint(inner) && !is_broken(Break::ChangeStaysCutShort) {
         settle(inner).await?;
     }
     match change {
-        Some(change) => commit(inner, change).await,
+        Some(Change::AddLearner { member, address }) => {
+            commit(inner, ChangeMembers::AddNodes(BTreeMap::from([(member, address)]))).await
+        }
+        Some(Change::Members { promote, remove }) => change_members(inner, promote, remove).await,
+        Some(Change::Addresses { term, mut moved }) => {
+            // `SetNodes` would add a member again that has been removed meanwhile.
+            let stored = inner.membership();
+            moved.retain(|member, _| stored.membership().get_node(member).is_some());
+            if moved.is_empty() || inner.leadership.borrow().term != term {
+                return Ok(());
+            }
+            commit(inner, ChangeMembers::SetNodes(moved)).await
+        }
         None => agreement(inner).await,
+    }
+}
+
+async fn change_members(inner: &Inner, promote: Option<u64>, remove: Option<u64>) -> Result<(), Error> {
+    let old: BTreeSet<u64> = inner.voters().into_iter().collect();
+    let new: BTreeSet<u64> =
+        old.iter().copied().filter(|voter| Some(*voter) != remove).chain(promote).collect();
+    if new.is_empty() {
+        return Err(Error::new(ErrorKind::BadArguments, "the only voter cannot be removed"));
+    }
+    if new != old {
+        inner.check_new_voters(&old, &new).await?;
+        // This also removes the nodes of former voters.
+        commit(inner, ChangeMembers::ReplaceAllVoters(new)).await?;
+    }
+    match remove.filter(|member| !old.contains(member)) {
+        Some(learner) => commit(inner, ChangeMembers::RemoveNodes(BTreeSet::from([learner]))).await,
+        None => Ok(()),
     }
 }
 
@@ -140,7 +179,7 @@ async fn settle(inner: &Inner) -> Result<(), Error> {
     commit(inner, ChangeMembers::AddVoterIds(BTreeSet::new())).await
 }
 
-async fn commit(inner: &Inner, change: MemberSet) -> Result<(), Error> {
+async fn commit(inner: &Inner, change: ChangeMembers<u64, MemberAddress>) -> Result<(), Error> {
     let changed = inner.raft.change_membership(change, false).await;
     changed.map(|_| ()).map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
 }

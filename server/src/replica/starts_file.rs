@@ -19,7 +19,7 @@ const FORMAT: &str = "quorate starts 1";
 pub enum Starts {
     /// The latest start that is counted; 0 before the first.
     Latest(Start),
-    /// The disk began anew under an id that the cluster knows; its first count has yet to be taken.
+    /// An initial member has bootstrapped on this disk, and has not counted its first start yet.
     Anew,
     /// The disk was found to be turned back: the cluster knew of this start.
     TurnedBack {

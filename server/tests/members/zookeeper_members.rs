@@ -155,4 +155,13 @@ fn a_cluster_grows_as_zookeepers_handbook_says() {
     leads[0].wait_until("both follow", |leader| counts(leader) == (Some(2), Some(2), Some(2)));
     drop(follow.pop());
     leads[0].wait_until("one has gone", |leader| counts(leader) == (Some(2), Some(1), Some(1)));
+
+    // Without the leader, one of the two remaining voters would be down.
+    let (mut wire, _) = leads[0].session();
+    prove(&mut wire, b"super:test");
+    let (_, members) = reconfig(&mut wire, None, None, -1);
+    let line = members.lines().find(|line| line.ends_with(&format!(":{leader}"))).expect("the leader's line");
+    let id = line.split_once("server.").and_then(|(_, rest)| rest.split_once('=')).expect("an id").0;
+    assert_eq!(reconfig(&mut wire, None, Some(id), -1).0, -13);
+    assert!(reconfig(&mut wire, None, None, -1).1.contains(line));
 }

@@ -1,8 +1,12 @@
 //! A conversation with one member of a linked cluster, over gRPC: what it says, or why it says nothing.
 
 use std::error::Error;
+use std::fmt;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use quorate_proto::convert::error_from_status;
@@ -10,7 +14,7 @@ use quorate_proto::v1;
 use quorate_proto::v1::links_client::LinksClient;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 use tower::service_fn;
 
 use super::record::Link;
@@ -47,9 +51,51 @@ impl From<Status> for End {
     }
 }
 
+/// The responses of one `Links.Follow` call.
+pub type Responses = BoxStream<'static, Result<v1::FollowResponse, End>>;
+
+/// Calls `Links.Follow` on a member of a linked cluster: over gRPC, or in the simulator. The caller enforces the
+/// timeouts.
+pub trait LinkConnector: Send + Sync + fmt::Debug + 'static {
+    /// Connects to `endpoint` and sends the request.
+    fn follow<'a>(
+        &'a self,
+        endpoint: &'a str,
+        link: &'a Link,
+        request: v1::FollowRequest,
+    ) -> BoxFuture<'a, Result<Responses, End>>;
+}
+
+impl LinkConnector for LinkDialer {
+    fn follow<'a>(
+        &'a self,
+        endpoint: &'a str,
+        link: &'a Link,
+        request: v1::FollowRequest,
+    ) -> BoxFuture<'a, Result<Responses, End>> {
+        Box::pin(async move {
+            let uri: Uri = endpoint.parse().map_err(|error| End::Refused(format!("no address: {error}")))?;
+            let believed = link.believed().map_err(|error| End::Refused(error.detail))?;
+            let way = self.way(&uri, believed, &link.server_name).map_err(End::Refused)?;
+            // What connects does TLS itself: for tonic it is plain text.
+            let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
+            let endpoint = Endpoint::from_shared(format!("http://{authority}"));
+            let endpoint = endpoint.map_err(|error| End::Refused(error.to_string()))?;
+            let connector = service_fn(move |_: Uri| {
+                let way = way.clone();
+                async move { way.connect().await.map(TokioIo::new) }
+            });
+            let channel = endpoint.connect_with_connector(connector).await;
+            let channel = channel.map_err(|error| End::Silent(cause(&error)))?;
+            let mut client = LinksClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            let responses = client.follow(request).await?.into_inner();
+            Ok(responses.map_err(End::from).boxed())
+        })
+    }
+}
+
 /// See the file's comment.
-#[derive(Debug)]
-pub struct Conversation(Streaming<v1::FollowResponse>);
+pub struct Conversation(Responses);
 
 impl Conversation {
     /// Asks a member there to tell what it exports.
@@ -57,28 +103,13 @@ impl Conversation {
     /// # Errors
     /// Why it does not.
     pub async fn open(
-        dialer: &LinkDialer,
+        connector: &dyn LinkConnector,
         endpoint: &str,
         link: &Link,
         request: v1::FollowRequest,
     ) -> Result<Conversation, End> {
-        let uri: Uri = endpoint.parse().map_err(|error| End::Refused(format!("no address: {error}")))?;
-        let believed = link.believed().map_err(|error| End::Refused(error.detail))?;
-        let way = dialer.way(&uri, believed, &link.server_name).map_err(End::Refused)?;
-        // What connects does TLS itself: for tonic it is plain text.
-        let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
-        let endpoint = Endpoint::from_shared(format!("http://{authority}"));
-        let endpoint = endpoint.map_err(|error| End::Refused(error.to_string()))?;
-        let connector = service_fn(move |_: Uri| {
-            let way = way.clone();
-            async move { way.connect().await.map(TokioIo::new) }
-        });
-        let connected = timeout(SILENCE, endpoint.connect_with_connector(connector)).await;
-        let channel = connected.map_err(|_| End::Silent("no connection".into()))?;
-        let channel = channel.map_err(|error| End::Silent(cause(&error)))?;
-        let mut client = LinksClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let answer = timeout(SILENCE, client.follow(request)).await;
-        Ok(Conversation(answer.map_err(|_| End::Silent("no answer".into()))??.into_inner()))
+        let responses = timeout(SILENCE, connector.follow(endpoint, link, request)).await;
+        Ok(Conversation(responses.map_err(|_| End::Silent("no connection".into()))??))
     }
 
     /// What it says next.
@@ -86,9 +117,9 @@ impl Conversation {
     /// # Errors
     /// Why it says nothing.
     pub async fn next(&mut self) -> Result<v1::FollowResponse, End> {
-        let message = timeout(SILENCE, self.0.message()).await;
-        let message = message.map_err(|_| End::Silent("no answer".into()))??;
-        message.ok_or_else(|| End::Silent("it stops".into()))
+        let message = timeout(SILENCE, self.0.next()).await;
+        let message = message.map_err(|_| End::Silent("no answer".into()))?;
+        message.ok_or_else(|| End::Silent("it stops".into()))?
     }
 }
 

@@ -1,10 +1,11 @@
 //! Follows a linked cluster: through one of its members after the other, as long as none answers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, Operation};
+use quorate_core::command::{Create, Guard, MultiOperation, Operation};
 use quorate_core::error::Error;
 use quorate_core::registry::{Import, Imported, Instance, ServiceName};
 use quorate_core::znode::CreateMode;
@@ -13,11 +14,10 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Coordinator;
-use super::conversation::{Conversation, End, SILENCE};
+use super::conversation::{Conversation, End, LinkConnector, SILENCE};
 use super::imports::Change;
 use super::record::{Link, Standing, State};
 use super::values::Mirroring;
-use crate::security::linking::LinkDialer;
 
 /// Clocks that differ by more are worth a word. Nothing that a link brings depends on them.
 const CLOCKS_MS_MAX: u64 = 10_000;
@@ -32,7 +32,7 @@ const AGAIN: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct Follower {
     coordinator: Coordinator,
-    dialer: LinkDialer,
+    connector: Arc<dyn LinkConnector>,
     link: Link,
     standing: Standing,
     /// When the other cluster was last heard.
@@ -43,7 +43,7 @@ impl Follower {
     /// For a link as it stands.
     pub fn new(
         coordinator: Coordinator,
-        dialer: LinkDialer,
+        connector: Arc<dyn LinkConnector>,
         link: Link,
         standing: Option<Standing>,
     ) -> Follower {
@@ -59,7 +59,7 @@ impl Follower {
             let reached = Instant::now().checked_sub(reached);
             coordinator.replica().link_lags().reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
-        Follower { coordinator, dialer, link, standing, heard }
+        Follower { coordinator, connector, link, standing, heard }
     }
 
     /// Follows until the future is dropped.
@@ -110,7 +110,8 @@ impl Follower {
                 .collect(),
             known_cluster_id: known_cluster,
         };
-        let mut conversation = Conversation::open(&self.dialer, endpoint, &self.link, request).await?;
+        let mut conversation =
+            Conversation::open(self.connector.as_ref(), endpoint, &self.link, request).await?;
         // Until all have been named: what is not among them is no longer exported.
         let mut named = Some(BTreeSet::new());
         let mut values = Mirroring::default();
@@ -254,8 +255,11 @@ impl Follower {
             acl: AclEntry::open(),
             mode: CreateMode::Persistent,
         };
-        let set = Operation::SetData { path, data, version: -1 };
-        for operation in [set, Operation::Create(create)] {
+        let set = MultiOperation::SetData { path, data, version: -1 };
+        // An operator may have pointed the link at another cluster since this task started.
+        let unchanged = Guard::Modified { path: self.link.path(), zxid: self.link.changed };
+        for write in [set, MultiOperation::Create(create)] {
+            let operation = Operation::Multi(vec![MultiOperation::Guard(unchanged.clone()), write]);
             let written = self.coordinator.write(vec![Identity::superuser()], operation, None).await;
             if written.is_ok_and(|reply| reply.result.is_ok()) {
                 self.standing = standing;

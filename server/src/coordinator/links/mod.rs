@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! - what another cluster says goes through the log, so that all members name the same owners of keys;
+//! - every write is fenced by the term of the leader that received the data, so an import never replaces a newer one;
 //! - a silent cluster's instances are marked, and go only after a day;
 //! - a new leader or connection compares: nothing is cleared to be filled again;
 //! - what was imported is not exported.
@@ -19,6 +20,7 @@ pub mod record;
 pub mod values;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -32,10 +34,10 @@ use quorate_core::state::Caller;
 use quorate_core::znode::CreateMode;
 use tokio::time::{Instant, sleep};
 
+use self::conversation::LinkConnector;
 use self::following::Follower;
 use self::record::{Link, Standing};
 use super::Coordinator;
-use crate::security::linking::LinkDialer;
 use crate::tasks::TaskGuard;
 
 /// A new cluster may take so long to follow this release's rules.
@@ -149,35 +151,28 @@ impl Coordinator {
     }
 
     /// Reads what stands here, as the superuser.
-    fn peek(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
+    pub(super) fn peek(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
         let identities = [Identity::superuser()];
         let caller = Caller { identities: &identities, session: None };
         self.shared.local.with_state(|state| state.read(request, &caller))
     }
 
     /// Follows linked clusters while this member leads, for as long as it lives.
-    pub async fn run_links(self, dialer: LinkDialer) {
-        let mut leadership = self.shared.replica.leadership();
+    pub async fn run_links(self, connector: impl LinkConnector) {
+        let connector: Arc<dyn LinkConnector> = Arc::new(connector);
+        self.while_leader(|leader| leader.follow_links(connector.clone())).await;
+    }
+
+    /// Keeps one task running for each link, during one term.
+    async fn follow_links(self, connector: Arc<dyn LinkConnector>) {
         let mut running: BTreeMap<String, (Link, TaskGuard)> = BTreeMap::new();
-        let mut has_caught_up = false;
         loop {
-            let leads = leadership.borrow_and_update().leader == Some(self.shared.member);
-            if !leads {
-                running.clear();
-                has_caught_up = false;
-                if leadership.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            }
-            // A new leader may still apply what made a link, and would take its instances for left over.
-            has_caught_up = has_caught_up || self.wait_fresh(Consistency::Linearizable).await.is_ok();
-            if has_caught_up && let Ok(links) = self.known_links() {
+            if let Ok(links) = self.known_links() {
                 running.retain(|_, (link, _)| links.iter().any(|(known, _)| known == link));
                 for (link, standing) in &links {
                     if !running.contains_key(&link.name) {
                         let follower =
-                            Follower::new(self.clone(), dialer.clone(), link.clone(), standing.clone());
+                            Follower::new(self.clone(), connector.clone(), link.clone(), standing.clone());
                         let task = TaskGuard::spawn("link", follower.run());
                         running.insert(link.name.clone(), (link.clone(), task));
                     }
@@ -186,10 +181,7 @@ impl Coordinator {
                 self.replica().link_lags().keep(&names);
                 self.forget_imports(&names).await;
             }
-            tokio::select! {
-                () = self.replica().beat().next(LOOK) => {}
-                changed = leadership.changed() => if changed.is_err() { return },
-            }
+            self.replica().beat().next(LOOK).await;
         }
     }
 }

@@ -205,7 +205,10 @@ impl IntoResponse for Refusal {
             ErrorKind::NoAuth | ErrorKind::AuthFailed => StatusCode::FORBIDDEN,
             ErrorKind::NoNode => StatusCode::NOT_FOUND,
             ErrorKind::BadArguments | ErrorKind::TooLarge => StatusCode::BAD_REQUEST,
-            ErrorKind::BadVersion | ErrorKind::NodeExists | ErrorKind::NotEmpty => StatusCode::CONFLICT,
+            ErrorKind::BadVersion
+            | ErrorKind::NodeExists
+            | ErrorKind::NotEmpty
+            | ErrorKind::NewConfigNoQuorum => StatusCode::CONFLICT,
             kind if kind.is_retryable() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };

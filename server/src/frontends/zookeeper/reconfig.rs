@@ -23,6 +23,7 @@ use tokio::time::timeout;
 use super::Door;
 use super::requests::MembersAsked;
 use crate::replica::membership::{Member, MembershipChange, PUBLISHED};
+use crate::replica::quorum_check::check_quorum;
 use crate::replica::types::MemberAddress;
 
 /// A member that gets a vote must have caught up within this.
@@ -45,7 +46,7 @@ pub struct Joining {
 /// # Errors
 /// `ReconfigDisabled`; `BadVersion` for another version than the present; `BadArguments` for words
 /// that are none; `NoAuth` without the right; `NewConfigNoQuorum` if one that is to vote does not
-/// catch up.
+/// catch up, or the new voters have no reachable quorum.
 pub async fn change(door: &Door, identities: &[Identity], asked: &MembersAsked) -> Result<(), Error> {
     if !door.may_reconfigure {
         return Err(Error::new(ErrorKind::ReconfigDisabled, "zookeeper_reconfig is off"));
@@ -82,9 +83,9 @@ async fn carry_out(
             return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
         }
     }
-    for id in &leaving {
-        replica.change_membership(MembershipChange::Remove { member: *id }).await?;
-    }
+    let failed = replica.ask_peers().await.into_iter().filter(|(_, status)| status.is_none());
+    let unreachable: BTreeSet<u64> = failed.map(|(member, _)| member.0).collect();
+    check_result(members, &joining, &leaving, &unreachable)?;
     for (id, server) in &joining {
         let known = members.iter().find(|member| member.id.0 == *id);
         if known.is_none() {
@@ -103,6 +104,10 @@ async fn carry_out(
                 Err(_) => return Err(Error::new(ErrorKind::NewConfigNoQuorum, "it has not caught up")),
             }
         }
+    }
+    // In this order every step has a quorum if the result has one: additions, unreachable members, the rest.
+    for id in leaving.intersection(&unreachable).chain(leaving.difference(&unreachable)) {
+        replica.change_membership(MembershipChange::Remove { member: *id }).await?;
     }
     let is_known = || {
         let now: BTreeSet<u64> = replica.agreed_members().0.iter().map(|member| member.id.0).collect();
@@ -124,6 +129,22 @@ async fn carry_out(
     let clients: BTreeMap<u64, String> =
         joining.into_iter().map(|(id, server)| (id, server.clients)).collect();
     door.coordinator.publish_members(&clients).await
+}
+
+/// Rejects a request as a whole, before its first step, if the resulting voters have no reachable quorum.
+fn check_result(
+    members: &[Member],
+    joining: &BTreeMap<u64, Joining>,
+    leaving: &BTreeSet<u64>,
+    unreachable: &BTreeSet<u64>,
+) -> Result<(), Error> {
+    let current = members.iter().filter(|member| member.is_voter).map(|member| member.id.0);
+    let added = joining.iter().filter(|(_, server)| server.votes).map(|(id, _)| *id);
+    let voters: BTreeSet<u64> = current.filter(|id| !leaving.contains(id)).chain(added).collect();
+    if voters.is_empty() {
+        return Err(bad("no voter would be left".into()));
+    }
+    check_quorum(&voters, &(&voters - unreachable))
 }
 
 /// Returns the read whose answer is also that of reconfig.
