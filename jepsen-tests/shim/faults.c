@@ -28,6 +28,8 @@ struct control {
     volatile int64_t sync_delay_us;
     /* Every fsync fails with this, if not 0. */
     volatile int64_t sync_errno;
+    /* Every fsync blocks for as long as this is not 0. */
+    volatile int64_t sync_hangs;
 };
 
 static struct control *control;
@@ -86,6 +88,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 /* Whether this sync is to fail; waits first if it is to be slow. */
 static int sync_fails(void) {
     if (control == NULL) return 0;
+    while (control->sync_hangs != 0) usleep(5000);
     int64_t delay = control->sync_delay_us;
     if (delay > 0) usleep((useconds_t)delay);
     int64_t error = control->sync_errno;

@@ -16,7 +16,7 @@ use super::ClusterError;
 /// The library, as compiled by build.rs; empty if there was no compiler.
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/faults.so"));
 /// Fields of the page, each of eight bytes.
-const FIELDS: usize = 7;
+const FIELDS: usize = 8;
 
 /// One member's page.
 #[derive(Debug)]
@@ -36,6 +36,7 @@ struct Told {
     drifted_ns: i64,
     sync_delay_us: i64,
     sync_errno: i64,
+    sync_hangs: i64,
 }
 
 impl Faults {
@@ -106,6 +107,15 @@ impl Faults {
         self.write()
     }
 
+    /// Blocks every fsync, or releases those that are blocked.
+    ///
+    /// # Errors
+    /// [`ClusterError::Files`].
+    pub fn hang_sync(&mut self, hangs: bool) -> Result<(), ClusterError> {
+        self.told.sync_hangs = hangs.into();
+        self.write()
+    }
+
     /// Ends all of it. What the clocks have drifted so far stays.
     ///
     /// # Errors
@@ -114,6 +124,7 @@ impl Faults {
         self.jump(0)?;
         self.drift(0)?;
         self.slow_sync(Duration::ZERO)?;
+        self.hang_sync(false)?;
         self.fail_sync(false)
     }
 
@@ -127,6 +138,7 @@ impl Faults {
             told.drifted_ns,
             told.sync_delay_us,
             told.sync_errno,
+            told.sync_hangs,
         ];
         let bytes: Vec<u8> = fields.iter().flat_map(|field| field.to_ne_bytes()).collect();
         self.sequence += 2;

@@ -37,6 +37,8 @@ pub struct Member {
     pub(super) faults: Option<Faults>,
     pub(super) child: Option<Child>,
     pub(super) paused: bool,
+    /// Removed from the cluster, although its process may still run.
+    pub(super) is_removed: bool,
 }
 
 impl Member {

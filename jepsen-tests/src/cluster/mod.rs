@@ -1,7 +1,8 @@
 //! A cluster of real processes: starts members, inflicts faults, heals them, and cleans up.
 //!
 //! - [`Cluster`]: used by tests and nemeses; its `Drop` kills what it started. processes.rs starts and kills,
-//!   operator.rs changes the members by command, waiting.rs waits for a state of the cluster;
+//!   operator.rs changes the members by command, waiting.rs waits for a state of the cluster,
+//!   partial.rs injects partial failures;
 //! - [`Member`]: one process and its files;
 //! - [`Binaries`]: the programs, and [`Released`]: those of the last release; [`PortBlock`]: the ports;
 //! - guard: cleans up if the harness itself is killed;
@@ -20,6 +21,7 @@ mod member;
 pub mod network;
 mod operator;
 mod options;
+mod partial;
 mod ports;
 mod processes;
 mod released;
@@ -36,7 +38,7 @@ pub use error::ClusterError;
 pub use faults::Faults;
 pub use member::Member;
 use network::Hosts;
-pub use network::{Network, Weather};
+pub use network::{ConnectionKind, Network, Weather};
 pub use options::Options;
 pub use ports::PortBlock;
 pub use released::{Build, Released, VARIABLE as RELEASED};
@@ -186,9 +188,9 @@ impl Cluster {
         (id - 1) / self.site
     }
 
-    /// All members but the guest.
+    /// All members but the guest and removed ones.
     fn own(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.id != GUEST)
+        self.members.iter().filter(|member| member.id != GUEST && !member.is_removed)
     }
 
     /// The member that is another cluster.
@@ -284,6 +286,7 @@ impl Cluster {
             faults,
             child: None,
             paused: false,
+            is_removed: false,
         });
         Ok(self.member(id))
     }
@@ -371,7 +374,8 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             eprintln!("{}", self.log_tails(15));
         }
-        for id in self.ids() {
+        let all: Vec<u64> = self.members.iter().map(|member| member.id).collect();
+        for id in all {
             if let Err(error) = self.kill(id) {
                 eprintln!("{error}");
             }

@@ -51,8 +51,19 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError`], with what the command said last.
     pub async fn take_out(&mut self, id: u64) -> Result<(), ClusterError> {
-        self.command(&["remove", &id.to_string()]).await?;
+        self.remove_running(id).await?;
         self.retire(id)
+    }
+
+    /// Removes a member with `cluster remove` and leaves its process running. It is no longer among
+    /// [`Cluster::ids`] or the endpoints, but [`Cluster::member`] finds it until [`Cluster::retire`].
+    ///
+    /// # Errors
+    /// [`ClusterError`], with the command's last error message.
+    pub async fn remove_running(&mut self, id: u64) -> Result<(), ClusterError> {
+        self.command(&["remove", &id.to_string()]).await?;
+        self.member_mut(id).is_removed = true;
+        Ok(())
     }
 
     /// Forgets a member that is no longer one: it is not started again.

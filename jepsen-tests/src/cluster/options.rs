@@ -52,6 +52,12 @@ impl Options {
         self
     }
 
+    /// With the ZooKeeper frontend enabled.
+    pub fn zookeeper(mut self) -> Options {
+        self.zookeeper = true;
+        self
+    }
+
     /// Divided into so many clusters, on a network.
     pub fn sites(mut self, sites: u64) -> Options {
         (self.sites, self.network) = (sites, true);

@@ -173,7 +173,10 @@ impl Cluster {
     }
 
     fn note_end(&mut self, id: u64, status: ExitStatus) {
-        self.ended.push(format!("member {id} ended by itself: {status}"));
+        // A removed member may exit.
+        if !self.member(id).is_removed {
+            self.ended.push(format!("member {id} ended by itself: {status}"));
+        }
     }
 
     /// How a member's process ended, if it has. Asking again is [`ClusterError::NotRunning`].

@@ -8,22 +8,28 @@
 //! ```
 //!
 //! - [`namespaces`]: creates and removes them;
-//! - [`switch`]: the thread that moves frames; [`Weather`]: what it does to frames between two members.
+//! - [`switch`]: the thread that moves frames; [`Weather`]: what it does to frames between two members;
+//! - connections.rs: drops single TCP connections; bandwidth.rs: limits the rate of a host.
 //!
 //! The members use the kernel's own TCP, and no kernel module is needed. Namespaces need root. Without it, or
-//! by [`CHOICE`], members stay on loopback behind [`proxies`], which can cut and delay. Each run prints which
-//! of the two it uses.
+//! by [`CHOICE`], members stay on loopback behind [`proxies`], which do all of this except
+//! duplication. Each run prints which of the two it uses.
 
+mod bandwidth;
+mod connections;
 pub mod namespaces;
 mod proxies;
 pub mod switch;
 
 use std::collections::HashMap;
 use std::net::Ipv4Addr;
+use std::sync::MutexGuard;
 
+pub use connections::ConnectionKind;
 pub use switch::Weather;
 
 use super::ClusterError;
+use connections::Connections;
 use namespaces::Namespace;
 use proxies::Proxies;
 use switch::Switch;
@@ -158,6 +164,27 @@ impl Network {
         }
     }
 
+    /// Silently drops the open connections of one kind from one member to another. Returns their number.
+    pub fn drop_connections(&self, from: u64, to: u64, kind: ConnectionKind) -> usize {
+        self.connections().drop_open((self.place(from), self.place(to)), kind)
+    }
+
+    pub(super) fn drop_connection_after(&self, from: u64, to: u64, kind: ConnectionKind, after_bytes: usize) {
+        self.connections().drop_after((self.place(from), self.place(to)), kind, after_bytes);
+    }
+
+    /// Returns how many connections have been dropped since the network was created.
+    pub fn dropped_connections(&self) -> usize {
+        self.connections().dropped_total()
+    }
+
+    fn connections(&self) -> MutexGuard<'_, Connections> {
+        match &self.wires {
+            Wires::Cards(cards) => cards.switch.connections(),
+            Wires::Proxies(proxies) => proxies.connections(),
+        }
+    }
+
     /// Whether single frames pass through, which can arrive twice; a proxy moves streams of bytes.
     pub fn moves_frames(&self) -> bool {
         matches!(self.wires, Wires::Cards(_))
@@ -165,6 +192,7 @@ impl Network {
 
     /// Puts everything right again.
     pub fn calm(&self) {
+        self.connections().heal();
         match &self.wires {
             Wires::Cards(cards) => cards.switch.calm(),
             Wires::Proxies(proxies) => proxies.calm(),

@@ -8,7 +8,8 @@
 //!
 //! The kernel's tables show who has connected: the connection's inode, and the process that holds it. A proxy
 //! moves bytes, not frames. When a connection is cut, bytes wait; lost or reordered frames only arrive late,
-//! as with TCP, and none arrives twice ([`super::Network::moves_frames`]).
+//! as with TCP, and none arrives twice ([`super::Network::moves_frames`]). The bytes of one read count as
+//! one packet: if it is too large for the route, the connection stalls there.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,12 +19,14 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::bandwidth::Uplinks;
+use super::connections::{ConnectionId, Connections};
 use super::{HARNESS, Weather};
 
 /// Where members listen.
@@ -35,6 +38,8 @@ pub(super) const FRONT: &str = "127.0.0.2";
 const FRONTS: usize = 256;
 /// Read at once.
 const CHUNK: usize = 16 << 10;
+/// Read at once on a rate-limited route, so that its connections interleave.
+const CHUNK_LIMITED: usize = 4 << 10;
 /// Chunks of a stream that wait; beyond that its sender waits.
 const CHUNKS: usize = 64;
 /// How often it is looked at whether a cut was mended.
@@ -49,6 +54,8 @@ struct Shared {
     rules: Mutex<HashMap<(u8, u8), Weather>>,
     /// The members' processes: whose connections are whose.
     processes: Mutex<HashMap<u8, u32>>,
+    connections: Mutex<Connections>,
+    uplinks: Mutex<Uplinks>,
 }
 
 /// The address of one port of one member.
@@ -99,6 +106,10 @@ impl Proxies {
         lock(&self.shared.rules).insert((from, to), weather);
     }
 
+    pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
+        lock(&self.shared.connections)
+    }
+
     pub(super) fn calm(&self) {
         lock(&self.shared.rules).clear();
     }
@@ -120,9 +131,9 @@ impl Shared {
         lock(&self.rules).get(&way).copied().unwrap_or_default()
     }
 
-    /// Returns once nothing is cut this way.
-    async fn mended(&self, way: (u8, u8)) {
-        while self.weather(way).is_cut {
+    /// Waits until a packet of this size can pass on this connection in this direction.
+    async fn passable(&self, id: ConnectionId, way: (u8, u8), bytes: usize) {
+        while self.weather(way).blocks(bytes) || lock(&self.connections).is_dropped(id) {
             sleep(LOOK).await;
         }
     }
@@ -189,9 +200,11 @@ async fn accept(shared: Arc<Shared>, front: Front) {
                 Ok((stream, from)) => {
                     let shared = shared.clone();
                     connections.spawn(async move {
-                        let way = (shared.owner(from, address), place);
+                        let id = ConnectionId { route: (shared.owner(from, address), place), port: from.port() };
+                        lock(&shared.connections).open(id);
                         // How it ended is for both sides to see, in their own streams.
-                        let _ = carry(&shared, stream, way, behind).await;
+                        let _ = carry(&shared, stream, id, behind).await;
+                        lock(&shared.connections).close(id);
                     });
                 }
                 // Out of files, say: they come back.
@@ -203,19 +216,24 @@ async fn accept(shared: Arc<Shared>, front: Front) {
 }
 
 /// Carries a connection for as long as both sides want it.
-async fn carry(shared: &Shared, client: TcpStream, way: (u8, u8), behind: SocketAddr) -> io::Result<()> {
-    let back = (way.1, way.0);
+async fn carry(
+    shared: &Shared,
+    mut client: TcpStream,
+    id: ConnectionId,
+    behind: SocketAddr,
+) -> io::Result<()> {
+    let (way, back) = (id.route, (id.route.1, id.route.0));
     // The first packets of a connection go both ways, and over a cut they arrive later.
-    shared.mended(way).await;
-    shared.mended(back).await;
-    let member = TcpStream::connect(behind).await?;
+    shared.passable(id, way, 0).await;
+    shared.passable(id, back, 0).await;
+    let mut member = TcpStream::connect(behind).await?;
     client.set_nodelay(true)?;
     member.set_nodelay(true)?;
-    let (client_reads, client_writes) = client.into_split();
-    let (member_reads, member_writes) = member.into_split();
+    let (client_reads, client_writes) = client.split();
+    let (member_reads, member_writes) = member.split();
     tokio::try_join!(
-        pump(shared, client_reads, member_writes, way),
-        pump(shared, member_reads, client_writes, back)
+        pump(shared, client_reads, member_writes, id, way),
+        pump(shared, member_reads, client_writes, id, back)
     )?;
     Ok(())
 }
@@ -223,19 +241,26 @@ async fn carry(shared: &Shared, client: TcpStream, way: (u8, u8), behind: Socket
 /// One way of a connection, in order, until its sender has ended it.
 async fn pump(
     shared: &Shared,
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    id: ConnectionId,
     way: (u8, u8),
 ) -> io::Result<()> {
     let (sender, mut late) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS);
     let reading = async move {
         let mut last = Instant::now();
         loop {
-            let mut bytes = vec![0; CHUNK];
-            let count = from.read(&mut bytes).await?;
-            if count == 0 {
-                return Ok(());
-            }
+            let is_limited = shared.weather(way).bits_per_second.is_some();
+            let mut bytes = vec![0; if is_limited { CHUNK_LIMITED } else { CHUNK }];
+            let count = match from.read(&mut bytes).await {
+                Ok(0) => return Ok(()),
+                Ok(count) => count,
+                Err(error) => {
+                    // A reset does not cross a cut either.
+                    shared.passable(id, way, 0).await;
+                    return Err(error);
+                }
+            };
             bytes.truncate(count);
             last = last.max(Instant::now() + shared.delay(way));
             if sender.send((last, bytes)).await.is_err() {
@@ -246,11 +271,18 @@ async fn pump(
     let writing = async {
         while let Some((due, bytes)) = late.recv().await {
             sleep_until(due).await;
-            shared.mended(way).await;
+            if way == id.route {
+                lock(&shared.connections).record(id, &bytes);
+            }
+            shared.passable(id, way, bytes.len()).await;
+            if let Some(rate) = shared.weather(way).bits_per_second {
+                let sent = lock(&shared.uplinks).send(way.0, bytes.len(), rate, Instant::now().into_std());
+                sleep_until(sent.into()).await;
+            }
             to.write_all(&bytes).await?;
         }
         // That it ends is said over the same wire.
-        shared.mended(way).await;
+        shared.passable(id, way, 0).await;
         to.shutdown().await
     };
     tokio::try_join!(reading, writing)?;

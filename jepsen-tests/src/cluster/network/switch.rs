@@ -1,7 +1,7 @@
 //! The switch: a thread that reads frames from every card and writes them to the card of their destination,
 //! as the rules between the two allow.
 //!
-//! It knows Ethernet and nothing above. A cut connection is one whose frames do not arrive; the kernels treat
+//! It reads TCP headers only to track connections. A cut route is one whose frames do not arrive; the kernels treat
 //! it like a broken cable. The number of waiting frames is limited, and further ones are lost, as in any
 //! switch.
 
@@ -16,6 +16,12 @@ use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
+use super::HARNESS;
+use super::bandwidth::Uplinks;
+use super::connections::{Connections, ETHERNET_BYTES};
+
+/// A rate-limited uplink drops frames that would wait longer than this.
+const BACKLOG_MAX: Duration = Duration::from_millis(50);
 /// Frames that wait for their time; more are lost.
 const WAITING_MAX: usize = 20_000;
 /// How long the thread sleeps at most: within this it notices new cards and its end.
@@ -40,6 +46,10 @@ pub struct Weather {
     pub doubled: u32,
     /// How many of a thousand are overtaken by those behind them.
     pub overtaken: u32,
+    /// Larger IP packets are dropped.
+    pub packet_bytes_max: Option<usize>,
+    /// The sender's bandwidth, shared with its other limited routes.
+    pub bits_per_second: Option<u64>,
 }
 
 impl Weather {
@@ -47,12 +57,18 @@ impl Weather {
     pub fn cut() -> Weather {
         Weather { is_cut: true, ..Weather::default() }
     }
+
+    /// Returns whether a packet of this size is always dropped.
+    pub(super) fn blocks(&self, packet_bytes: usize) -> bool {
+        self.is_cut || self.packet_bytes_max.is_some_and(|max| packet_bytes > max)
+    }
 }
 
 #[derive(Debug, Default)]
 struct Shared {
     rules: Mutex<HashMap<(u8, u8), Weather>>,
     cards: Mutex<Vec<(u8, Arc<File>)>>,
+    connections: Mutex<Connections>,
     stop: AtomicBool,
 }
 
@@ -77,6 +93,10 @@ impl Switch {
 
     pub(super) fn set(&self, from: u8, to: u8, weather: Weather) {
         lock(&self.shared.rules).insert((from, to), weather);
+    }
+
+    pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
+        lock(&self.shared.connections)
     }
 
     pub(super) fn calm(&self) {
@@ -110,6 +130,7 @@ struct Waiting {
     count: u64,
     /// When the last ordered frame of each way is due.
     last: HashMap<(u8, u8), Instant>,
+    uplinks: Uplinks,
 }
 
 impl Waiting {
@@ -148,6 +169,10 @@ fn serve(shared: &Shared) {
         for ((from, card), is_readable) in cards.iter().zip(readable) {
             while is_readable && let Ok(length) = card.as_ref().read(&mut frame) {
                 if let Some(to) = destination(&frame[..length]) {
+                    let is_between_members = *from != HARNESS && to != HARNESS;
+                    if is_between_members && !lock(&shared.connections).admit((*from, to), &frame[..length]) {
+                        continue;
+                    }
                     let weather = lock(&shared.rules).get(&(*from, to)).copied().unwrap_or_default();
                     forward(&cards, &mut waiting, &mut random, weather, (*from, to), &frame[..length]);
                 }
@@ -170,13 +195,18 @@ fn forward(
     way: (u8, u8),
     frame: &[u8],
 ) {
-    if weather.is_cut || random.u32(..1000) < weather.lost {
+    if weather.blocks(frame.len() - ETHERNET_BYTES) || random.u32(..1000) < weather.lost {
         return;
     }
     let now = Instant::now();
     let (least, most) = weather.delay_ms;
     let delay = Duration::from_millis(if most > least { random.u64(least..most) } else { least });
-    let mut due = now + delay;
+    let sent = match weather.bits_per_second {
+        Some(_) if waiting.uplinks.backlog(way.0, now) > BACKLOG_MAX => return,
+        Some(rate) => waiting.uplinks.send(way.0, frame.len(), rate, now),
+        None => now,
+    };
+    let mut due = sent + delay;
     if random.u32(..1000) < weather.overtaken {
         due += OVERTAKEN_BY;
     } else {

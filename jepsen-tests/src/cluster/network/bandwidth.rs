@@ -1,0 +1,26 @@
+//! Limits the rate at which a host sends. All rate-limited routes of a host share its uplink.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// An idle uplink saves up this much time, so that late timers do not lower the rate.
+const BURST: Duration = Duration::from_millis(20);
+
+/// When each host's uplink has sent everything that is queued on it.
+#[derive(Debug, Default)]
+pub(super) struct Uplinks(HashMap<u8, Instant>);
+
+impl Uplinks {
+    /// Returns how long new data of this host would wait in the queue.
+    pub(super) fn backlog(&self, host: u8, now: Instant) -> Duration {
+        self.0.get(&host).map_or(Duration::ZERO, |idle| idle.saturating_duration_since(now))
+    }
+
+    /// Queues data, and returns the time at which it has been sent.
+    pub(super) fn send(&mut self, host: u8, bytes: usize, bits_per_second: u64, now: Instant) -> Instant {
+        let earliest = now.checked_sub(BURST).unwrap_or(now);
+        let idle = self.0.entry(host).or_insert(earliest);
+        *idle = earliest.max(*idle) + Duration::from_secs_f64(bytes as f64 * 8.0 / bits_per_second as f64);
+        now.max(*idle)
+    }
+}

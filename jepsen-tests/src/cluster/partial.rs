@@ -1,0 +1,119 @@
+//! Partial failures: faults after which a member still runs, or still appears to.
+//!
+//! They need a cluster started with [`Options::hurtable`](super::Options::hurtable), and work both in network
+//! namespaces and behind the unprivileged proxies. [`Cluster::heal`] ends them. A network fault replaces an
+//! earlier one on the same route.
+
+use std::time::Instant;
+
+use super::{ASK_AGAIN, Cluster, ClusterError, ConnectionKind, READY_PATIENCE, Weather};
+
+/// The largest IP packet that passes [`Cluster::drop_large_packets`]. Members send up to 1,500 bytes.
+const PACKET_BYTES_MAX: usize = 1400;
+
+impl Cluster {
+    /// Cuts a member off from its peers. Clients still reach it.
+    ///
+    /// # Errors
+    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    pub fn cut_off(&self, id: u64) -> Result<(), ClusterError> {
+        self.set_peer_routes(id, Weather::cut())
+    }
+
+    /// Drops packets above 1,400 bytes between a member and its peers, as a wrong MTU does. A connection stalls
+    /// at its first large message, and connections with only small messages keep working.
+    ///
+    /// # Errors
+    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    pub fn drop_large_packets(&self, id: u64) -> Result<(), ClusterError> {
+        self.set_peer_routes(id, Weather { packet_bytes_max: Some(PACKET_BYTES_MAX), ..Weather::default() })
+    }
+
+    /// Limits the bandwidth between these members and their peers, in each direction. What a member sends to
+    /// all its peers shares one limit. Client traffic is not limited.
+    ///
+    /// # Errors
+    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    pub fn limit_bandwidth(&self, ids: &[u64], bits_per_second: u64) -> Result<(), ClusterError> {
+        let limited = Weather { bits_per_second: Some(bits_per_second), ..Weather::default() };
+        ids.iter().try_for_each(|id| self.set_peer_routes(*id, limited))
+    }
+
+    /// Silently drops the open connections of one kind that `from` has opened to `to`, and returns their
+    /// number. Waits until there is one. New connections work.
+    ///
+    /// # Errors
+    /// [`ClusterError::TooLate`] if no such connection is opened.
+    pub async fn drop_connection(
+        &self,
+        from: u64,
+        to: u64,
+        kind: ConnectionKind,
+    ) -> Result<usize, ClusterError> {
+        let started = Instant::now();
+        while started.elapsed() < READY_PATIENCE {
+            match self.network()?.drop_connections(from, to, kind) {
+                0 => tokio::time::sleep(ASK_AGAIN).await,
+                count => return Ok(count),
+            }
+        }
+        Err(ClusterError::TooLate {
+            what: format!("a connection of kind {kind:?} from member {from} to member {to}"),
+            patience: READY_PATIENCE,
+            detail: "none was open".into(),
+        })
+    }
+
+    /// Silently drops one connection of this kind, open or future, once `from` has sent more than `after_bytes`
+    /// on it. [`Network::dropped_connections`](super::Network::dropped_connections) shows whether it happened.
+    ///
+    /// # Errors
+    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    pub fn drop_connection_after(
+        &self,
+        from: u64,
+        to: u64,
+        kind: ConnectionKind,
+        after_bytes: usize,
+    ) -> Result<(), ClusterError> {
+        self.network()?.drop_connection_after(from, to, kind, after_bytes);
+        Ok(())
+    }
+
+    /// Blocks every fsync of a member until the cluster is healed.
+    ///
+    /// # Errors
+    /// [`ClusterError::Impossible`] if the members run without the fault library.
+    pub fn hang_fsync(&mut self, id: u64) -> Result<(), ClusterError> {
+        self.faults(id)?.hang_sync(true)
+    }
+
+    /// Kills a member so that neither peers nor clients receive a FIN or a reset. To bring it back, heal the
+    /// cluster and [`Cluster::restart`] it.
+    ///
+    /// # Errors
+    /// [`ClusterError`] if the cluster has no network of its own, or the process does not end.
+    pub fn power_off(&mut self, id: u64) -> Result<(), ClusterError> {
+        self.cut_off(id)?;
+        self.network()?.set_clients(id, Weather::cut());
+        self.kill(id)
+    }
+
+    /// Ends all faults of the network, the clocks and the fsyncs. Starts no member.
+    ///
+    /// # Errors
+    /// [`ClusterError::Files`].
+    pub fn heal(&mut self) -> Result<(), ClusterError> {
+        let all: Vec<u64> = self.members.iter().map(|member| member.id).collect();
+        self.calm(&all)
+    }
+
+    fn set_peer_routes(&self, id: u64, weather: Weather) -> Result<(), ClusterError> {
+        let network = self.network()?;
+        for peer in self.ids().into_iter().filter(|peer| *peer != id) {
+            network.set(id, peer, weather);
+            network.set(peer, id, weather);
+        }
+        Ok(())
+    }
+}
