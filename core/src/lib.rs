@@ -16,7 +16,7 @@ pub mod cluster;
 mod codec;
 pub mod command;
 pub mod error;
-pub mod findings;
+pub mod health;
 pub mod human;
 pub mod id;
 pub mod path;

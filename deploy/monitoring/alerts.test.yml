@@ -39,6 +39,109 @@ tests:
     alert_rule_test:
       - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: one more member that fails, and nothing can be written'}}]}
       - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
+  - name: QuorateClusterDown
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x4 stale _x9 1x9'}
+      - {series: 'quorate_has_leader{job="quorate",instance="m2"}', values: '1x2 stale'}
+      - {series: 'quorate_has_leader{job="other",instance="o1"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: QuorateClusterDown, exp_alerts: []}
+      - {eval_time: 8m, alertname: QuorateClusterDown, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: "quorate: no member can be scraped: all are down, or Prometheus cannot reach them"}}]}
+      - {eval_time: 20m, alertname: QuorateClusterDown, exp_alerts: []}
+  - name: QuorateClusterDown if no member was ever scraped
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorate",instance="m1"}', values: '0x30'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateClusterDown, exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "Quorate: no member can be scraped: all are down, or Prometheus cannot reach them"}}]}
+  - name: QuorateQuorumAtRisk by the evaluation
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+      - {series: 'quorate_has_leader{job="quorate",instance="m3"}', values: '0x30'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x30'}
+      - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '0x9 1x20'}
+      - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m3"}', values: '-1x30'}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: "quorate: one more member that fails, and nothing can be written"}}]}
+      - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
+  - name: One voter is not at risk
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '1x30'}
+      - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '0x30'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
+  - name: A dead observer is a warning
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x30'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="learner"}', values: '1x30'}
+      - {series: 'quorate_peer_up{job="quorate",instance="m1",peer="4"}', values: '0x30'}
+      - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
+      - {eval_time: 15m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "4", severity: warning}, exp_annotations: {summary: "quorate: the others get no answer from member 4"}}]}
+  - name: A dead observer is not critical before release 0.3.0 either
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x30'}
+      - {series: 'quorate_members{job="quorate",instance="m1",role="learner"}', values: '1x30'}
+      - {series: 'quorate_peer_up{job="quorate",instance="m1",peer="4"}', values: '0x30'}
+    alert_rule_test:
+      - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
+  - name: QuorateCommitsStalled
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="commit_stalled",member="3",severity="warning"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateCommitsStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: critical}, exp_annotations: {summary: "quorate: member 3 leads, but commits nothing"}}]}
+      - {eval_time: 15m, alertname: QuorateCommitsStalled, exp_alerts: []}
+  - name: QuorateDiskStalled
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="disk_stalled",member="3",severity="warning"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateDiskStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: the disk of member 3 completes no writes"}}]}
+      - {eval_time: 15m, alertname: QuorateDiskStalled, exp_alerts: []}
+  - name: QuorateReplicationStalled
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="replication_stalled",member="3",severity="warning"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateReplicationStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: member 3 does not keep up with the leader's log"}}]}
+      - {eval_time: 15m, alertname: QuorateReplicationStalled, exp_alerts: []}
+  - name: QuorateWritesStalled
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="writes_stalled",member="3",severity="warning"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuorateWritesStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: critical}, exp_annotations: {summary: "quorate: writes sent to member 3 do not complete"}}]}
+      - {eval_time: 15m, alertname: QuorateWritesStalled, exp_alerts: []}
+  - name: QuoratePeerNetworkFault
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="large_packets_dropped",member="3",severity="warning"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: QuoratePeerNetworkFault, exp_alerts: [{exp_labels: {job: quorate, member: "3", cause: large_packets_dropped, severity: warning}, exp_annotations: {summary: "quorate: the network between member 3 and other members is faulty: large_packets_dropped"}}]}
+      - {eval_time: 15m, alertname: QuoratePeerNetworkFault, exp_alerts: []}
+  - name: QuorateHealthUnknown
+    interval: 1m
+    input_series:
+      - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
+      - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="unknown",member="3",severity="warning"}', values: '1x69 stale'}
+    alert_rule_test:
+      - {eval_time: 65m, alertname: QuorateHealthUnknown, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: the health of member 3 cannot be checked"}}]}
+      - {eval_time: 75m, alertname: QuorateHealthUnknown, exp_alerts: []}
   - name: QuorateLeaderChanges
     interval: 1m
     input_series:

@@ -3,6 +3,15 @@
 groups:
   - name: quorate
     rules:
+      - alert: QuorateClusterDown
+        # The first part names a cluster whose metrics have ended. The second covers one that has had none for a day.
+        expr: >-
+          (count by (job) (last_over_time(quorate_has_leader[1d])) unless count by (job) (quorate_has_leader))
+          or absent_over_time(quorate_has_leader[1d])
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ or $labels.job \"Quorate\" }}: no member can be scraped: all are down, or Prometheus cannot reach them"
       - alert: QuorateNoLeader
         expr: max by (job) (quorate_has_leader) == 0
         for: 1m
@@ -23,13 +32,67 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: the others get no answer from member {{ $labels.peer }}"
       - alert: QuorateQuorumAtRisk
+        # Only members with a quorum count. The second part is for clusters in which all members run a release before
+        # 0.3.0; there any member that is down may be an observer.
         expr: >-
-          count by (job) (avg by (job, peer) (quorate_peer_up) < 0.5)
+          (max by (job) (quorate_cluster_spare_voters and on (job, instance) quorate_has_leader == 1) <= 0
+          and max by (job) (quorate_members{role="voter"}) > 2)
+          or
+          (count by (job) (avg by (job, peer) (quorate_peer_up) < 0.5)
+          - (max by (job) (quorate_members{role="learner"}) or 0 * max by (job) (quorate_members))
           >= floor((max by (job) (quorate_members{role="voter"}) - 1) / 2) > 0
+          unless max by (job) (quorate_cluster_spare_voters))
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.job }}: one more member that fails, and nothing can be written"
+      - alert: QuorateCommitsStalled
+        expr: >-
+          max by (job, member) (quorate_cluster_findings{cause=~"commit_stalled"}
+          and on (job, instance) quorate_has_leader == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: member {{ $labels.member }} leads, but commits nothing"
+      - alert: QuorateDiskStalled
+        # A member measures this itself, so it counts with or without a quorum.
+        expr: max by (job, member) (quorate_cluster_findings{cause="disk_stalled"})
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the disk of member {{ $labels.member }} completes no writes"
+      - alert: QuorateReplicationStalled
+        expr: >-
+          max by (job, member) (quorate_cluster_findings{cause=~"replication_stalled|replication_lag"}
+          and on (job, instance) quorate_has_leader == 1)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: member {{ $labels.member }} does not keep up with the leader's log"
+      - alert: QuorateWritesStalled
+        expr: >-
+          max by (job, member) (quorate_cluster_findings{cause=~"writes_stalled"}
+          and on (job, instance) quorate_has_leader == 1)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }}: writes sent to member {{ $labels.member }} do not complete"
+      - alert: QuoratePeerNetworkFault
+        expr: >-
+          max by (job, member, cause) (quorate_cluster_findings{cause=~"partitioned|large_packets_dropped|low_bandwidth"}
+          and on (job, instance) quorate_has_leader == 1)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the network between member {{ $labels.member }} and other members is faulty: {{ $labels.cause }}"
+      - alert: QuorateHealthUnknown
+        expr: >-
+          max by (job, member) (quorate_cluster_findings{cause=~"unknown"}
+          and on (job, instance) quorate_has_leader == 1)
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: the health of member {{ $labels.member }} cannot be checked"
       - alert: QuorateLeaderChanges
         expr: max by (job) (increase(quorate_leader_changes_total[15m])) > 3.5
         labels: {severity: warning}

@@ -333,8 +333,7 @@ pub async fn serve(
     known.get_or_init(|| coordinator.clone());
     tasks.push(waiting_clients);
     drop((part, waiting_sessions));
-    let administration =
-        Administration { access: config.admin_access, certificates: gates.certificates.clone(), audit, xds };
+    let administration = Administration { access: config.admin_access, audit, xds };
     console.inside.get_or_init(|| console::Inside {
         coordinator: coordinator.clone(),
         authenticator: config.authenticator.clone(),
@@ -368,7 +367,7 @@ pub async fn serve(
     let guard = coordinator.clone().run_room_guard(config.data_dir.clone(), config.disk_reserve_bytes);
     tasks.push(TaskGuard::spawn("room guard", guard));
     tasks.push(TaskGuard::spawn("readiness", coordinator.clone().run_readiness(is_stopping)));
-    tasks.push(TaskGuard::spawn("sight", coordinator.clone().run_sight()));
+    tasks.push(TaskGuard::spawn("monitor", coordinator.clone().run_monitor(gates.certificates.clone())));
     let targets = config.limits.check_targets.clone();
     let checks = coordinator.clone().run_checks(Arc::new(grpc::prober::NetworkProber::new(targets)));
     tasks.push(TaskGuard::spawn("health checks", checks));

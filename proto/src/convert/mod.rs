@@ -8,12 +8,14 @@
 //! - [`requests`]: the session stream's requests;
 //! - [`results`] and [`replies`]: answers; [`events`]: watch events;
 //! - [`registry`], [`ring`](mod@ring): instances, policies and rings;
+//! - [`health`]: the members' reports, and their evaluation;
 //! - [`errors`]: refusals as error details and as gRPC statuses.
 //!
 //! The core and the server's admission check paths and limits, not this code.
 
 pub mod errors;
 pub mod events;
+pub mod health;
 pub mod reads;
 pub mod registry;
 pub mod replies;

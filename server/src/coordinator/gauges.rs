@@ -49,7 +49,13 @@ impl Coordinator {
         if let Some(bytes) = resident_bytes() {
             gauges.resident_bytes.set(bytes as f64);
         }
-        let [open, may_be_open] = &gauges.open_files;
+        self.refresh_file_gauges();
+        self.refresh_health_gauges();
+    }
+
+    /// Counts the open files.
+    pub fn refresh_file_gauges(&self) {
+        let [open, may_be_open] = &self.shared.metrics.gauges.open_files;
         if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
             open.set(files.count() as i64);
         }
@@ -62,7 +68,7 @@ impl Coordinator {
         connected.reset();
         stale.reset();
         lags.reset();
-        for (link, lag_ms) in &self.seen().link_lags {
+        for (link, lag_ms) in &self.last_link_lags() {
             lags.with_label_values(&[link]).set(*lag_ms as f64 / 1000.0);
         }
         for (link, standing) in self.known_links().unwrap_or_default() {

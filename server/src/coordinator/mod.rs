@@ -12,7 +12,7 @@
 //! - [`locks`]: locks and elections, for people who look at them; [`operators`]: what these do to a running cluster;
 //! - [`digests`], [`publication`], [`room_guard`]: regular tasks of the leader;
 //! - [`upgrade`]: raises the rules of the whole cluster; [`backup`]: the log for `quorate backup`;
-//! - [`auth`]: turns credentials into identities; [`gauges`], [`sight`]: sizes, and the other members, for the metrics.
+//! - [`auth`]: turns credentials into identities; [`gauges`]: sizes for the metrics; [`health`]: the cluster monitor.
 //!
 //! frontends/ speaks the protocols, replica/ replicates commands, and local_state/ holds the state.
 
@@ -27,6 +27,7 @@ pub mod digests;
 pub mod directory;
 pub mod expiry;
 pub mod gauges;
+pub mod health;
 pub mod heartbeat;
 mod leader;
 pub mod links;
@@ -38,7 +39,6 @@ pub mod readiness;
 pub mod registrar;
 pub mod reports;
 pub mod room_guard;
-pub mod sight;
 mod status_node;
 pub mod upgrade;
 pub mod write;
@@ -79,8 +79,7 @@ struct Shared {
     reports: reports::Reports,
     /// Whether this member could serve at the last look.
     is_ready: watch::Sender<bool>,
-    /// The members at the last look around.
-    seen: watch::Sender<Arc<sight::Seen>>,
+    monitor: health::Monitor,
     /// Allows one long read of the tree at a time.
     long_read: Semaphore,
     /// The last ticket given; starts at a random point so that a restarted member never answers
@@ -108,12 +107,12 @@ impl Coordinator {
             heartbeats: Heartbeats::default(),
             deadlines,
             comparisons: digests::Meters::new(&metrics),
+            monitor: health::Monitor::new(&metrics),
             metrics,
             directory: Default::default(),
             damper: Default::default(),
             reports: Default::default(),
             is_ready: watch::Sender::new(false),
-            seen: watch::Sender::default(),
             long_read: Semaphore::new(1),
             ticket: AtomicU64::new(first_ticket),
         };

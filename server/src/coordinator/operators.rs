@@ -1,5 +1,6 @@
 //! What operators do to a running cluster: let another member lead, and end sessions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_core::acl::Identity;
@@ -10,6 +11,7 @@ use tokio::time::timeout;
 
 use super::Coordinator;
 use crate::replica::membership::MembershipChange;
+use crate::replica::session_facts::SessionFacts;
 
 /// An election takes less than one of them.
 const ELECTION: Duration = Duration::from_secs(5);
@@ -33,6 +35,11 @@ impl Coordinator {
             _ => replica.own_status().term,
         };
         Ok((to, term))
+    }
+
+    /// Returns what the members together know of these sessions, beside the state.
+    pub async fn session_facts(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
+        self.shared.replica.ask_sessions(sessions).await
     }
 
     /// Ends a session, whosoever it is. Returns the transaction.

@@ -8,15 +8,12 @@ use super::xds::clients::Clients;
 use crate::audit::Audit;
 use crate::coordinator::Coordinator;
 use crate::security::AdminAccess;
-use crate::security::certificates::Certificates;
 
 /// How a member lets others look after it.
 #[derive(Clone, Debug)]
 pub struct Administration {
     /// Who may.
     pub access: AdminAccess,
-    /// What the status tells of.
-    pub certificates: Option<Certificates>,
     /// Where it is noted.
     pub audit: Option<Audit>,
     /// Who follows services over xDS.

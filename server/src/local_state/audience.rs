@@ -195,6 +195,7 @@ impl Inner {
             Origin::Call { member: origin, ticket, .. } => {
                 self.follow_attachment(&applied.answer);
                 if *origin == member {
+                    self.completed_writes += 1;
                     self.answer_call(*ticket, applied.answer);
                 }
                 None
@@ -219,6 +220,7 @@ impl Inner {
         else {
             return false;
         };
+        self.completed_writes += 1;
         match answer {
             Answer::Reply(reply) | Answer::Repeat(reply) => {
                 if attached.in_flight.applied(number) {

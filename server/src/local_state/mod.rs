@@ -89,6 +89,8 @@ struct Inner {
     /// When the state's time was last what it is.
     timed: Instant,
     gap_seen: bool,
+    /// Applied commands that were submitted at this member.
+    completed_writes: u64,
     /// The digest at each of the last marks.
     marks: VecDeque<(u64, u128)>,
     /// Outboxes with an event whose readers must still be woken; see [`LocalState::run_wakes`].
@@ -111,6 +113,8 @@ pub struct Sizes {
     pub in_flight: usize,
     /// Unary calls waiting.
     pub calls: usize,
+    /// Writes and calls submitted at this member that have been applied since it started.
+    pub completed_writes: u64,
     /// Messages waiting in all outboxes.
     pub outbox_messages: usize,
 }
@@ -136,6 +140,7 @@ impl LocalState {
                 applied_index,
                 timed: Instant::now(),
                 gap_seen: false,
+                completed_writes: 0,
                 marks: VecDeque::new(),
                 sleepers: VecDeque::new(),
             }),
@@ -298,6 +303,7 @@ impl LocalState {
             attached: inner.attached.len(),
             in_flight: inner.attached.values().map(|attached| attached.in_flight.len()).sum(),
             calls: inner.calls.len(),
+            completed_writes: inner.completed_writes,
             outbox_messages: inner.watchers.values().map(|watcher| watcher.outbox.depth()).sum(),
         }
     }

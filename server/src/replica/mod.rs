@@ -11,6 +11,7 @@
 //! - [`membership`]: who is a member, [`reconfiguration`] how Raft comes to agree on it, [`quorum_check`] whether it can;
 //!   [`succession`]: who stands when the leader died; [`pacemaker`]: when Raft looks at the time;
 //! - [`snapshots`]: the durable checkpoint, as Raft's snapshot; [`log_holds`]: for whom the log behind it is kept;
+//! - [`health_report`]: reports and test messages for the cluster monitor;
 //! - [`cluster_clock`]: the time that a leader stamps on entries;
 //! - [`acquaintances`]: members greet each other after each start, with a [`greeting`];
 //! - [`founding`]: whether a member with an empty disk may take part; [`storage`] opens what is on
@@ -28,6 +29,7 @@ pub mod files;
 pub mod founding;
 pub mod frames;
 pub mod greeting;
+pub mod health_report;
 pub mod lanes;
 mod lease;
 pub mod link_lags;
@@ -177,6 +179,7 @@ pub(in crate::replica) struct Inner {
     refusal: watch::Sender<Option<String>>,
     clock: Arc<ClusterClock>,
     link_lags: LinkLags,
+    health_reporter: std::sync::OnceLock<std::sync::Weak<dyn health_report::HealthReporter>>,
     beat: Beat,
 }
 
@@ -279,6 +282,7 @@ impl Replica {
             refusal,
             clock,
             link_lags: LinkLags::default(),
+            health_reporter: Default::default(),
             beat: Beat::start(),
         });
         let tasks = vec![
@@ -437,24 +441,6 @@ impl Replica {
                 }
             };
             (member.id, answer.map(|(digest, recomputed)| MemberDigest { digest, recomputed }))
-        });
-        futures_util::future::join_all(asked).await
-    }
-
-    /// How each other member is, and how long it takes to say so; `None` if it does not.
-    pub async fn ask_peers(&self) -> Vec<(MemberId, Option<Answered>)> {
-        let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
-        let asked = others.map(|member| async move {
-            let began = Instant::now();
-            let answer = self.inner.ask_member(member.id.0, &PeerRequest::Status, STATUS_PATIENCE).await;
-            let answered = answer.ok().map(|answer| Answered {
-                took: began.elapsed(),
-                status: match answer {
-                    PeerResponse::Status(status) => Some(*status),
-                    _ => None,
-                },
-            });
-            (member.id, answered)
         });
         futures_util::future::join_all(asked).await
     }
@@ -809,15 +795,6 @@ impl Inner {
         let members = stored.membership().nodes().map(|(id, _)| (*id, voters.contains(id))).collect();
         Hello::Member { births: self.births.clone(), members }
     }
-}
-
-/// What another member answered when it was asked how it is.
-#[derive(Clone, Debug)]
-pub struct Answered {
-    /// From the question to the answer.
-    pub took: Duration,
-    /// What it said.
-    pub status: Option<MemberStatus>,
 }
 
 /// Which rules a member can follow.

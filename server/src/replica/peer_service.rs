@@ -129,6 +129,8 @@ impl PeerService {
                 Ok(PeerResponse::LinkLags(inner.link_lags.now()))
             }
             PeerRequest::Sessions(sessions) => Ok(PeerResponse::Sessions(inner.session_facts(&sessions))),
+            PeerRequest::Report(request) => inner.health_report(from, request).await,
+            PeerRequest::Echo(bytes) => Ok(PeerResponse::Echo(bytes)),
             PeerRequest::Status => Ok(PeerResponse::Status(Box::new(inner.own_status()))),
             PeerRequest::Digest { mark, recompute } => {
                 let (digest, again) = inner.digest_at(mark, recompute).await.map_err(refused)?;

@@ -157,6 +157,10 @@ pub enum PeerRequest {
     LinkLags,
     /// What do you know of these sessions?
     Sessions(Vec<SessionId>),
+    /// Requests a health report: a protobuf `ReportRequest`.
+    Report(Bytes),
+    /// Requests these bytes back, to test the network path.
+    Echo(Bytes),
 }
 
 /// The answer to a question of the same name.
@@ -191,6 +195,10 @@ pub enum PeerResponse {
     LinkLags(BTreeMap<String, u64>),
     /// To a question about sessions.
     Sessions(BTreeMap<SessionId, SessionFacts>),
+    /// A health report: a protobuf `StatusResponse`.
+    Report(Bytes),
+    /// The bytes of the request.
+    Echo(Bytes),
 }
 
 /// What a leader says of sessions that it was told of.

@@ -93,6 +93,7 @@ fn administration() -> Vec<Row> {
     vec![
         row("Cluster/Time", Nothing, ()),
         row("Cluster/Status", Role("reader"), ()),
+        row("Cluster/Health", Role("reader"), ()),
         row("Cluster/Digest", Role("reader"), ()),
         row("Cluster/ListQuotas", Role("reader"), ()),
         row("Cluster/ListXdsClients", Role("reader"), ()),

@@ -3,10 +3,11 @@
 mod add;
 mod check;
 mod digest;
+pub mod health;
 mod promote;
 mod remove;
 mod replace;
-pub mod status;
+mod status;
 mod transfer;
 mod upgrade;
 

@@ -44,7 +44,7 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
             let mut client = ClusterClient::with_interceptor(channel, api.authorization());
             client.list_xds_clients(v1::ListXdsClientsRequest {}).await.ok()
         };
-        let answer = tokio::time::timeout(super::super::cluster::status::PATIENCE, asked).await;
+        let answer = tokio::time::timeout(super::super::cluster::health::STATUS_TIMEOUT, asked).await;
         (member.id, answer.ok().flatten().map(|answer| answer.into_inner().clients))
     }))
     .await;

@@ -1114,6 +1114,164 @@ pub struct StatusResponse {
     /// Whether a leader with a quorum answers the answering member.
     #[prost(bool, optional, tag = "23")]
     pub reaches_leader: ::core::option::Option<bool>,
+    /// What the member measures of its own progress and of its peers. Absent before release 0.3.0.
+    #[prost(message, optional, tag = "24")]
+    pub diagnostics: ::core::option::Option<Diagnostics>,
+    /// Bytes of its log on disk.
+    #[prost(uint64, tag = "25")]
+    pub log_bytes: u64,
+}
+/// What a member measures. A duration is 0 while there is progress, or nothing to do.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Diagnostics {
+    /// Why the member does not serve current data. Empty if it does.
+    #[prost(string, tag = "1")]
+    pub stale_reason: ::prost::alloc::string::String,
+    /// Whether it knows that it was removed from the cluster.
+    #[prost(bool, tag = "2")]
+    pub is_removed: bool,
+    /// How long a write to its log has been outstanding.
+    #[prost(uint64, tag = "3")]
+    pub disk_stalled_ms: u64,
+    /// On the leader: how long entries have been outstanding without the commit index advancing.
+    #[prost(uint64, tag = "4")]
+    pub commit_stalled_ms: u64,
+    /// How long writes submitted at this member have been waiting without any of them completing.
+    #[prost(uint64, tag = "5")]
+    pub writes_stalled_ms: u64,
+    /// Whether proposals have been queuing for seconds, so that a write may wait that long without a fault.
+    #[prost(bool, tag = "6")]
+    pub has_backlog: bool,
+    /// The log index of the newest committed membership that it knows.
+    #[prost(uint64, tag = "7")]
+    pub membership_index: u64,
+    /// The members in that membership.
+    #[prost(uint64, repeated, tag = "8")]
+    pub member_ids: ::prost::alloc::vec::Vec<u64>,
+    /// The other members.
+    #[prost(message, repeated, tag = "9")]
+    pub peers: ::prost::alloc::vec::Vec<PeerDiagnostics>,
+    /// Removed members that still contact it.
+    #[prost(uint64, repeated, tag = "10")]
+    pub removed_running: ::prost::alloc::vec::Vec<u64>,
+}
+/// What a member measures of another one.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerDiagnostics {
+    /// The other member.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The network path to its peer port and back.
+    #[prost(enumeration = "PeerPath", tag = "2")]
+    pub path: i32,
+    /// On the leader: how long it has lacked entries without acknowledging any data.
+    #[prost(uint64, tag = "3")]
+    pub replication_stalled_ms: u64,
+    /// On the leader: a lower bound on the age of the oldest entry that it lacks.
+    #[prost(uint64, tag = "4")]
+    pub replication_lag_ms: u64,
+}
+/// Requests an evaluation of the cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HealthRequest {
+    /// Makes each member commit a log entry that changes no data and send large messages to its peers, and compares the
+    /// members' data. This finds faults that an idle cluster does not show.
+    #[prost(bool, tag = "1")]
+    pub probe: bool,
+}
+/// The evaluation of the cluster, and the data that it is based on.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HealthResponse {
+    /// No finding is worse than a note: writes commit, and one more voter can fail unless there is only one.
+    #[prost(bool, tag = "1")]
+    pub is_healthy: bool,
+    /// Most severe first.
+    #[prost(message, repeated, tag = "2")]
+    pub findings: ::prost::alloc::vec::Vec<Finding>,
+    /// Whether a leader has a quorum, as far as the responding member can find out.
+    #[prost(bool, tag = "3")]
+    pub has_quorum: bool,
+    /// That leader.
+    #[prost(uint64, optional, tag = "4")]
+    pub leader_id: ::core::option::Option<u64>,
+    /// How many more voters can fail before writes stop. Negative if too few work.
+    #[prost(sint32, tag = "5")]
+    pub spare_voters: i32,
+    /// The status of the responding member.
+    #[prost(message, optional, tag = "6")]
+    pub status: ::core::option::Option<StatusResponse>,
+    /// One for each of `status.members`.
+    #[prost(message, repeated, tag = "7")]
+    pub members: ::prost::alloc::vec::Vec<MemberHealth>,
+    /// Links to other clusters.
+    #[prost(message, repeated, tag = "8")]
+    pub links: ::prost::alloc::vec::Vec<LinkHealth>,
+    /// The members' digests, if `probe` was set and its write committed.
+    #[prost(message, repeated, tag = "9")]
+    pub digests: ::prost::alloc::vec::Vec<MemberDigest>,
+    /// The cluster's time, in milliseconds since the Unix epoch.
+    #[prost(int64, tag = "10")]
+    pub time_ms: i64,
+}
+/// One member in an evaluation.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct MemberHealth {
+    /// Its id.
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// The result.
+    #[prost(enumeration = "MemberState", tag = "2")]
+    pub state: i32,
+    /// Whether it responded. Absent: it has not been contacted yet.
+    #[prost(bool, optional, tag = "3")]
+    pub responds: ::core::option::Option<bool>,
+    /// Its status, without addresses and backups. Absent if it did not respond.
+    #[prost(message, optional, tag = "4")]
+    pub status: ::core::option::Option<StatusResponse>,
+    /// `status` has only versions and log positions: a release before 0.3.0 sends no more to its peers.
+    #[prost(bool, tag = "5")]
+    pub is_partial: bool,
+    /// How long it took to respond, in microseconds.
+    #[prost(uint64, optional, tag = "6")]
+    pub round_trip_us: ::core::option::Option<u64>,
+    /// If it did not respond: whether the request timed out, as opposed to failing.
+    #[prost(bool, tag = "7")]
+    pub timed_out: bool,
+    /// If it did not respond: the problems in its last response.
+    #[prost(string, repeated, tag = "8")]
+    pub last_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// One link in an evaluation.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LinkHealth {
+    /// The name of the linked cluster.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// Why it does not work; empty if it does.
+    #[prost(string, tag = "2")]
+    pub problem: ::prost::alloc::string::String,
+    /// Whether imported instances are stale.
+    #[prost(bool, tag = "3")]
+    pub is_stale: bool,
+}
+/// One thing that is wrong, or could not be checked.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Finding {
+    /// How bad it is.
+    #[prost(enumeration = "Severity", tag = "1")]
+    pub severity: i32,
+    /// A stable name for programs, such as "disk_stalled". docs/monitoring.md lists them; later releases may add more.
+    #[prost(string, tag = "2")]
+    pub cause: ::prost::alloc::string::String,
+    /// The member that it concerns, if there is one.
+    #[prost(uint64, optional, tag = "3")]
+    pub member_id: ::core::option::Option<u64>,
+    /// What is wrong, for people.
+    #[prost(string, tag = "4")]
+    pub what: ::prost::alloc::string::String,
+    /// What to do, for people.
+    #[prost(string, tag = "5")]
+    pub remedy: ::prost::alloc::string::String,
 }
 /// What a member has left of its machine.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1514,6 +1672,129 @@ pub struct XdsClient {
     #[prost(map = "string, uint64", tag = "8")]
     pub left_out: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
 }
+/// The state of the network path between two members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum PeerPath {
+    /// Not measured yet.
+    Unspecified = 0,
+    /// Works.
+    Ok = 1,
+    /// Small requests fail.
+    Unreachable = 2,
+    /// Small requests succeed, but those that fill a packet time out.
+    DropsLargePackets = 3,
+    /// A transfer of 128 KiB in each direction takes seconds.
+    Slow = 4,
+}
+impl PeerPath {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "PEER_PATH_UNSPECIFIED",
+            Self::Ok => "PEER_PATH_OK",
+            Self::Unreachable => "PEER_PATH_UNREACHABLE",
+            Self::DropsLargePackets => "PEER_PATH_DROPS_LARGE_PACKETS",
+            Self::Slow => "PEER_PATH_SLOW",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "PEER_PATH_UNSPECIFIED" => Some(Self::Unspecified),
+            "PEER_PATH_OK" => Some(Self::Ok),
+            "PEER_PATH_UNREACHABLE" => Some(Self::Unreachable),
+            "PEER_PATH_DROPS_LARGE_PACKETS" => Some(Self::DropsLargePackets),
+            "PEER_PATH_SLOW" => Some(Self::Slow),
+            _ => None,
+        }
+    }
+}
+/// The state of a member in an evaluation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum MemberState {
+    /// It has not been contacted yet.
+    Unspecified = 0,
+    /// It responds, and no fault of its disk, network or replication is known.
+    Up = 1,
+    /// It responds, but has such a fault.
+    Impaired = 2,
+    /// It responds, but does not serve current data.
+    Stale = 3,
+    /// It does not respond.
+    Unreachable = 4,
+    /// It was removed from the cluster, but still runs.
+    Removed = 5,
+}
+impl MemberState {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "MEMBER_STATE_UNSPECIFIED",
+            Self::Up => "MEMBER_STATE_UP",
+            Self::Impaired => "MEMBER_STATE_IMPAIRED",
+            Self::Stale => "MEMBER_STATE_STALE",
+            Self::Unreachable => "MEMBER_STATE_UNREACHABLE",
+            Self::Removed => "MEMBER_STATE_REMOVED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MEMBER_STATE_UNSPECIFIED" => Some(Self::Unspecified),
+            "MEMBER_STATE_UP" => Some(Self::Up),
+            "MEMBER_STATE_IMPAIRED" => Some(Self::Impaired),
+            "MEMBER_STATE_STALE" => Some(Self::Stale),
+            "MEMBER_STATE_UNREACHABLE" => Some(Self::Unreachable),
+            "MEMBER_STATE_REMOVED" => Some(Self::Removed),
+            _ => None,
+        }
+    }
+}
+/// How bad a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Severity {
+    /// Never sent.
+    Unspecified = 0,
+    /// Clients are affected, or will be at the next failure.
+    Critical = 1,
+    /// Needs attention.
+    Warning = 2,
+    /// Nothing is wrong.
+    Note = 3,
+}
+impl Severity {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Unspecified => "SEVERITY_UNSPECIFIED",
+            Self::Critical => "SEVERITY_CRITICAL",
+            Self::Warning => "SEVERITY_WARNING",
+            Self::Note => "SEVERITY_NOTE",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "SEVERITY_UNSPECIFIED" => Some(Self::Unspecified),
+            "SEVERITY_CRITICAL" => Some(Self::Critical),
+            "SEVERITY_WARNING" => Some(Self::Warning),
+            "SEVERITY_NOTE" => Some(Self::Note),
+            _ => None,
+        }
+    }
+}
 /// What a member may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
@@ -1571,6 +1852,18 @@ pub mod cluster_client {
                 service: "quorate.v1.Cluster",
                 method: "Status",
                 path: "/quorate.v1.Cluster/Status",
+            };
+            self.unary(AT, request).await
+        }
+        ///Collects the status of all members over the peer ports and evaluates it. Needs no quorum, and takes at most 7 s.
+        pub async fn health(
+            &mut self,
+            request: impl IntoRequest<super::HealthRequest>,
+        ) -> Result<Response<super::HealthResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "Health",
+                path: "/quorate.v1.Cluster/Health",
             };
             self.unary(AT, request).await
         }
@@ -1774,6 +2067,11 @@ pub mod cluster_server {
             &self,
             request: Request<super::StatusRequest>,
         ) -> Result<Response<super::StatusResponse>, Status>;
+        ///Collects the status of all members over the peer ports and evaluates it. Needs no quorum, and takes at most 7 s.
+        async fn health(
+            &self,
+            request: Request<super::HealthRequest>,
+        ) -> Result<Response<super::HealthResponse>, Status>;
         ///Returns the cluster's time, for the ids of requests. A client asks once a connection, and goes on with a
         ///monotonic clock of its own: then it does not matter whether its wall clock is right.
         async fn time(
@@ -1875,6 +2173,13 @@ pub mod cluster_server {
                         Method::Unary(|service, request| Box::pin(async move {
                             Ok(
                                 service.status(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/Health" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service.health(decode(request)?).await?.map(Outgoing::new),
                             )
                         }))
                     }

@@ -1,23 +1,18 @@
 //! The page of the cluster: its members as this one last saw them, and what is wrong.
 //!
-//! It may be asked for every second or two by everybody who has it open. So it asks no other member: the regular look
-//! around has done so ([`crate::coordinator::sight`]).
+//! Every open page requests it every second or two, so it sends no request to other members. It shows the monitor's
+//! last poll ([`crate::coordinator::health`]).
 
 use axum::Json;
-use quorate_core::findings::{Finding, Seen, SeenBackup, SeenLink, SeenMember, SeenOwn, judge};
-use quorate_core::id::{MemberId, Timestamp};
+use quorate_core::health::{Evaluation, Finding, MemberState};
 use quorate_core::roles::Role;
-use quorate_core::rules;
+use quorate_proto::convert::health::clock_ahead_ms;
+use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::Inside;
 use super::asking::{Answer, Nothing, Visitor};
 use crate::coordinator::Coordinator;
 use crate::coordinator::links::record::Standing;
-use crate::replica::membership::Member;
-use crate::replica::peers::MemberStatus;
-use crate::security::AdminAccess;
-use crate::security::certificates::Certificates;
 
 /// The cluster at a moment.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -26,11 +21,11 @@ pub struct ClusterJson {
     pub id: String,
     /// The member that says all this.
     pub told_by: u64,
-    /// Who leads, as far as it knows.
+    /// The leader, if one has a quorum.
     pub leader: Option<u64>,
     /// In which term.
     pub term: u64,
-    /// Whether a leader with a quorum answers it.
+    /// Whether a leader has a quorum.
     pub has_quorum: bool,
     /// The last transaction here.
     pub zxid: u64,
@@ -97,6 +92,8 @@ pub struct MemberJson {
     pub is_voter: bool,
     /// Whether it answers; `None` before anybody has asked.
     pub is_up: Option<bool>,
+    /// Its state in the evaluation; `None` before the first poll.
+    pub state: Option<MemberState>,
     /// Where clients connect.
     pub client_address: String,
     /// Where members do.
@@ -122,18 +119,6 @@ pub struct OwnJson {
     pub sessions: u64,
     /// Bytes of its log on disk.
     pub log_bytes: u64,
-}
-
-impl From<&MemberStatus> for OwnJson {
-    fn from(status: &MemberStatus) -> OwnJson {
-        OwnJson {
-            version: status.version.clone(),
-            applied_index: status.applied_index,
-            lag: 0,
-            sessions: status.sessions,
-            log_bytes: status.log_bytes,
-        }
-    }
 }
 
 /// Who is to lead.
@@ -181,139 +166,72 @@ async fn change_rules(visitor: &Visitor, is_dry_run: bool) -> Answer<UpgradeJson
 /// The cluster, for those who may see it.
 pub async fn cluster(visitor: Visitor, _: Nothing) -> Answer<ClusterJson> {
     let inside = visitor.with_role("status", Role::Reader).await?;
-    let mut cluster = look(inside);
-    let mut problems = inside.coordinator.replica().problems();
-    problems.extend(inside.administration.certificates.iter().flat_map(Certificates::problems));
-    let certificate_end = inside.administration.certificates.as_ref();
-    let certificate_end = certificate_end.map(|own| Timestamp(own.in_force().ends * 1000));
-    cluster.findings = judge(&seen(&cluster, &inside.coordinator, problems, certificate_end));
-    Ok(Json(cluster))
-}
-
-/// The same as the core judges it. Only each member itself knows of its disk, its files and its certificate.
-fn seen(
-    cluster: &ClusterJson,
-    coordinator: &Coordinator,
-    problems: Vec<String>,
-    certificate_end: Option<Timestamp>,
-) -> Seen {
-    let files = coordinator.metrics().gauges.open_files.each_ref().map(|gauge| gauge.get().unsigned_abs());
-    let member = |member: &MemberJson| {
-        let is_self = member.id == cluster.told_by;
-        SeenMember {
-            id: member.id,
-            is_voter: member.is_voter,
-            // Nobody has asked yet: it had better be up.
-            is_up: member.is_up != Some(false),
-            peer: member.peer_address.clone(),
-            client: member.client_address.clone(),
-            clock_ahead_ms: member.clock_ahead_ms,
-            own: member.own.as_ref().map(|own| SeenOwn {
-                version: own.version.clone(),
-                applied_index: own.applied_index,
-                reaches_leader: is_self.then_some(cluster.has_quorum),
-                problems: if is_self { problems.clone() } else { Vec::new() },
-                certificate_end: certificate_end.filter(|_| is_self),
-                disk: is_self.then_some(cluster.disk),
-                files: is_self.then_some(files),
-            }),
-        }
-    };
-    let links = cluster.links.iter().map(|link| SeenLink {
-        name: link.name.clone(),
-        problem: link.standing.problem.clone(),
-        is_stale: link.counts[2] > 0,
-    });
-    let backup = |backup: &BackupJson| SeenBackup {
-        name: backup.name.clone(),
-        place: backup.place.clone(),
-        time: Timestamp(backup.time_ms),
-    };
-    let members: Vec<SeenMember> = cluster.members.iter().map(member).collect();
-    let [now, known] = cluster.rules;
-    // What others know is heard with their first answer.
-    let known = if members.iter().all(|member| member.own.is_some()) { known } else { now };
-    Seen {
-        now: Timestamp(cluster.time_ms),
-        has_quorum: cluster.has_quorum,
-        leader: cluster.leader,
-        rules: [now, known],
-        backups: cluster.backups.iter().map(backup).collect(),
-        links: links.collect(),
-        is_open: cluster.is_open.then_some(cluster.told_by),
-        members,
-    }
-}
-
-fn look(Inside { coordinator, administration, .. }: &Inside) -> ClusterJson {
-    coordinator.refresh_gauges();
-    let gauges = &coordinator.metrics().gauges;
-    let (replica, counts) = (coordinator.replica(), coordinator.local().sizes().state);
-    let own = replica.own_status();
-    let backups = coordinator.backups().into_iter();
-    ClusterJson {
-        id: format!("{:032x}", replica.cluster()),
-        told_by: own.member,
-        leader: own.leader,
-        term: own.term,
-        has_quorum: gauges.has_leader.get() == 1,
-        zxid: own.zxid,
-        time_ms: replica.time().0,
-        rules: [coordinator.local().with_state(|state| state.rules().0), rules::NEWEST.0],
-        is_open: administration.access == AdminAccess::Anyone,
+    let coordinator = &inside.coordinator;
+    let (health, evaluation) = coordinator.last_health();
+    let status = health.status.clone().unwrap_or_default();
+    let (counts, resources) = (status.counts.unwrap_or_default(), status.resources.unwrap_or_default());
+    let terms = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.term));
+    let backup = |v1::Backup { name, time_ms, place, .. }| BackupJson { name, time_ms, place };
+    Ok(Json(ClusterJson {
+        told_by: status.member_id,
+        leader: health.leader_id,
+        term: terms.max().unwrap_or(status.term),
+        has_quorum: health.has_quorum,
+        zxid: status.zxid,
+        time_ms: health.time_ms,
+        rules: [status.rules_version, status.rules_version_known],
+        is_open: status.administration_is_open,
         counts: CountsJson {
             znodes: counts.znodes,
             data_bytes: counts.data_bytes,
             sessions: counts.sessions,
             ephemerals: counts.ephemerals,
         },
-        disk: gauges.disk.each_ref().map(|gauge| gauge.get().unsigned_abs()),
-        members: members(coordinator),
-        backups: backups
-            .map(|(name, reach)| BackupJson { name, time_ms: reach.time_ms, place: reach.place })
-            .collect(),
+        disk: [resources.disk_free_bytes, resources.disk_reserve_bytes],
+        members: members(status.members, &health, &evaluation),
+        id: status.cluster_id,
+        backups: status.backups.into_iter().map(backup).collect(),
         links: links(coordinator),
-        findings: Vec::new(),
-    }
+        findings: evaluation.findings,
+    }))
 }
 
 fn links(coordinator: &Coordinator) -> Vec<LinkJson> {
-    let (links, seen) = (coordinator.known_links().unwrap_or_default().into_iter(), coordinator.seen());
+    let (links, lags) =
+        (coordinator.known_links().unwrap_or_default().into_iter(), coordinator.last_link_lags());
     let links = links.map(|(link, standing)| {
         let counts = coordinator.import_counts(&link.name);
         let counts = [counts.services, counts.instances, counts.stale_services];
-        let lag_ms = seen.link_lags.get(&link.name).copied();
+        let lag_ms = lags.get(&link.name).copied();
         LinkJson { name: link.name, standing: standing.unwrap_or_default(), counts, lag_ms }
     });
     links.collect()
 }
 
-fn members(coordinator: &Coordinator) -> Vec<MemberJson> {
-    let (replica, seen) = (coordinator.replica(), coordinator.seen());
-    let ahead = replica.clocks_ahead();
-    let member = |member: Member| {
-        let MemberId(id) = member.id;
-        let other = seen.others.get(&member.id);
-        let answered = other.and_then(Option::as_ref);
-        let is_self = member.id == coordinator.member();
-        let status =
-            if is_self { seen.own.as_ref() } else { answered.and_then(|other| other.status.as_ref()) };
-        MemberJson {
-            id,
-            is_voter: member.is_voter,
-            is_up: if is_self { Some(true) } else { other.map(Option::is_some) },
-            client_address: member.address.client,
-            peer_address: member.address.peer,
-            clock_ahead_ms: ahead.get(&id).copied(),
-            answered_us: answered.map(|other| u64::try_from(other.took.as_micros()).unwrap_or(u64::MAX)),
-            own: status.map(Into::into),
-        }
-    };
-    let mut members: Vec<MemberJson> = replica.members().into_iter().map(member).collect();
-    let applied = members.iter().filter_map(|member| Some(member.own.as_ref()?.applied_index));
+fn members(
+    members: Vec<v1::Member>,
+    health: &v1::HealthResponse,
+    evaluation: &Evaluation,
+) -> Vec<MemberJson> {
+    let applied = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.applied_index));
     let furthest = applied.max().unwrap_or(0);
-    for own in members.iter_mut().filter_map(|member| member.own.as_mut()) {
-        own.lag = furthest - own.applied_index;
-    }
-    members
+    let own = |status: &v1::StatusResponse| OwnJson {
+        version: status.version.clone(),
+        applied_index: status.applied_index,
+        lag: furthest - status.applied_index,
+        sessions: status.counts.unwrap_or_default().connections,
+        log_bytes: status.log_bytes,
+    };
+    let members = members.into_iter().zip(&health.members).map(|(member, polled)| MemberJson {
+        id: member.id,
+        is_voter: member.role() == v1::MemberRole::Voter,
+        is_up: polled.responds,
+        state: evaluation.states.get(&member.id).copied(),
+        client_address: member.client_address,
+        peer_address: member.peer_address,
+        clock_ahead_ms: clock_ahead_ms(health, member.id),
+        answered_us: polled.round_trip_us,
+        own: polled.status.as_ref().map(own),
+    });
+    members.collect()
 }

@@ -1,7 +1,6 @@
 //! The `Cluster` service: members, digests, snapshots and sessions, for operators.
 
 use std::pin::Pin;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -11,32 +10,27 @@ use quorate_core::id::SessionId;
 use quorate_core::reply::ReadResult;
 use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::roles::Role;
-use quorate_core::rules;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{Callers, refused};
-use crate::coordinator::Coordinator;
 use crate::coordinator::backup::{LogPart, Reach};
 use crate::coordinator::digests::{self, MemberDigest};
 use crate::frontends::administration::Administration;
 use crate::replica::membership::MembershipChange;
 use crate::replica::types::MemberAddress;
-use crate::security::AdminAccess;
-use crate::security::certificates::Certificates;
 
 /// The `Cluster` service.
 #[derive(Debug)]
 pub struct ClusterDoor {
     callers: Callers,
     administration: Administration,
-    started: Instant,
 }
 
 impl ClusterDoor {
     /// On one member.
     pub fn new(callers: Callers, administration: Administration) -> ClusterDoor {
-        ClusterDoor { callers, administration, started: Instant::now() }
+        ClusterDoor { callers, administration }
     }
 
     /// Lets a caller in who has the role, and gives its message.
@@ -60,24 +54,7 @@ impl ClusterDoor {
             .change_members(coordinator, what, identities, members, change)
             .await
             .map_err(refused)?;
-        Ok(Response::new(v1::MembershipResponse { members: self.members() }))
-    }
-
-    fn members(&self) -> Vec<v1::Member> {
-        let replica = self.callers.coordinator.replica();
-        let (matched, ahead) = (replica.matched_indexes(), replica.clocks_ahead());
-        let members = replica.members().into_iter().map(|member| v1::Member {
-            id: member.id.0,
-            role: match member.is_voter {
-                true => v1::MemberRole::Voter.into(),
-                false => v1::MemberRole::Learner.into(),
-            },
-            peer_address: member.address.peer,
-            client_address: member.address.client,
-            matched_index: matched.get(&member.id).copied(),
-            clock_ahead_ms: ahead.get(&member.id.0).copied(),
-        });
-        members.collect()
+        Ok(Response::new(v1::MembershipResponse { members: coordinator.member_list() }))
     }
 }
 
@@ -89,47 +66,16 @@ impl v1::cluster_server::Cluster for ClusterDoor {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         self.admit("status", request, Role::Reader).await?;
         let coordinator = &self.callers.coordinator;
-        let own = coordinator.replica().own_status();
-        let sizes = coordinator.local().sizes();
-        let mut problems = coordinator.replica().problems();
-        problems.extend(self.administration.certificates.iter().flat_map(Certificates::problems));
-        let certificate_end_ms =
-            self.administration.certificates.as_ref().map(|own| own.in_force().ends * 1000);
-        let rules_version = coordinator.local().with_state(|state| state.rules().0);
-        Ok(Response::new(v1::StatusResponse {
-            cluster_id: format!("{:032x}", coordinator.replica().cluster()),
-            member_id: own.member,
-            members: self.members(),
-            leader_id: own.leader,
-            term: own.term,
-            last_log_index: own.last_log_index,
-            committed_index: coordinator.replica().committed_index(),
-            applied_index: own.applied_index,
-            checkpoint_index: own.checkpoint_index,
-            purged_index: own.purged_index,
-            zxid: own.zxid,
-            digest: digest_bytes(own.digest),
-            version: own.version,
-            problems,
-            certificate_end_ms,
-            administration_is_open: self.administration.access == AdminAccess::Anyone,
-            rules_version,
-            rules_version_known: rules::NEWEST.0,
-            counts: Some(v1::StateCounts {
-                znodes: sizes.state.znodes,
-                data_bytes: sizes.state.data_bytes,
-                sessions: sizes.state.sessions,
-                ephemerals: sizes.state.ephemerals,
-                watches: sizes.watches.watches as u64,
-                connections: sizes.attached as u64,
-                change_log_bytes: sizes.state.change_log_bytes,
-                request_ids: sizes.state.request_ids,
-            }),
-            uptime_ms: u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX),
-            resources: Some(resources(coordinator)),
-            reaches_leader: Some(coordinator.metrics().gauges.has_leader.get() == 1),
-            backups: coordinator.backups().into_iter().map(backup).collect(),
-        }))
+        coordinator.refresh_file_gauges();
+        Ok(Response::new(coordinator.status()))
+    }
+
+    async fn health(
+        &self,
+        request: Request<v1::HealthRequest>,
+    ) -> Result<Response<v1::HealthResponse>, Status> {
+        let probe = self.admit("health", request, Role::Reader).await?.probe;
+        Ok(Response::new(self.callers.coordinator.check_health(probe).await))
     }
 
     async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
@@ -368,19 +314,6 @@ fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, E
         }
     }
     Ok(MemberAddress { name: format!("member-{member}"), peer, client, http: String::new() })
-}
-
-fn resources(coordinator: &Coordinator) -> v1::Resources {
-    coordinator.refresh_gauges();
-    let gauges = &coordinator.metrics().gauges;
-    let [disk_free_bytes, disk_reserve_bytes] =
-        gauges.disk.each_ref().map(|gauge| gauge.get().unsigned_abs());
-    let [open_files, open_files_max] = gauges.open_files.each_ref().map(|gauge| gauge.get().unsigned_abs());
-    v1::Resources { disk_free_bytes, disk_reserve_bytes, open_files, open_files_max }
-}
-
-fn backup((name, reach): (String, Reach)) -> v1::Backup {
-    v1::Backup { name, time_ms: reach.time_ms, zxid: reach.zxid, place: reach.place }
 }
 
 fn log_part(part: &LogPart) -> v1::LogPart {

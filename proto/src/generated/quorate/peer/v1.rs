@@ -76,6 +76,16 @@ pub struct Address {
     #[prost(string, tag = "4")]
     pub http: ::prost::alloc::string::String,
 }
+/// Requests a member's health report. The response is a quorate.v1.StatusResponse without addresses and backups.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportRequest {
+    /// Run the active probes first: see quorate.v1.HealthRequest.
+    #[prost(bool, tag = "1")]
+    pub probe: bool,
+    /// The log index of the newest committed membership that the sender knows.
+    #[prost(uint64, tag = "2")]
+    pub membership_index: u64,
+}
 /// The client of Peer.
 pub mod peer_client {
     use crate::rpc::prelude::*;

@@ -7,6 +7,7 @@ import { me } from "./me.js";
 /** From one sample of the charts to the next. */
 const STEP = 5000;
 const KINDS = { critical: "bad", warning: "warn", note: "" };
+const STATES = { up: ["up", "good"], impaired: ["impaired", "warn"], stale: ["stale", "bad"], unreachable: ["no answer", "bad"], removed: ["removed", "bad"] };
 
 export async function cluster({ part, title, signal }) {
   let last = null;
@@ -68,16 +69,14 @@ function headline(now) {
 
 function findings(title, found) {
   if (found.length === 0) return null;
+  const about = ({ member, what }) => (member === undefined || what.includes(`member ${member}`) ? "" : `member ${member}: `);
   const lines = found.map((found) =>
-    make("li", null, chip(found.severity, KINDS[found.severity]), make("span", { class: "told" }, found.what), make("span", { class: "remedy told" }, found.remedy)));
+    make("li", null, chip(found.severity, KINDS[found.severity]), make("span", { class: "told" }, about(found) + found.what), make("span", { class: "remedy told" }, found.remedy)));
   return section(title, make("ul", { class: "findings" }, lines));
 }
 
 function members(now) {
-  const state = (member) => {
-    if (member.is_up === null) return chip("not asked yet");
-    return member.is_up ? chip("up", "good") : chip("no answer", "bad");
-  };
+  const state = (member) => chip(...(STATES[member.state] ?? ["not checked yet"]));
   const role = (member) => (member.id === now.leader ? make("strong", null, "leader") : member.is_voter ? "voter" : "learner");
   const of = (show) => (member) => (member.own === null ? null : show(member.own));
   const took = ({ id, answered_us: took }) => (id === now.told_by ? "this one" : took === null ? null : `${(took / 1000).toFixed(1)} ms`);
@@ -94,7 +93,7 @@ function members(now) {
     ["Version", of((own) => own.version)],
   ];
   if (me.may_write) {
-    const may = (member) => member.is_voter && member.is_up && member.id !== now.leader;
+    const may = (member) => member.is_voter && member.state === "up" && member.id !== now.leader;
     columns.push(["", (member) => (may(member) ? button("Let it lead", () => lead(member.id), `Let member ${member.id} lead`) : "")]);
   }
   return section("Members", table(columns, now.members));

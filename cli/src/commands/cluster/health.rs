@@ -1,0 +1,266 @@
+//! Gets an evaluation of the cluster, for `cluster check` and `cluster status`.
+//!
+//! All endpoints are requested at once, and the first response from a current member with a quorum is used. A member
+//! that it has no complete report of is then requested at its client address, and the evaluation is repeated with that
+//! status. This tells a member that is cut off from one that is down, and covers releases without the `Health` RPC.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use quorate_core::health::{Cause, Finding, Severity};
+use quorate_proto::convert::health::{evaluate, is_removed};
+use quorate_proto::v1;
+use quorate_proto::v1::cluster_client::ClusterClient;
+use tokio::time::timeout;
+use tonic::Code;
+
+use crate::api::{Api, Call, Operators};
+use crate::context::Context;
+use crate::failure::Outcome;
+use crate::output::human::now_ms;
+
+/// A member that runs returns its status within this.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// It returns an evaluation, or a comparison of digests, within this.
+const HEALTH_TIMEOUT: Duration = Duration::from_millis(7_500);
+
+/// How thoroughly the cluster is examined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Depth {
+    /// Only collect the members' reports.
+    Reports,
+    /// Also send test writes and messages, and compare the members' data.
+    Probes,
+}
+
+/// Why an address returned no status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum NoStatus {
+    /// The member runs, but the caller has no role or no certificate.
+    Rejected,
+    TimedOut,
+    Failed,
+}
+
+type StatusResult = Result<v1::StatusResponse, NoStatus>;
+
+/// One member's view of the cluster.
+struct Candidate {
+    health: v1::HealthResponse,
+    /// Whether the member has evaluated the cluster. Otherwise `health` holds only its own status.
+    is_evaluated: bool,
+}
+
+/// Returns the evaluation, and the reports that it is based on. Needs no quorum.
+pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthResponse> {
+    let (api, endpoints) = (&context.api, context.api.names());
+    let statuses = join_all(endpoints.iter().map(|endpoint| async { Ok(status_at(api, endpoint).await?.1) }));
+    let (candidate, statuses): (_, Vec<StatusResult>) =
+        tokio::join!(best_view(api, &endpoints, depth), statuses);
+    let Candidate { mut health, is_evaluated } = match candidate {
+        Some(candidate) => candidate,
+        // This retries until the timeout, and fails the way other commands do.
+        None => {
+            let status =
+                context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
+            Candidate::from_status(status.await?.into_inner())
+        }
+    };
+    let endpoints: Vec<(String, StatusResult)> = endpoints.into_iter().zip(statuses).collect();
+    if add_direct_statuses(&context.api, &mut health, &endpoints).await || !is_evaluated {
+        evaluate(&mut health);
+    }
+    if depth == Depth::Probes && !is_evaluated && health.has_quorum {
+        probe_from_here(context, &mut health).await;
+    }
+    for (endpoint, status) in &endpoints {
+        if let Some(finding) = endpoint_finding(&health, endpoint, status) {
+            add_finding(&mut health, finding);
+        }
+    }
+    Ok(health)
+}
+
+impl Candidate {
+    fn from_status(status: v1::StatusResponse) -> Candidate {
+        let member = |member: &v1::Member| {
+            let own = (member.id == status.member_id).then(|| status.clone());
+            v1::MemberHealth {
+                id: member.id,
+                responds: Some(own.is_some()),
+                status: own,
+                ..Default::default()
+            }
+        };
+        let members = status.members.iter().map(member).collect();
+        let health =
+            v1::HealthResponse { members, status: Some(status), time_ms: now_ms(), ..Default::default() };
+        Candidate { health, is_evaluated: false }
+    }
+
+    /// Returns a key by which the most trustworthy view is the greatest.
+    fn rank(&self) -> (bool, bool, bool, u64) {
+        let Some(status) = &self.health.status else { return Default::default() };
+        let is_member = !is_removed(&self.health, status);
+        let is_current =
+            status.reaches_leader != Some(false) && (self.health.has_quorum || !self.is_evaluated);
+        (is_member, is_current, self.is_evaluated, status.term)
+    }
+}
+
+async fn best_view(api: &Api, endpoints: &[String], depth: Depth) -> Option<Candidate> {
+    let mut views: FuturesUnordered<_> =
+        endpoints.iter().map(|endpoint| view_at(api, endpoint, depth)).collect();
+    let mut best: Option<Candidate> = None;
+    while let Some(view) = views.next().await {
+        best = best.into_iter().chain(view).max_by_key(Candidate::rank);
+        if best.as_ref().is_some_and(|best| matches!(best.rank(), (true, true, true, _))) {
+            break;
+        }
+    }
+    best
+}
+
+async fn view_at(api: &Api, endpoint: &str, depth: Depth) -> Option<Candidate> {
+    let (mut client, status) = status_at(api, endpoint).await.ok()?;
+    let request = v1::HealthRequest { probe: depth == Depth::Probes };
+    Some(match timeout(HEALTH_TIMEOUT, client.health(request)).await {
+        Ok(Ok(health)) => Candidate { health: health.into_inner(), is_evaluated: true },
+        Ok(Err(_)) | Err(_) => Candidate::from_status(status),
+    })
+}
+
+async fn status_at(api: &Api, address: &str) -> Result<(Operators, v1::StatusResponse), NoStatus> {
+    let request = async {
+        let endpoint = api.endpoint_of(address).map_err(|_| NoStatus::Failed)?;
+        let channel = endpoint.connect().await.map_err(|_| NoStatus::Failed)?;
+        let mut client = ClusterClient::with_interceptor(channel, api.authorization());
+        match client.status(v1::StatusRequest {}).await {
+            Ok(status) => Ok((client, status.into_inner())),
+            Err(error) if matches!(error.code(), Code::PermissionDenied | Code::InvalidArgument) => {
+                Err(NoStatus::Rejected)
+            }
+            Err(_) => Err(NoStatus::Failed),
+        }
+    };
+    timeout(STATUS_TIMEOUT, request).await.unwrap_or(Err(NoStatus::TimedOut))
+}
+
+/// Requests the status of each member without a complete report. Returns whether that added anything.
+async fn add_direct_statuses(
+    api: &Api,
+    health: &mut v1::HealthResponse,
+    endpoints: &[(String, StatusResult)],
+) -> bool {
+    let Some(reporter) = &health.status else { return false };
+    let members = reporter.members.iter().zip(&mut health.members);
+    let incomplete = members.filter(|(_, known)| known.status.is_none() || known.is_partial);
+    let requests = incomplete.map(|(member, known)| async move {
+        // An address may lead to another member by now.
+        let is_it = |status: &v1::StatusResponse| {
+            status.member_id == member.id && status.cluster_id == reporter.cluster_id
+        };
+        let listed = endpoints.iter().find(|(_, status)| status.as_ref().is_ok_and(is_it));
+        let listed =
+            listed.or_else(|| endpoints.iter().find(|(endpoint, _)| *endpoint == member.client_address));
+        let result = match listed {
+            Some((_, Err(failure))) => Err(*failure),
+            // The probes may have taken seconds, so the status is requested again.
+            Some((endpoint, Ok(_))) => status_at(api, endpoint).await,
+            None => status_at(api, &member.client_address).await,
+        };
+        match result {
+            Ok((_, status)) if is_it(&status) => {
+                (known.responds, known.status, known.is_partial) = (Some(true), Some(status), false);
+                true
+            }
+            Err(NoStatus::Rejected) => known.responds.replace(true) != Some(true),
+            failure => {
+                known.timed_out |= matches!(failure, Err(NoStatus::TimedOut));
+                false
+            }
+        }
+    });
+    join_all(requests).await.contains(&true)
+}
+
+/// Tests a write, compares digests and lists the links, for members that do not offer the `Health` RPC.
+async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse) {
+    let request = v1::DigestRequest { verify: false };
+    let compared = context.api.cluster(Call::Read, async |client| client.digest(request).await);
+    if let Ok(Ok(compared)) = timeout(HEALTH_TIMEOUT, compared).await {
+        health.digests = compared.into_inner().digests;
+        health.links = links(context).await;
+    }
+    evaluate(health);
+    if health.digests.is_empty() {
+        let what = "whether writes commit is unknown: a test write did not complete";
+        let remedy = "check the leader's disk and log, and the network between the members";
+        add_finding(health, Finding::new(Severity::Critical, Cause::Unknown, what, remedy));
+    }
+}
+
+/// Returns the links; none if the release has no links, or the caller may not list them.
+async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
+    let request = v1::ListLinksRequest { credentials: context.api.credentials() };
+    let response = context.api.links(Call::Read, async |client| client.list(request.clone()).await).await;
+    let links = response.map(|response| response.into_inner().links).unwrap_or_default();
+    let link = |status: v1::LinkStatus| v1::LinkHealth {
+        name: status.link.unwrap_or_default().name,
+        problem: status.problem,
+        is_stale: status.stale_services > 0,
+    };
+    links.into_iter().map(link).collect()
+}
+
+/// Reports an endpoint at which a client would not be served by this cluster. Only the client can see that.
+fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &StatusResult) -> Option<Finding> {
+    let reporter = health.status.as_ref()?;
+    match status {
+        Ok(status) if status.cluster_id != reporter.cluster_id => {
+            let what = format!(
+                "the endpoints belong to different clusters: {endpoint} to {}, member {} to {}",
+                status.cluster_id, reporter.member_id, reporter.cluster_id
+            );
+            let remedy = "correct the endpoints; if these members should be one cluster, keep one and add the others with empty disks";
+            Some(Finding::new(Severity::Critical, Cause::Endpoint, what, remedy))
+        }
+        Ok(status) if status.member_id != reporter.member_id && is_removed(health, status) => {
+            let id = status.member_id;
+            let what = format!(
+                "member {id} was removed from the cluster, but still runs at the endpoint {endpoint}"
+            );
+            let remedy = "stop it, delete its data directory, and remove it from the clients' endpoints";
+            Some(Finding {
+                member: Some(id),
+                ..Finding::new(Severity::Warning, Cause::Removed, what, remedy)
+            })
+        }
+        Ok(_) | Err(NoStatus::Rejected) => None,
+        Err(NoStatus::TimedOut | NoStatus::Failed) => {
+            let id = reporter.members.iter().find(|member| member.client_address == endpoint)?.id;
+            health.members.iter().find(|member| member.id == id && member.state() == v1::MemberState::Up)?;
+            let what = format!("member {id} does not answer at {endpoint}, although other members reach it");
+            let remedy = "check the network and firewalls between clients and that address";
+            Some(Finding {
+                member: Some(id),
+                ..Finding::new(Severity::Warning, Cause::Endpoint, what, remedy)
+            })
+        }
+    }
+}
+
+/// Adds a warning or a critical finding, in place of a note with the same cause and member.
+fn add_finding(health: &mut v1::HealthResponse, finding: Finding) {
+    let finding = v1::Finding::from(finding);
+    health.findings.retain(|known| {
+        known.severity() != v1::Severity::Note
+            || known.cause != finding.cause
+            || known.member_id != finding.member_id
+    });
+    health.findings.push(finding);
+    health.findings.sort_by_key(|finding| finding.severity);
+    health.is_healthy = false;
+}

@@ -1,0 +1,131 @@
+//! Finds the members that the cluster cannot count on, and one cause for each.
+//!
+//! One fault has many symptoms: a hung disk also stalls replication, and makes the member stale. The checks run from
+//! causes to symptoms, and the first that applies is reported.
+
+use std::collections::BTreeMap;
+
+use super::finding::{Cause, Finding, Severity};
+use super::paths;
+use super::view::{ClusterView, MemberView};
+use crate::human::duration;
+
+/// A log write that is outstanding for this long is a fault.
+pub const DISK_STALL_MS: u64 = 2_000;
+/// Commits, replication or a member's writes that make no progress for this long are a fault.
+pub const STALL_MS: u64 = 3_000;
+/// A member that lacks older entries than this is too far behind.
+const LAG_MS_MAX: u64 = 5_000;
+/// So is one that lacks more entries than this.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+
+/// Returns the fault of each member that has one. `leader` is set only if it has a quorum.
+pub(super) fn of_members(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u64, Finding> {
+    let mut of_paths = paths::faults(view, leader);
+    let leading = leader.and_then(|leader| view.member(leader));
+    let mut faults = BTreeMap::new();
+    for member in &view.members {
+        let fault = unreachable(view, member)
+            .or_else(|| disk(member))
+            .or_else(|| of_paths.remove(&member.id))
+            .or_else(|| commits(member, leader))
+            .or_else(|| replication(member, leading?))
+            .or_else(|| stale(member, leader.is_some(), leading))
+            .or_else(|| writes(member, leading?))
+            .or_else(|| lag(view, member, leading));
+        if let Some(mut fault) = fault {
+            if member.is_stale() {
+                fault.severity = Severity::Critical;
+            }
+            faults.insert(member.id, fault);
+        }
+    }
+    faults
+}
+
+fn unreachable(view: &ClusterView, member: &MemberView) -> Option<Finding> {
+    if view.is_up(member) {
+        return None;
+    }
+    let id = member.id;
+    let why = match member.timed_out {
+        true => "it is frozen, powered off or cut off",
+        false => "it is down or cut off",
+    };
+    let mut what = format!("member {id} does not answer at {} or {}: {why}", member.client, member.peer);
+    if !member.last_problems.is_empty() {
+        what.push_str(&format!(" (its last report: {})", member.last_problems.join("; ")));
+    }
+    let remedy = format!(
+        "check its machine, network and log, and start it; if its disk is lost: quorate cluster replace {id} NEW_ID …"
+    );
+    Some(Finding::new(Severity::Warning, Cause::Unreachable, what, remedy))
+}
+
+fn disk(member: &MemberView) -> Option<Finding> {
+    let stalled = Some(member.diagnostics()?.disk_stalled_ms).filter(|stalled| *stalled >= DISK_STALL_MS)?;
+    let what =
+        format!("the disk of member {} has not completed a write for {}", member.id, duration(stalled));
+    let remedy = "check its disk and kernel log; if the disk has failed: quorate cluster replace";
+    Some(Finding::new(Severity::Warning, Cause::DiskStalled, what, remedy))
+}
+
+fn commits(member: &MemberView, leader: Option<u64>) -> Option<Finding> {
+    let stalled = Some(member.diagnostics()?.commit_stalled_ms).filter(|stalled| *stalled >= STALL_MS)?;
+    let what = format!("member {} leads, but has committed nothing for {}", member.id, duration(stalled));
+    let remedy = "check the disks of the voters, and the network between them";
+    (leader == Some(member.id)).then(|| Finding::new(Severity::Critical, Cause::CommitStalled, what, remedy))
+}
+
+fn replication(member: &MemberView, leader: &MemberView) -> Option<Finding> {
+    let stalled =
+        Some(leader.peer(member.id).replication_stalled_ms).filter(|stalled| *stalled >= STALL_MS)?;
+    let what = format!("replication to member {} has made no progress for {}", member.id, duration(stalled));
+    let remedy = format!("check its disk and its log, and the network from the leader to {}", member.peer);
+    Some(Finding::new(Severity::Warning, Cause::ReplicationStalled, what, remedy))
+}
+
+fn stale(member: &MemberView, has_quorum: bool, leader: Option<&MemberView>) -> Option<Finding> {
+    // Without a quorum every member is stale, and the finding about the quorum covers that.
+    if !has_quorum || !member.is_stale() {
+        return None;
+    }
+    let reason = member.diagnostics().map(|own| &own.stale_reason).filter(|reason| !reason.is_empty());
+    let reason = reason.map_or(String::new(), |reason| format!(" ({reason})"));
+    let what = format!("member {} does not follow the leader: it serves old data or none{reason}", member.id);
+    let at = leader.map_or(String::new(), |leader| format!(" at {}", leader.peer));
+    let remedy =
+        format!("check its log, and that it reaches the leader{at} and is reached at {}", member.peer);
+    Some(Finding::new(Severity::Critical, Cause::Stale, what, remedy))
+}
+
+fn writes(member: &MemberView, leader: &MemberView) -> Option<Finding> {
+    let stalled = Some(member.diagnostics()?.writes_stalled_ms).filter(|stalled| *stalled >= STALL_MS)?;
+    // Writes that wait for a busy or stalled leader do not indicate a fault of this member.
+    if leader
+        .diagnostics()
+        .is_some_and(|leader| leader.has_backlog || leader.commit_stalled_ms >= STALL_MS / 2)
+    {
+        return None;
+    }
+    let verb = if member.id == leader.id { "complete writes" } else { "forward writes to the leader" };
+    let what = format!("member {} cannot {verb}: none has completed for {}", member.id, duration(stalled));
+    let remedy = format!("check its log, and the network from it to the leader at {}", leader.peer);
+    Some(Finding::new(Severity::Critical, Cause::WritesStalled, what, remedy))
+}
+
+fn lag(view: &ClusterView, member: &MemberView, leader: Option<&MemberView>) -> Option<Finding> {
+    let newest = view.reports().map(|report| report.applied_index).max()?;
+    let entries = newest - member.report.as_ref()?.applied_index;
+    let measured = leader.filter(|leader| leader.diagnostics().is_some());
+    let behind = match measured.map(|leader| leader.peer(member.id).replication_lag_ms) {
+        Some(lag_ms) if lag_ms >= LAG_MS_MAX => format!("at least {}", duration(lag_ms)),
+        // Reports are not taken at the same instant, so a count of entries is only the fallback.
+        None if entries > LAG_ENTRIES_MAX => format!("{entries} log entries"),
+        _ => return None,
+    };
+    let what = format!("member {} is {behind} behind", member.id);
+    let remedy =
+        "check whether its disk, machine or network is too slow; a new member needs time to catch up";
+    Some(Finding::new(Severity::Warning, Cause::ReplicationLag, what, remedy))
+}

@@ -1,0 +1,162 @@
+//! One thing that is wrong with a cluster: how bad it is, its cause, and what to do.
+
+use serde::{Serialize, Serializer};
+
+/// How bad a finding is, most severe first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Severity {
+    /// Clients are affected, or will be at the next failure.
+    Critical,
+    /// Needs attention.
+    Warning,
+    /// Nothing is wrong, but something could be better.
+    Note,
+}
+
+/// The kind of a finding. docs/monitoring.md describes each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// No leader has a quorum.
+    NoQuorum,
+    /// There are two voters, so neither can fail.
+    TwoVoters,
+    /// The leader has entries outstanding, and commits none.
+    CommitStalled,
+    /// A member does not respond.
+    Unreachable,
+    /// A member runs, but requests between it and other members fail.
+    Partitioned,
+    /// Only small messages pass between members.
+    LargePacketsDropped,
+    /// Transfers between members take too long.
+    LowBandwidth,
+    /// A write to a member's log does not complete.
+    DiskStalled,
+    /// A member lacks entries, and acknowledges no data.
+    ReplicationStalled,
+    /// A member makes progress, but is far behind.
+    ReplicationLag,
+    /// Writes submitted at a member do not complete.
+    WritesStalled,
+    /// A member does not serve current data.
+    Stale,
+    /// A removed member still runs.
+    Removed,
+    /// Something could not be checked.
+    Unknown,
+    /// A member reports a problem of its own, such as a full disk.
+    MemberProblem,
+    /// A member's disk is nearly full.
+    DiskSpace,
+    /// A member is close to its limit of open files.
+    OpenFiles,
+    /// A member's certificate expires soon, or has expired.
+    Certificate,
+    /// A member's clock is wrong.
+    Clock,
+    /// Members hold different data.
+    DataDiffers,
+    /// A member has no vote.
+    Observer,
+    /// An upgrade is not finished.
+    Upgrade,
+    /// A backup has stalled, or there is none.
+    Backup,
+    /// A link to another cluster does not work.
+    Link,
+    /// Every client may change the cluster.
+    OpenAdministration,
+    /// One of a client's endpoints does not lead to this cluster.
+    Endpoint,
+}
+
+/// One thing that is wrong, or could not be checked.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// How bad it is.
+    pub severity: Severity,
+    /// Its kind.
+    pub cause: Cause,
+    /// The member that it concerns, if there is one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<u64>,
+    /// What is wrong.
+    pub what: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+impl Finding {
+    /// Creates a finding about the whole cluster.
+    pub fn new(
+        severity: Severity,
+        cause: Cause,
+        what: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        Finding { severity, cause, member: None, what: what.into(), remedy: remedy.into() }
+    }
+}
+
+impl Severity {
+    /// Returns the stable name used in JSON and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Severity::Critical => "critical",
+            Severity::Warning => "warning",
+            Severity::Note => "note",
+        }
+    }
+}
+
+impl Cause {
+    /// Returns the stable name used in gRPC, JSON and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Cause::NoQuorum => "no_quorum",
+            Cause::TwoVoters => "two_voters",
+            Cause::CommitStalled => "commit_stalled",
+            Cause::Unreachable => "unreachable",
+            Cause::Partitioned => "partitioned",
+            Cause::LargePacketsDropped => "large_packets_dropped",
+            Cause::LowBandwidth => "low_bandwidth",
+            Cause::DiskStalled => "disk_stalled",
+            Cause::ReplicationStalled => "replication_stalled",
+            Cause::ReplicationLag => "replication_lag",
+            Cause::WritesStalled => "writes_stalled",
+            Cause::Stale => "stale",
+            Cause::Removed => "removed",
+            Cause::Unknown => "unknown",
+            Cause::MemberProblem => "member_problem",
+            Cause::DiskSpace => "disk_space",
+            Cause::OpenFiles => "open_files",
+            Cause::Certificate => "certificate",
+            Cause::Clock => "clock",
+            Cause::DataDiffers => "data_differs",
+            Cause::Observer => "observer",
+            Cause::Upgrade => "upgrade",
+            Cause::Backup => "backup",
+            Cause::Link => "link",
+            Cause::OpenAdministration => "open_administration",
+            Cause::Endpoint => "endpoint",
+        }
+    }
+}
+
+impl Serialize for Severity {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+impl Serialize for Cause {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+/// Formats ids as "member 1" or "members 1, 2".
+pub(super) fn name_members(ids: impl IntoIterator<Item = u64>) -> String {
+    let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
+    format!("member{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+}

@@ -1,0 +1,132 @@
+//! Evaluates the health of a cluster, for `quorate cluster check`, the console, metrics and alerts.
+//!
+//! Healthy means that writes commit and that one more voter can fail. What could not be checked is a finding too.
+//! This module measures nothing: the caller collects a [`ClusterView`].
+//!
+//! - [`view`]: the input; [`finding`]: the output;
+//! - [`quorum`]: the leader, and how many voters can fail;
+//! - [`faults`]: why a member does not work; [`paths`]: which member a network fault belongs to;
+//! - [`maintenance`]: resources, clocks, releases, backups, links and data.
+
+mod faults;
+pub mod finding;
+mod maintenance;
+mod paths;
+mod quorum;
+pub mod view;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+pub use self::faults::{DISK_STALL_MS, STALL_MS};
+pub use self::finding::{Cause, Finding, Severity};
+pub use self::maintenance::CLOCK_WRONG_MS;
+use self::quorum::Quorum;
+pub use self::view::ClusterView;
+use self::view::MemberView;
+
+/// The result of [`evaluate`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Evaluation {
+    /// Most severe first.
+    pub findings: Vec<Finding>,
+    /// The leader, if one has a quorum.
+    pub leader: Option<u64>,
+    /// How many more voters can fail before writes stop. Negative if too few work.
+    pub spare_voters: i32,
+    /// The state of each member that has been contacted.
+    pub states: BTreeMap<u64, MemberState>,
+}
+
+/// The state of one member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberState {
+    /// It responds, and no fault of its disk, network or replication is known.
+    Up,
+    /// It responds, but has such a fault.
+    Impaired,
+    /// It responds, but does not serve current data.
+    Stale,
+    /// It does not respond.
+    Unreachable,
+    /// It was removed from the cluster, but still runs.
+    Removed,
+}
+
+impl Evaluation {
+    /// Returns whether no finding is worse than a note.
+    pub fn is_healthy(&self) -> bool {
+        self.findings.iter().all(|finding| finding.severity == Severity::Note)
+    }
+}
+
+/// Evaluates a cluster.
+pub fn evaluate(view: &ClusterView) -> Evaluation {
+    if view.reporter_is_removed {
+        return at_removed_member(view);
+    }
+    let quorum = Quorum::of(view);
+    let faults = faults::of_members(view, quorum.leader);
+    let is_working = |member: &&MemberView| view.is_up(member) && !faults.contains_key(&member.id);
+    let working = view.voters().filter(is_working).count();
+    let spare_voters = working as i32 - quorum.needed as i32;
+
+    let mut findings = quorum.findings(view);
+    let mut states = BTreeMap::new();
+    for member in &view.members {
+        let fault = faults.get(&member.id);
+        states.extend(state(member, fault).map(|state| (member.id, state)));
+        let first = findings.len();
+        findings.extend(fault.map(|fault| escalate(fault.clone(), member, &quorum, spare_voters)));
+        maintenance::of_member(view, member, fault, &mut findings);
+        for finding in &mut findings[first..] {
+            finding.member = Some(member.id);
+            if !member.is_voter {
+                // No quorum depends on an observer.
+                finding.severity = finding.severity.max(Severity::Warning);
+            }
+        }
+    }
+    maintenance::of_cluster(view, &mut findings);
+    findings.sort_by_key(|finding| finding.severity);
+    Evaluation { findings, leader: quorum.leader, spare_voters, states }
+}
+
+/// Makes a voter's fault critical if no further voter can fail.
+fn escalate(mut fault: Finding, member: &MemberView, quorum: &Quorum, spare_voters: i32) -> Finding {
+    let has_quorum = quorum.leader.is_some();
+    if member.is_voter && (spare_voters <= 0 || !has_quorum) {
+        fault.severity = Severity::Critical;
+        if has_quorum && spare_voters == 0 && fault.cause != Cause::CommitStalled {
+            fault.what.push_str("; one more that fails, and nothing can be written");
+        }
+    }
+    fault
+}
+
+fn state(member: &MemberView, fault: Option<&Finding>) -> Option<MemberState> {
+    let responds = member.responds?;
+    Some(match fault {
+        _ if !responds => MemberState::Unreachable,
+        _ if member.is_stale() => MemberState::Stale,
+        Some(_) => MemberState::Impaired,
+        None => MemberState::Up,
+    })
+}
+
+/// A removed member's membership is out of date, so it cannot evaluate the cluster.
+fn at_removed_member(view: &ClusterView) -> Evaluation {
+    let id = view.reporter;
+    let what = format!(
+        "member {id} was removed from the cluster, but still runs; the cluster's state is unknown to it"
+    );
+    let remedy = "stop it, delete its data directory, and check the cluster at another member";
+    let finding =
+        Finding { member: Some(id), ..Finding::new(Severity::Critical, Cause::Removed, what, remedy) };
+    let states = view.members.iter().filter_map(|member| Some((member.id, state(member, None)?)));
+    let states = states.chain([(id, MemberState::Removed)]).collect();
+    Evaluation { findings: vec![finding], states, ..Evaluation::default() }
+}

@@ -1,0 +1,61 @@
+//! Determines whether a leader has a quorum.
+
+use super::finding::{Cause, Finding, Severity};
+use super::view::{ClusterView, MemberView};
+
+/// The voters of a cluster, counted.
+#[derive(Debug)]
+pub(super) struct Quorum {
+    /// The leader, if it has a quorum.
+    pub leader: Option<u64>,
+    /// How many voters make a quorum.
+    pub needed: usize,
+    voters: usize,
+    up: usize,
+}
+
+impl Quorum {
+    pub fn of(view: &ClusterView) -> Quorum {
+        let voters = view.voters().count();
+        let needed = voters / 2 + 1;
+        let up = view.voters().filter(|member| view.is_up(member)).count();
+        // A stale member, such as a former leader that is cut off, does not know who leads now.
+        let current = view.reports().filter(|report| report.reaches_leader != Some(false));
+        let newest = current.filter_map(|report| Some((report.term, report.leader?))).max();
+        let is_stale = |leader: &u64| view.member(*leader).is_some_and(MemberView::is_stale);
+        let leader = newest.map(|(_, leader)| leader).filter(|leader| up >= needed && !is_stale(leader));
+        Quorum { leader, needed, voters, up }
+    }
+
+    pub fn findings(&self, view: &ClusterView) -> Vec<Finding> {
+        let Quorum { leader, needed, voters, up } = *self;
+        let critical =
+            |what: String, remedy: &str| Finding::new(Severity::Critical, Cause::NoQuorum, what, remedy);
+        let mut findings = Vec::new();
+        if up < needed {
+            findings.push(critical(
+                format!("there is no quorum: {up} of {voters} voters answer, {needed} must; nothing can be written"),
+                "start the members below; if their disks are lost for good: quorated recover",
+            ));
+            if view.members.iter().all(|member| member.id == view.reporter || !view.is_up(member)) {
+                let id = view.reporter;
+                let what =
+                    format!("member {id} reaches no other member: it is cut off, or they are all down");
+                let remedy =
+                    "check the cluster at another member: the others may have a quorum without this one";
+                let cut_off = Finding::new(Severity::Critical, Cause::Partitioned, what, remedy);
+                findings.push(Finding { member: Some(id), ..cut_off });
+            }
+        } else if leader.is_none() {
+            findings.push(critical(
+                "there is no leader: nothing can be written".into(),
+                "wait some seconds; if it lasts, check that the members reach each other at their peer addresses",
+            ));
+        } else if voters == 2 && up == 2 {
+            let what = "there are only 2 voters: if either fails, nothing can be written";
+            let remedy = "add a third: quorate cluster add, then quorate cluster promote";
+            findings.push(Finding::new(Severity::Warning, Cause::TwoVoters, what, remedy));
+        }
+        findings
+    }
+}

@@ -1,0 +1,161 @@
+//! Passes the members' reports to the core's evaluation, and its result back to the wire.
+
+use quorate_core::health::view::{Backup, Diagnostics, Link, MemberView, Path, Peer, Report};
+use quorate_core::health::{self, ClusterView, Evaluation, Finding, MemberState, Severity};
+use quorate_core::id::Timestamp;
+
+use crate::v1;
+
+/// Evaluates the reports in `response`, and stores the result there too.
+pub fn evaluate(response: &mut v1::HealthResponse) -> Evaluation {
+    let evaluation = health::evaluate(&view(response));
+    response.is_healthy = evaluation.is_healthy();
+    response.findings = evaluation.findings.iter().cloned().map(Into::into).collect();
+    response.has_quorum = evaluation.leader.is_some();
+    response.leader_id = evaluation.leader;
+    response.spare_voters = evaluation.spare_voters;
+    for member in &mut response.members {
+        member.set_state(
+            evaluation.states.get(&member.id).map_or(v1::MemberState::Unspecified, |state| (*state).into()),
+        );
+    }
+    evaluation
+}
+
+/// Returns how far a member's clock is ahead of the cluster's time: by its own report, or else by another's.
+pub fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
+    let own = statuses(response).filter(|status| status.member_id == id);
+    let known =
+        |status: &v1::StatusResponse| status.members.iter().find(|member| member.id == id)?.clock_ahead_ms;
+    own.chain(statuses(response)).find_map(known)
+}
+
+/// Returns whether the member with this status was removed, by its own knowledge or by the newest membership in
+/// `response`.
+pub fn is_removed(response: &v1::HealthResponse, status: &v1::StatusResponse) -> bool {
+    let Some(own) = &status.diagnostics else { return false };
+    let others = statuses(response).filter(|other| other.member_id != status.member_id);
+    let newest =
+        others.filter_map(|other| other.diagnostics.as_ref()).max_by_key(|other| other.membership_index);
+    let is_dropped = |newest: &v1::Diagnostics| {
+        // A member that is joining is in no membership that it knows, but in the newest one.
+        own.membership_index > 0
+            && newest.membership_index >= own.membership_index
+            && !newest.member_ids.contains(&status.member_id)
+    };
+    own.is_removed || newest.is_some_and(is_dropped)
+}
+
+fn statuses(response: &v1::HealthResponse) -> impl Iterator<Item = &v1::StatusResponse> {
+    response.members.iter().filter_map(|member| member.status.as_ref())
+}
+
+fn view(response: &v1::HealthResponse) -> ClusterView {
+    let Some(status) = &response.status else { return ClusterView::default() };
+    let member = |member: &v1::Member| {
+        let health = response.members.iter().find(|health| health.id == member.id);
+        MemberView {
+            id: member.id,
+            is_voter: member.role() == v1::MemberRole::Voter,
+            peer: member.peer_address.clone(),
+            client: member.client_address.clone(),
+            clock_ahead_ms: clock_ahead_ms(response, member.id),
+            responds: health.and_then(|health| health.responds),
+            timed_out: health.is_some_and(|health| health.timed_out),
+            last_problems: health.map(|health| health.last_problems.clone()).unwrap_or_default(),
+            report: health.and_then(|health| Some(report(health.status.as_ref()?, health.is_partial))),
+        }
+    };
+    let backup = |backup: &v1::Backup| Backup {
+        name: backup.name.clone(),
+        location: backup.place.clone(),
+        time: Timestamp(backup.time_ms),
+    };
+    let link = |link: &v1::LinkHealth| Link {
+        name: link.name.clone(),
+        problem: link.problem.clone(),
+        is_stale: link.is_stale,
+    };
+    let digest = |of: &v1::MemberDigest| (of.member_id, (!of.digest.is_empty()).then(|| of.digest.to_vec()));
+    ClusterView {
+        now: Timestamp(response.time_ms),
+        reporter: status.member_id,
+        reporter_is_removed: is_removed(response, status),
+        members: status.members.iter().map(member).collect(),
+        cluster_version: status.rules_version,
+        backups: status.backups.iter().map(backup).collect(),
+        links: response.links.iter().map(link).collect(),
+        digests: response.digests.iter().map(digest).collect(),
+    }
+}
+
+fn report(status: &v1::StatusResponse, is_partial: bool) -> Report {
+    Report {
+        release: status.version.clone(),
+        term: status.term,
+        leader: status.leader_id,
+        applied_index: status.applied_index,
+        is_partial,
+        uptime_ms: status.uptime_ms,
+        cluster_version_max: status.rules_version_known,
+        reaches_leader: status.reaches_leader,
+        is_open: status.administration_is_open,
+        problems: status.problems.clone(),
+        certificate_expiry: status.certificate_end_ms.map(Timestamp),
+        disk: status.resources.map(|left| [left.disk_free_bytes, left.disk_reserve_bytes]),
+        files: status.resources.map(|left| [left.open_files, left.open_files_max]),
+        diagnostics: status.diagnostics.as_ref().map(diagnostics),
+    }
+}
+
+fn diagnostics(wire: &v1::Diagnostics) -> Diagnostics {
+    let peer = |peer: &v1::PeerDiagnostics| Peer {
+        path: match peer.path() {
+            v1::PeerPath::Unspecified => None,
+            v1::PeerPath::Ok => Some(Path::Ok),
+            v1::PeerPath::Unreachable => Some(Path::Unreachable),
+            v1::PeerPath::DropsLargePackets => Some(Path::DropsLargePackets),
+            v1::PeerPath::Slow => Some(Path::Slow),
+        },
+        replication_stalled_ms: peer.replication_stalled_ms,
+        replication_lag_ms: peer.replication_lag_ms,
+    };
+    Diagnostics {
+        stale_reason: wire.stale_reason.clone(),
+        disk_stalled_ms: wire.disk_stalled_ms,
+        commit_stalled_ms: wire.commit_stalled_ms,
+        writes_stalled_ms: wire.writes_stalled_ms,
+        has_backlog: wire.has_backlog,
+        peers: wire.peers.iter().map(|wire| (wire.id, peer(wire))).collect(),
+        removed_running: wire.removed_running.clone(),
+    }
+}
+
+impl From<Finding> for v1::Finding {
+    fn from(finding: Finding) -> v1::Finding {
+        let severity = match finding.severity {
+            Severity::Critical => v1::Severity::Critical,
+            Severity::Warning => v1::Severity::Warning,
+            Severity::Note => v1::Severity::Note,
+        };
+        v1::Finding {
+            severity: severity.into(),
+            cause: finding.cause.name().into(),
+            member_id: finding.member,
+            what: finding.what,
+            remedy: finding.remedy,
+        }
+    }
+}
+
+impl From<MemberState> for v1::MemberState {
+    fn from(state: MemberState) -> v1::MemberState {
+        match state {
+            MemberState::Up => v1::MemberState::Up,
+            MemberState::Impaired => v1::MemberState::Impaired,
+            MemberState::Stale => v1::MemberState::Stale,
+            MemberState::Unreachable => v1::MemberState::Unreachable,
+            MemberState::Removed => v1::MemberState::Removed,
+        }
+    }
+}
