@@ -2,12 +2,12 @@
 //!
 //! A report is protobuf, so that later releases can extend it. The coordinator's monitor fills and evaluates reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use openraft::async_runtime::watch::WatchReceiver;
 use prost::Message;
 use quorate_core::id::MemberId;
@@ -15,7 +15,7 @@ use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1::StatusResponse;
 
 use super::peers::{MALFORMED, MemberStatus, PeerError, PeerRequest, PeerResponse};
-use super::{Inner, Replica};
+use super::{Inner, Replica, STATUS_PATIENCE};
 
 /// Produces this member's health report.
 pub trait HealthReporter: Send + Sync {
@@ -98,6 +98,15 @@ impl Replica {
             Err(error) if !is_unsupported(&error) => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Returns the other members that do not respond to a small request now.
+    pub async fn unreachable_members(&self) -> BTreeSet<u64> {
+        let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
+        let failures = others.map(|member| async move {
+            self.echo(member.id, 0, STATUS_PATIENCE).await.is_err().then_some(member.id.0)
+        });
+        join_all(failures).await.into_iter().flatten().collect()
     }
 
     /// Returns the progress of replication, if Raft has this member as its leader.

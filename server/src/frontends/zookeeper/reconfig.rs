@@ -83,8 +83,7 @@ async fn carry_out(
             return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
         }
     }
-    let failed = replica.ask_peers().await.into_iter().filter(|(_, status)| status.is_none());
-    let unreachable: BTreeSet<u64> = failed.map(|(member, _)| member.0).collect();
+    let unreachable = replica.unreachable_members().await;
     check_result(members, &joining, &leaving, &unreachable)?;
     for (id, server) in &joining {
         let known = members.iter().find(|member| member.id.0 == *id);
