@@ -14,7 +14,9 @@ use tokio::time::{sleep, timeout};
 use super::Coordinator;
 use crate::replica::MemberRules;
 
-/// How often the leader of a new cluster looks whether its members have met.
+/// Every member of a cluster with its own id supports this version, because release 0.1.0 cannot join such a cluster.
+const OWN_ID_SINCE: Rules = Rules(2);
+/// The retry interval of a new cluster's first upgrade.
 const LOOK: Duration = Duration::from_millis(250);
 /// How long a change of roles waits for that.
 const RAISED: Duration = Duration::from_secs(5);
@@ -60,17 +62,21 @@ impl Coordinator {
 
     /// Raises the rules of a new cluster as far as all its members can follow, while this member leads.
     pub async fn run_first_upgrade(self) {
+        self.while_leader(Coordinator::upgrade_new_cluster).await;
+    }
+
+    /// Does not wait for unreachable members: starts are recorded only after this upgrade, and until then an old copy
+    /// of a data directory cannot be detected.
+    async fn upgrade_new_cluster(self) {
         while self.is_unraised() {
-            sleep(LOOK).await;
-            let Some(leader) = self.as_leader() else { continue };
             let members = self.shared.replica.rules_of_members().await;
-            // One that does not answer counts as none: nothing is known of it.
-            let common = members.iter().map(|member| member.newest).min().flatten();
+            let common = members.iter().map(|member| member.newest.unwrap_or(OWN_ID_SINCE)).min();
             if let Some(common) = common.filter(|common| *common > Rules::FIRST)
-                && let Err(error) = leader.raise(common).await
+                && let Err(error) = self.raise(common).await
             {
                 tracing::debug!(%error, "the new cluster's rules could not be raised; trying again");
             }
+            sleep(LOOK).await;
         }
     }
 
@@ -86,7 +92,7 @@ impl Coordinator {
         timeout(RAISED, raised).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
-                "a new cluster takes roles and links once all its members answer",
+                "a new cluster takes roles and links once it has elected its first leader",
             )
         })?;
         match self.shared.local.with_state(|state| state.rules().knows_roles()) {
