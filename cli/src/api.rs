@@ -1,20 +1,17 @@
 //! Sends single calls to any member that answers, without a session.
 //!
-//! - The first call tries all endpoints at once. The first member that answers is used until it fails.
-//! - A read, or a write with a request id, is sent again to another member until the timeout. Any other write
-//!   is repeated only if the refusal says that nothing happened. See [`Call`].
-//! - During a rolling upgrade members of the older release do not know every call: the others are asked, too.
+//! The SDK's [`Failover`] chooses the member and retries. This adds credentials, compression and exit codes.
 
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use futures_util::future::select_ok;
+use quorate::ClientBuilder;
+pub use quorate::failover::Retry as Call;
+use quorate::failover::{CallError, Connection, Failover, Timeouts, Unreachable, classify};
 use quorate::tls::{TlsFiles, explain};
-use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::request::Consistency;
-use quorate_proto::convert::error_from_status;
 use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
 use quorate_proto::rpc::client::Client;
 use quorate_proto::v1;
@@ -32,7 +29,7 @@ use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Status};
+use tonic::{Request, Status, Streaming};
 
 use crate::arguments::{ConsistencyArgument, DEFAULT_ENDPOINTS, GlobalArguments};
 use crate::failure::{Failure, Outcome};
@@ -41,45 +38,19 @@ use crate::values::AuthArgument;
 
 /// No answer is larger: a list is streamed, and data has a limit.
 const MESSAGE_BYTES_MAX: usize = 128 << 20;
-/// Reaching a member takes no longer than this if it is alive.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// A silent connection is probed this often, and given up if the probe is not answered in as long.
-const PROBE: Duration = Duration::from_secs(10);
-/// Between two tries.
-const PAUSE_FIRST: Duration = Duration::from_millis(50);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
-
-/// What to do with a call whose outcome is unknown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Call {
-    /// Nothing can have happened.
-    Read,
-    /// A write that may be sent again, under its request id.
-    NamedWrite,
-    /// A write that may not, unless the cluster says that nothing happened.
-    Write,
-    /// A write of many steps: even then some of them may be done.
-    LongWrite,
-}
 
 /// See the file's comment.
 #[derive(Debug)]
 pub struct Api {
-    endpoints: Vec<Endpoint>,
+    failover: Failover,
     tls: Option<TlsFiles>,
     names: Vec<String>,
-    timeout: Duration,
-    /// How long a member may be silent before another is asked; by default half of the timeout.
-    silence_max: Option<Duration>,
+    timeouts: Timeouts,
     credentials: Vec<v1::Credential>,
     consistency: ConsistencyArgument,
     wire: Wire,
     /// The newest transaction that any answer showed.
     seen: Zxid,
-    /// The member in use: its place among the endpoints.
-    connected: Option<(usize, Channel)>,
-    /// Those that disappointed last: the others come first.
-    avoided: Vec<usize>,
     /// The cluster's time, and when it was asked for.
     time: Option<(i64, Instant)>,
 }
@@ -129,39 +100,6 @@ impl Wire {
     }
 }
 
-/// The attempts of one call.
-struct Attempts<'a> {
-    call: Call,
-    subject: &'a str,
-    deadline: Instant,
-    /// When the attempt under way began.
-    began: Instant,
-    /// When it is given up.
-    until: Instant,
-    /// The member that is asked: its place among the endpoints.
-    member: usize,
-    pause: Duration,
-    /// An earlier attempt may have been done, whatever a later one says of itself.
-    may_be_done: bool,
-}
-
-impl<'a> Attempts<'a> {
-    fn new(call: Call, subject: &'a str, timeout: Duration) -> Attempts<'a> {
-        let began = Instant::now();
-        let deadline = began + timeout;
-        Attempts {
-            call,
-            subject,
-            deadline,
-            began,
-            until: deadline,
-            member: 0,
-            pause: PAUSE_FIRST,
-            may_be_done: false,
-        }
-    }
-}
-
 impl Api {
     pub fn new(global: &GlobalArguments) -> Outcome<Api> {
         let names: Vec<&str> =
@@ -171,20 +109,20 @@ impl Api {
         }
         let is_encrypted = names.iter().any(|name| name.starts_with("https://"));
         let tls = global.tls.files().or_else(|| is_encrypted.then(TlsFiles::new));
-        let endpoints = names.iter().map(|name| endpoint(name, tls.as_ref()));
-        let endpoints = endpoints.collect::<Outcome<Vec<Endpoint>>>()?;
+        for name in &names {
+            endpoint(name, tls.as_ref())?;
+        }
+        let names: Vec<String> = names.into_iter().map(Into::into).collect();
+        let failover = builder(&names, tls.as_ref()).failover();
         Ok(Api {
-            endpoints,
+            failover: failover.map_err(|error| Failure::from_client(&error, ""))?,
             tls,
-            names: names.into_iter().map(Into::into).collect(),
-            timeout: global.timeout,
-            silence_max: None,
+            names,
+            timeouts: Timeouts::new(global.timeout),
             credentials: global.auth.iter().map(credential).collect(),
             consistency: global.consistency,
             wire: Wire::of(global),
             seen: Zxid(0),
-            connected: None,
-            avoided: Vec::new(),
             time: None,
         })
     }
@@ -199,20 +137,68 @@ impl Api {
         endpoint(address, self.tls.as_ref())
     }
 
+    /// Returns the SDK's options for these endpoints.
+    pub fn builder(&self) -> ClientBuilder {
+        builder(&self.names, self.tls.as_ref())
+    }
+
     /// Later calls may take at least this long: the cluster itself waits for something.
-    pub fn allow(&mut self, patience: Duration) {
-        self.timeout = self.timeout.max(patience);
+    pub fn allow(&mut self, timeout: Duration) {
+        if timeout > self.timeouts.total {
+            self.timeouts = Timeouts { total: timeout, attempt: timeout / 2 };
+        }
     }
 
-    /// Limits how long later calls wait for a member before they ask another, because a lease must not end
-    /// meanwhile.
-    pub fn hurry(&mut self, silence_max: Duration) {
-        self.silence_max = Some(silence_max);
-    }
-
-    /// Fails if no member can be reached.
+    /// Fails if no member can be reached within the timeout.
     pub async fn reach(&mut self) -> Outcome {
-        self.channel(Instant::now() + self.timeout).await.map(|_| ())
+        let connection = self.failover.connection(self.timeouts.total).await;
+        connection.map(drop).map_err(|error| self.unreachable(error))
+    }
+
+    /// Returns a member that has just confirmed a quorum, and its last transaction.
+    pub async fn current_member(&mut self) -> Outcome<(Connection, Zxid)> {
+        self.call_member(Call::Read, "", async |member| member.sync().await.map(|zxid| (member, zxid))).await
+    }
+
+    /// Returns all members that respond, with or without a quorum.
+    pub async fn all_members(&self) -> Vec<Connection> {
+        self.failover.connect_all().await
+    }
+
+    /// Makes later calls prefer other members, because a stream from this one has failed.
+    pub fn abandon(&mut self, member: &Connection) {
+        self.failover.abandon(member);
+    }
+
+    /// Returns the operators' service of one member.
+    pub fn operators(&self, member: &Connection) -> Operators {
+        self.wire.client(ClusterClient::with_interceptor(member.channel(), self.authorization()))
+    }
+
+    /// Opens a stream of the tree's service, and returns its member too.
+    pub async fn watch(
+        &mut self,
+        request: &v1::WatchRequest,
+    ) -> Outcome<(Connection, Streaming<v1::WatchResponse>)> {
+        let wire = self.wire;
+        self.call_member(Call::Read, &request.path, async |member| {
+            let stream = wire.client(ZnodesClient::new(member.channel())).watch(request.clone()).await?;
+            Ok((member, stream.into_inner()))
+        })
+        .await
+    }
+
+    /// Opens a stream of the registry's service, and returns its member too.
+    pub async fn watch_service(
+        &mut self,
+        request: &v1::WatchServiceRequest,
+    ) -> Outcome<(Connection, Streaming<v1::WatchServiceResponse>)> {
+        let wire = self.wire;
+        self.call_member(Call::Read, "", async |member| {
+            let mut client = wire.client(RegistryClient::new(member.channel()));
+            Ok((member, client.watch_service(request.clone()).await?.into_inner()))
+        })
+        .await
     }
 
     /// Later calls prove this identity too.
@@ -345,130 +331,31 @@ impl Api {
         self.call(Call::Read, "", async |channel| ask(&mut wire.client(RingClient::new(channel))).await).await
     }
 
-    /// Calls until there is an answer, or until trying again is no use. The little that depends on the answer's
-    /// type is here; [`begin`](Api::begin) and [`fail`](Api::fail) are compiled once for all calls.
     async fn call<T>(
         &mut self,
         call: Call,
         subject: &str,
-        mut ask: impl AsyncFnMut(Channel) -> Result<T, Status>,
+        mut send: impl AsyncFnMut(Channel) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let mut attempts = Attempts::new(call, subject, self.timeout);
-        loop {
-            let channel = self.begin(&mut attempts).await?;
-            let status = match tokio::time::timeout_at(attempts.until, ask(channel)).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(status)) => Some(status),
-                Err(_) => None,
-            };
-            self.fail(&mut attempts, status).await?;
-        }
+        self.call_member(call, subject, async |member| send(member.channel()).await).await
     }
 
-    /// Finds a member for the next attempt, and sets its time.
-    async fn begin(&mut self, attempts: &mut Attempts<'_>) -> Outcome<Channel> {
-        let (member, channel) = match self.channel(attempts.deadline).await {
-            Err(_) if attempts.may_be_done => {
-                let error = Error::new(ErrorKind::OutcomeUnknown, "no member answers any more");
-                return Err(Failure::refused(&error, attempts.subject));
-            }
-            other => other?,
-        };
-        attempts.member = member;
-        attempts.began = Instant::now();
-        // A member that is silent for half of the time gets no second half, if another may be asked.
-        let silence_max = self.silence_max.unwrap_or(self.timeout / 2);
-        attempts.until = match attempts.call {
-            Call::Read | Call::NamedWrite if self.endpoints.len() > 1 => {
-                attempts.deadline.min(Instant::now() + silence_max)
-            }
-            _ => attempts.deadline,
-        };
-        Ok(channel)
+    async fn call_member<T>(
+        &mut self,
+        call: Call,
+        subject: &str,
+        send: impl AsyncFnMut(Connection) -> Result<T, Status>,
+    ) -> Outcome<T> {
+        self.failover.call(call, self.timeouts, send).await.map_err(|error| match error {
+            CallError::Unreachable(error) => self.unreachable(error),
+            CallError::Failed(error) => Failure::refused(&error, subject),
+        })
     }
 
-    /// Waits before the next attempt, or fails if there is to be none. `status`: `None` if there was no answer.
-    async fn fail(&mut self, attempts: &mut Attempts<'_>, status: Option<Status>) -> Outcome {
-        let call = attempts.call;
-        // A certificate that was not taken, or is missing, will not be taken by another try.
-        if let Some(why) = status.as_ref().and_then(|status| explain(status)) {
-            return Err(Failure::refused(&Error::new(ErrorKind::AuthFailed, why), ""));
-        }
-        let error = match status {
-            Some(status) => error_from_status(&status),
-            None => Error::new(ErrorKind::OutcomeUnknown, format!("no answer within {:?}", self.timeout)),
-        };
-        if error.kind == ErrorKind::Unimplemented && self.may_another_know(attempts.member) {
-            return Ok(());
-        }
-        let is_lost = error.kind == ErrorKind::OutcomeUnknown;
-        attempts.may_be_done |= is_lost && call != Call::Read;
-        let may_repeat = match call {
-            Call::Read | Call::NamedWrite => error.kind.is_retryable() || is_lost,
-            Call::Write => error.kind.is_retryable(),
-            Call::LongWrite => false,
-        };
-        if may_repeat || is_lost {
-            self.connected = None;
-            self.avoided = vec![attempts.member];
-        }
-        // One more that takes as long would have no answer in time, and this refusal says why.
-        let next = Instant::now() + attempts.pause + attempts.began.elapsed();
-        if !may_repeat || next >= attempts.deadline {
-            let kind = match error.kind {
-                ErrorKind::OutcomeUnknown if call == Call::Read => ErrorKind::Unavailable,
-                kind if attempts.may_be_done && kind.is_retryable() => ErrorKind::OutcomeUnknown,
-                kind => kind,
-            };
-            return Err(Failure::refused(&Error { kind, ..error }, attempts.subject));
-        }
-        tokio::time::sleep(attempts.pause).await;
-        attempts.pause = (attempts.pause * 2).min(PAUSE_MAX);
-        Ok(())
-    }
-
-    /// Leaves a member that does not know a call, unless it is the last one.
-    fn may_another_know(&mut self, index: usize) -> bool {
-        if self.avoided.contains(&index) || self.avoided.len() + 1 >= self.endpoints.len() {
-            return false;
-        }
-        self.avoided.push(index);
-        self.connected = None;
-        true
-    }
-
-    /// A channel to the member in use, or else to the first that answers.
-    async fn channel(&mut self, deadline: Instant) -> Outcome<(usize, Channel)> {
-        if let Some((index, channel)) = &self.connected {
-            return Ok((*index, channel.clone()));
-        }
-        let others: Vec<usize> =
-            (0..self.endpoints.len()).filter(|index| !self.avoided.contains(index)).collect();
-        let mut connected = self.race(&others, deadline).await;
-        if connected.is_err() && !self.avoided.is_empty() {
-            connected = self.race(&self.avoided, deadline).await;
-        }
-        let connected = connected?;
-        self.connected = Some(connected.clone());
-        Ok(connected)
-    }
-
-    async fn race(&self, candidates: &[usize], deadline: Instant) -> Outcome<(usize, Channel)> {
-        if candidates.is_empty() {
-            return Err(self.nobody_answers());
-        }
-        let tries = candidates.iter().map(|index| {
-            let endpoint = &self.endpoints[*index];
-            Box::pin(async move { endpoint.connect().await.map(|channel| (*index, channel)) })
-        });
-        let until = deadline.min(Instant::now() + CONNECT_MAX);
-        match tokio::time::timeout_at(until, select_ok(tries)).await {
-            Ok(Ok((connected, _))) => Ok(connected),
-            Ok(Err(error)) => Err(match explain(&error) {
-                Some(why) => self.nobody_answers().with_hint(why),
-                None => self.nobody_answers(),
-            }),
-            Err(_) => Err(self.nobody_answers()),
+    fn unreachable(&self, error: Unreachable) -> Failure {
+        match error.tls {
+            Some(reason) => self.nobody_answers().with_hint(reason),
+            None => self.nobody_answers(),
         }
     }
 
@@ -484,6 +371,23 @@ impl Api {
                 "are these the members' client addresses (--endpoints, QUORATE_ENDPOINTS), and do they run?",
             )
         }
+    }
+}
+
+/// Returns the failure of a stream. A broken connection is "unavailable": a stream has no outcome to be unknown.
+pub fn stream_failure(status: &Status, subject: &str) -> Failure {
+    let mut error = classify(status);
+    if error.kind == quorate::ErrorKind::OutcomeUnknown {
+        error.kind = quorate::ErrorKind::Unavailable;
+    }
+    Failure::refused(&error, subject)
+}
+
+fn builder(names: &[String], tls: Option<&TlsFiles>) -> ClientBuilder {
+    let builder = quorate::Client::builder().endpoints(names);
+    match tls {
+        Some(files) => builder.tls_files(files.clone()),
+        None => builder,
     }
 }
 
@@ -508,12 +412,7 @@ fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
         };
         endpoint = endpoint.tls_config(config).map_err(told)?;
     }
-    Ok(endpoint
-        .connect_timeout(CONNECT_MAX)
-        .tcp_nodelay(true)
-        .http2_keep_alive_interval(PROBE)
-        .keep_alive_timeout(PROBE)
-        .keep_alive_while_idle(true))
+    Ok(endpoint.tcp_nodelay(true))
 }
 
 fn credential(auth: &AuthArgument) -> v1::Credential {
@@ -522,65 +421,7 @@ fn credential(auth: &AuthArgument) -> v1::Credential {
 
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
-
     use super::*;
-    use crate::arguments::Arguments;
-
-    /// Answers a call over HTTP/2 with a stream, and is never heard of again.
-    async fn answer_and_vanish(listener: TcpListener) -> tokio::net::TcpStream {
-        let (mut peer, _) = listener.accept().await.expect("connected");
-        let mut heard = Vec::new();
-        while !heard.windows(6).any(|part| part == b"orders") {
-            assert_ne!(peer.read_buf(&mut heard).await.expect("it calls"), 0);
-        }
-        let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-        // :status 200 and content-type, on the first stream.
-        let headers = [0, 0, 19, 1, 4, 0, 0, 0, 1, 0x88, 0x5f, 16];
-        let answer = [&settings[..], &headers[..], b"application/grpc"].concat();
-        peer.write_all(&answer).await.expect("written");
-        peer
-    }
-
-    #[tokio::test]
-    async fn a_stream_ends_when_its_member_has_vanished() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let name = listener.local_addr().expect("bound").to_string();
-        let peer = tokio::spawn(answer_and_vanish(listener));
-        let channel = endpoint(&name, None).expect("valid").connect().await.expect("connected");
-        let request = v1::WatchServiceRequest { service: "orders".into(), ..Default::default() };
-        let answer = RegistryClient::new(channel).watch_service(request).await;
-        let mut stream = answer.expect("answered").into_inner();
-        let _peer = peer.await.expect("no panic");
-        tokio::time::pause();
-        let ended = tokio::time::timeout(PROBE * 3, stream.message()).await.expect("noticed in time");
-        let error = error_from_status(&ended.expect_err("it has vanished"));
-        assert_eq!(error.kind, ErrorKind::OutcomeUnknown, "{error:?}");
-    }
-
-    #[tokio::test]
-    async fn a_call_that_a_member_does_not_know_goes_to_each_of_the_others_once() {
-        let (mut members, mut names) = (Vec::new(), Vec::new());
-        for _ in 0..3 {
-            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-            names.push(listener.local_addr().expect("bound").to_string());
-            members.push(listener);
-        }
-        let line = ["quorate", "--endpoints", &names.join(","), "cluster", "status"];
-        let global = Arguments::parse_from(line).global;
-        for (knowing, is_answered) in [(1, true), (3, true), (4, false)] {
-            let mut asked = 0;
-            let mut api = Api::new(&global).expect("valid");
-            let answer = api.call(Call::Write, "", async |_| {
-                asked += 1;
-                if asked == knowing { Ok(()) } else { Err(Status::unimplemented("")) }
-            });
-            assert_eq!(answer.await.is_ok(), is_answered, "the member asked as number {knowing} knows it");
-            assert_eq!(asked, knowing.min(3));
-        }
-    }
 
     #[test]
     fn endpoints_need_a_port() {

@@ -1,6 +1,7 @@
 //! Runs a command while a lock or a leadership is held, and ends it if that is lost.
 //!
-//! [`Job`] passes signals to the command's whole process group and lends it the terminal.
+//! [`Job`] passes signals to the command's whole process group and lends it the terminal. [`Fence`] ends it before
+//! the session can expire.
 
 use std::future::Future;
 use std::process::ExitStatus;
@@ -10,16 +11,17 @@ use tokio::process::{Child, Command};
 
 use crate::arguments::Format;
 use crate::failure::{Failure, Outcome, UNAVAILABLE};
+use crate::fence::{Fence, GRACE};
 use crate::job::{Job, Signals};
 use crate::output::Output;
 
-/// Between asking a command to end and ending it.
-const GRACE: Duration = Duration::from_secs(5);
+/// How long processes may take to disappear after SIGKILL.
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to check whether the processes that the command has started have ended too.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Runs `command` with `environment` until it ends, or until `lost` says why it must not go on.
+/// Runs `command` with `environment` until it ends, until `lost` says why it must not go on, or until `fence` is due.
 ///
 /// # Errors
 /// The command's own status, silently; exit code 5 if `lost` came first; 126 or 127 if it cannot be
@@ -29,7 +31,12 @@ pub async fn run(
     command: &[String],
     environment: &[(&str, String)],
     lost: impl Future<Output = String>,
+    mut fence: Option<Fence>,
 ) -> Outcome {
+    const UNCONFIRMED: &str = "the session is about to expire: no heartbeat was confirmed in time";
+    if fence.as_ref().is_some_and(Fence::is_due) {
+        return Err(Failure::unavailable(UNCONFIRMED));
+    }
     let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("no command to run"))?;
     let mut starting = Command::new(program);
     starting.args(arguments).kill_on_drop(true);
@@ -45,48 +52,69 @@ pub async fn run(
             return Err(Failure::Silent(if is_absent { 127 } else { 126 }));
         }
     };
+    if let (Some(fence), Some(group)) = (&mut fence, child.id()) {
+        fence.attach(group);
+    }
     let mut job = Job::of(&child).ok_or_else(|| Failure::other(format!("{program} has no process id")))?;
+    let mut was_asked_to_end = false;
     tokio::pin!(lost);
     let why = loop {
         tokio::select! {
             // What must not go on is stopped first.
             biased;
             why = &mut lost => break why,
+            () = due(&mut fence) => break UNCONFIRMED.into(),
             status = child.wait() => {
                 let status = status?;
                 job.ended(status);
+                // An interrupted script may leave its current step running, which must not outlast the lock.
+                if (was_asked_to_end || status.code().is_none()) && !job.is_gone() {
+                    end(&mut child, &job, &mut fence).await?;
+                }
+                if let Some(fence) = fence {
+                    fence.release();
+                }
                 return outcome(status);
             }
-            signal = signals.next() => job.hear(signal),
+            signal = signals.next() => {
+                was_asked_to_end |= signal.is_termination();
+                job.hear(signal);
+            }
         }
     };
     // Tell people before the command has ended, which can take long. JSON output is one document.
     if output.format == Format::Table {
         output.warn(&format!("{why}; ending {program}"));
     }
-    end(&mut child, &job).await?;
+    end(&mut child, &job, &mut fence).await?;
+    if let Some(fence) = fence {
+        fence.release();
+    }
     match output.format {
         Format::Table => Err(Failure::Silent(UNAVAILABLE)),
         Format::Json => Err(Failure::unavailable(format!("{why}; {program} was ended"))),
     }
 }
 
+async fn due(fence: &mut Option<Fence>) {
+    match fence {
+        Some(fence) => fence.due().await,
+        None => std::future::pending().await,
+    }
+}
+
 /// Ends the command and what it has started, whichever of them ends first.
-async fn end(child: &mut Child, job: &Job) -> Outcome {
+async fn end(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome {
     job.terminate();
-    let ended = async {
-        child.wait().await?;
-        while !job.is_gone() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-        Ok(())
-    };
-    if let Ok(ended) = tokio::time::timeout(GRACE, ended).await {
+    let grace = fence.as_mut().map_or(GRACE, Fence::terminated);
+    if let Ok(ended) = tokio::time::timeout(grace, wait_for_group(child, job)).await {
         return ended;
     }
     job.kill();
     // Where there are no groups this is what ends it; elsewhere it may have ended already.
     let _ = child.start_kill();
+    // A process that is never reaped stays in the group, so this may time out although all have ended.
+    let _ = tokio::time::timeout(KILL_TIMEOUT, wait_for_group(child, job)).await;
     match tokio::time::timeout(GRACE, child.wait()).await {
         Ok(ended) => ended.map(|_| ()).map_err(Failure::from),
         // Another user's, perhaps.
@@ -94,6 +122,14 @@ async fn end(child: &mut Child, job: &Job) -> Outcome {
             Err(Failure::unavailable("the lock or leadership is lost, and the command could not be ended"))
         }
     }
+}
+
+async fn wait_for_group(child: &mut Child, job: &Job) -> Outcome {
+    child.wait().await?;
+    while !job.is_gone() {
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+    Ok(())
 }
 
 fn outcome(status: ExitStatus) -> Outcome {
@@ -137,7 +173,7 @@ mod tests {
     }
 
     async fn run_shell(script: &str, environment: &[(&str, String)]) -> Outcome {
-        run(&Output::new(Format::Table), &shell(script), environment, std::future::pending()).await
+        run(&Output::new(Format::Table), &shell(script), environment, std::future::pending(), None).await
     }
 
     #[tokio::test]
@@ -152,7 +188,7 @@ mod tests {
     #[tokio::test]
     async fn an_absent_command_is_127() {
         let command = ["/no/such/command".to_string()];
-        let failure = run(&Output::new(Format::Table), &command, &[], std::future::pending()).await;
+        let failure = run(&Output::new(Format::Table), &command, &[], std::future::pending(), None).await;
         assert_eq!(failure.expect_err("absent").exit_code(), 127);
     }
 
@@ -165,7 +201,8 @@ mod tests {
             tokio::time::sleep(Duration::from_millis(300)).await;
             "the lock is lost".to_string()
         };
-        let failure = run(&Output::new(Format::Table), &shell(&script), &[], lost).await.expect_err("lost");
+        let failure =
+            run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
         assert!(mark.exists(), "the command was asked before it was ended");
     }
@@ -197,7 +234,8 @@ mod tests {
         let script = format!("sh -c \"{}\" & wait", worker.replace('$', "\\$"));
         let begun = std::time::Instant::now();
         let lost = lost_after(&id);
-        let failure = run(&Output::new(Format::Table), &shell(&script), &[], lost).await.expect_err("lost");
+        let failure =
+            run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
         assert!(begun.elapsed() >= GRACE, "it was given time");
         // The kernel needs a moment for it.
@@ -264,7 +302,8 @@ mod tests {
         let script = "touch ready; read line; test \"$line\" = typed || exit 3
             sh -c 'echo $$ > id; exec sleep 600'; touch went-on";
         let lost = lost_after(Path::new("id"));
-        let failure = run(&Output::new(Format::Table), &shell(script), &[], lost).await.expect_err("lost");
+        let failure =
+            run(&Output::new(Format::Table), &shell(script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
         assert!(!runs(Path::new("id")), "the step under way has ended");
         assert!(!Path::new("went-on").exists(), "no step came after it");

@@ -1,8 +1,8 @@
 //! What every command gets: the connection to the cluster, the output, and a session, opened on first use.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use quorate::Client;
+use quorate::{Client, ClientBuilder};
 
 use crate::api::Api;
 use crate::arguments::{GlobalArguments, TlsArguments};
@@ -64,26 +64,25 @@ impl Context {
         if let Some(client) = self.session.as_ref().filter(|client| !client.state().borrow().is_over()) {
             return Ok(client.clone());
         }
-        let client = self.open_session(None).await?;
+        let client = self.open_session(|builder| builder).await?;
         self.session = Some(client.clone());
         Ok(client)
     }
 
     /// A session of one's own.
-    pub async fn open_session(&mut self, session_timeout: Option<Duration>) -> Outcome<Client> {
-        // If no member answers at all, report it now and not after the timeout.
-        self.api.reach().await?;
-        let mut builder = Client::builder().endpoints(self.api.names()).connect_timeout(self.global.timeout);
-        if let Some(timeout) = session_timeout {
-            builder = builder.session_timeout(timeout);
-        }
+    pub async fn open_session(
+        &mut self,
+        configure: impl FnOnce(ClientBuilder) -> ClientBuilder,
+    ) -> Outcome<Client> {
+        // This has the better message if no member responds at all.
+        let started = Instant::now();
+        self.another()?.api.reach().await?;
+        let time_left = self.global.timeout.saturating_sub(started.elapsed()).max(self.global.timeout / 4);
+        let mut builder = configure(self.api.builder().connect_timeout(time_left));
         if self.global.zstd {
             builder = builder.zstd();
         } else if self.global.gzip {
             builder = builder.gzip();
-        }
-        if let Some(files) = self.global.tls.files() {
-            builder = builder.tls_files(files);
         }
         for auth in &self.global.auth {
             builder = builder.auth(&auth.scheme, auth.credential.clone());

@@ -38,6 +38,13 @@ mod of_this_system {
         Child,
     }
 
+    impl Signal {
+        /// Returns whether the signal asks a process to end.
+        pub fn is_termination(self) -> bool {
+            matches!(self, Signal::Hangup | Signal::Interrupt | Signal::Terminate)
+        }
+    }
+
     /// Those that others send to us.
     pub struct Signals {
         hangup: Option<unix::Signal>,
@@ -305,6 +312,12 @@ mod of_this_system {
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub enum Signal {
         Interrupt,
+    }
+
+    impl Signal {
+        pub fn is_termination(self) -> bool {
+            true
+        }
     }
 
     pub struct Signals;

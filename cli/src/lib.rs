@@ -11,11 +11,14 @@ mod clusters;
 mod commands;
 mod context;
 mod failure;
+mod fence;
 mod job;
+mod outage;
 mod output;
 pub mod parsers;
 mod partial_file;
 mod snapshot_file;
+mod supervisor;
 mod transaction_file;
 mod values;
 mod words;
@@ -32,6 +35,10 @@ use failure::Failure;
 
 /// Runs the command line that this process was given.
 pub fn run() -> ExitCode {
+    if std::env::args_os().nth(1).is_some_and(|argument| argument == supervisor::ARGUMENT) {
+        supervisor::run();
+        return ExitCode::SUCCESS;
+    }
     let given = Arguments::command().try_get_matches_from(with_theirs(std::env::args_os()));
     let given = given.unwrap_or_else(|error| refuse(&error));
     let mut arguments = Arguments::from_arg_matches(&given).unwrap_or_else(|error| refuse(&error));

@@ -263,6 +263,12 @@ impl Client {
         self.handle.state()
     }
 
+    /// Returns the earliest time at which the cluster can expire the session, and its changes. Each confirmed
+    /// heartbeat moves it. Work that needs a lock must have ended by then.
+    pub fn deadline(&self) -> watch::Receiver<std::time::Instant> {
+        self.handle.deadline()
+    }
+
     /// Waits until the session is over, and returns the reason.
     ///
     /// # Cancel safety

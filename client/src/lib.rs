@@ -24,6 +24,7 @@
 //! - [`watch`]: streams of events; [`SessionState`]: whether the session is connected, suspended or over;
 //! - [`registry`]: services and their instances; [`ring`]: owners of keys;
 //! - [`balance`]: channels to a service, by its name;
+//! - [`failover`]: calls without a session that move to another member when one fails;
 //! - [`tls`]: encrypted connections;
 //! - [`recipes`]: locks, elections, barriers, queues and caches;
 //! - [`proto`]: the generated gRPC clients, for calls without a session.
@@ -42,6 +43,7 @@ mod chroot;
 mod client;
 mod connector;
 mod error;
+pub mod failover;
 mod options;
 mod pending;
 pub mod recipes;

@@ -10,6 +10,7 @@ use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::connector::Connector;
 use crate::error::{Error, Result};
+use crate::failover::Failover;
 use crate::session;
 use crate::tls::Tls;
 
@@ -40,6 +41,7 @@ pub struct ClientBuilder {
     chroot: String,
     options: Options,
     tls: Tls,
+    keep_alive_timeout: Duration,
     compression: Option<CompressionEncoding>,
 }
 
@@ -48,6 +50,7 @@ pub struct ClientBuilder {
 pub(crate) struct Options {
     pub(crate) session_timeout: Duration,
     pub(crate) connect_timeout: Duration,
+    pub(crate) heartbeat_interval: Duration,
     pub(crate) outstanding_max: usize,
     pub(crate) credentials: Vec<(String, Bytes)>,
     pub(crate) consistency: Consistency,
@@ -61,11 +64,13 @@ impl Default for ClientBuilder {
             options: Options {
                 session_timeout: Duration::from_secs(10),
                 connect_timeout: Duration::from_secs(15),
+                heartbeat_interval: Duration::MAX,
                 outstanding_max: 65_536,
                 credentials: Vec::new(),
                 consistency: Consistency::Linearizable,
             },
             tls: Tls::default(),
+            keep_alive_timeout: Duration::from_millis(3500),
             compression: None,
         }
     }
@@ -93,6 +98,20 @@ impl ClientBuilder {
     /// Sets how long [`ClientBuilder::connect`] keeps trying: 15 s by default, a year at most.
     pub fn connect_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.options.connect_timeout = timeout.min(CONNECT_MAX);
+        self
+    }
+
+    /// Sets how long a connection may receive nothing before its member counts as dead: 3.5 s by default, from
+    /// 1 s to an hour. The client pings an idle connection, and allows extra time for data that it is uploading.
+    pub fn keep_alive_timeout(mut self, timeout: Duration) -> ClientBuilder {
+        self.keep_alive_timeout = timeout.clamp(Duration::from_secs(1), Duration::from_secs(3600));
+        self
+    }
+
+    /// Sends heartbeats more often than every third of the session timeout, which keeps [`Client::deadline`]
+    /// further ahead. 100 ms at least.
+    pub fn heartbeat_interval(mut self, interval: Duration) -> ClientBuilder {
+        self.options.heartbeat_interval = interval.max(Duration::from_millis(100));
         self
     }
 
@@ -159,14 +178,15 @@ impl ClientBuilder {
     /// A session that was already opened ends by its timeout.
     pub async fn connect(self) -> Result<Client> {
         let chroot = Chroot::new(&self.chroot)?;
-        let connector = self.connector()?;
+        let connector = Connector::new(self.failover()?.shuffled(), self.compression);
         let consistency = self.options.consistency;
         let handle = session::open(self.options, connector).await?;
         Ok(Client::new(handle, chroot, consistency))
     }
 
     /// Opens a plain gRPC channel to the first member that answers, for the services without a session
-    /// ([`crate::proto`]): `ZnodesClient::new(builder.channel().await?)`.
+    /// ([`crate::proto`]): `ZnodesClient::new(builder.channel().await?)`. The channel stays with that member:
+    /// [`ClientBuilder::failover`] moves to another.
     ///
     /// # Errors
     /// [`Error::Connect`] if no member answers in time.
@@ -174,25 +194,17 @@ impl ClientBuilder {
     /// # Cancel safety
     /// Nothing is left behind.
     pub async fn channel(&self) -> Result<tonic::transport::Channel> {
-        let mut connector = self.connector()?;
-        let mut last = String::new();
-        let tries = async {
-            loop {
-                match connector.channel().await {
-                    Ok(channel) => return channel,
-                    Err(error) => {
-                        tracing::debug!(%error, "no channel");
-                        last = format!(": {error}");
-                    }
-                }
-                connector.pause().await;
-            }
-        };
-        let tried = tokio::time::timeout(self.options.connect_timeout, tries).await;
-        tried.map_err(|_| Error::Connect(format!("no member of {:?} answered{last}", self.endpoints)))
+        match self.failover()?.shuffled().connection(self.options.connect_timeout).await {
+            Ok(connection) => Ok(connection.channel()),
+            Err(error) => Err(Error::Connect(format!("no member of {:?} answered: {error}", self.endpoints))),
+        }
     }
 
-    fn connector(&self) -> Result<Connector> {
-        Connector::new(&self.endpoints, &self.tls, self.compression)
+    /// Returns a [`Failover`] for calls without a session. It prefers the endpoints in the order given.
+    ///
+    /// # Errors
+    /// [`Error::BadArguments`] for an invalid endpoint or certificate file.
+    pub fn failover(&self) -> Result<Failover> {
+        Failover::new(&self.endpoints, &self.tls, self.keep_alive_timeout)
     }
 }

@@ -168,21 +168,17 @@ async fn children(context: &mut Context, path: &str) -> Outcome<Vec<v1::Child>> 
         credentials: context.api.credentials(),
         ..Default::default()
     };
-    let answer = context.api.znodes(Call::Read, path, async |client| client.list(request.clone()).await);
-    let mut stream = match answer.await {
-        Ok(answer) => answer.into_inner(),
-        Err(Failure::Told { kind: "no_node", .. }) => return Ok(Vec::new()),
-        Err(failure) => return Err(failure),
-    };
-    let mut found = Vec::new();
-    loop {
-        match stream.message().await {
-            Ok(Some(part)) => found.extend(part.children),
-            Ok(None) => return Ok(found),
-            Err(status) => {
-                return Err(Failure::refused(&quorate_proto::convert::error_from_status(&status), path));
-            }
+    let listed = context.api.znodes(Call::Read, path, async |client| {
+        let mut parts = client.list(request.clone()).await?.into_inner();
+        let mut found = Vec::new();
+        while let Some(part) = parts.message().await? {
+            found.extend(part.children);
         }
+        Ok(found)
+    });
+    match listed.await {
+        Err(Failure::Told { kind: "no_node", .. }) => Ok(Vec::new()),
+        listed => listed,
     }
 }
 

@@ -3,16 +3,17 @@
 use clap::Args;
 use quorate::recipes::Election;
 
-use super::lock::{RunArguments, close};
+use super::lock::{RunArguments, close, contend};
 use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::fence::Fence;
 
 /// Run a command while this process leads.
 ///
 /// Waits until it is elected, then runs the command with the fencing token in QUORATE_FENCING_TOKEN. When
-/// the command ends, it resigns and exits with the command's code. If the leadership is lost, it ends the
-/// command (SIGTERM, SIGKILL 5 s later) and exits with 5.
+/// the command ends, it resigns and exits with the command's code. As with `lock`, the command's process
+/// group is ended before the leadership can pass on, and the exit code is then 5.
 #[derive(Args, Debug)]
 pub struct ElectArguments {
     /// The election's node. Created if it does not exist.
@@ -23,9 +24,10 @@ pub struct ElectArguments {
 
 pub async fn run(arguments: ElectArguments, context: &mut Context) -> Outcome {
     let ElectArguments { path, run } = arguments;
-    let client = context.open_session(Some(run.session_timeout)).await?;
-    let election = Election::new(&client, &path);
-    let campaign = child::unless_stopped(async { election.campaign(run.contender()).await }).await;
+    let mut client = run.open_session(context).await?;
+    let campaign =
+        async |client: &quorate::Client| Election::new(client, &path).campaign(run.contender()).await;
+    let campaign = child::unless_stopped(contend(context, &mut client, campaign)).await;
     let elected = campaign.and_then(|elected| elected.map_err(|error| Failure::from_client(&error, &path)));
     let leadership = match elected {
         Ok(leadership) => leadership,
@@ -37,7 +39,8 @@ pub async fn run(arguments: ElectArguments, context: &mut Context) -> Outcome {
     let environment =
         [("QUORATE_FENCING_TOKEN", leadership.token().to_string()), ("QUORATE_ELECTION_PATH", path.clone())];
     let lost = async { format!("the leadership of {path} is lost: {}", leadership.lost().await) };
-    let outcome = child::run(&context.output, &run.command, &environment, lost).await;
+    let fence = Fence::new(&client, &context.output);
+    let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;
     drop(leadership);
     close(context, client).await;
     outcome

@@ -3,19 +3,22 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate::Client;
 use quorate::recipes::Lock;
+use quorate::{Client, ErrorKind};
 
 use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::fence::{self, Fence};
+use crate::outage::Outage;
 use crate::values::parse_duration;
 
 /// Run a command while holding a lock.
 ///
 /// The command gets the fencing token in QUORATE_FENCING_TOKEN. A transaction with "guard lock PATH TOKEN"
-/// is refused once the lock is lost. If the lock is lost while the command runs, the command is ended
-/// (SIGTERM, SIGKILL 5 s later) and the exit code is 5. Otherwise the exit code is the command's.
+/// is refused once the lock is lost. If the cluster cannot be reached, the command's process group is ended
+/// before the lock can pass on (SIGTERM after 60% of the session timeout, then SIGKILL) and the exit code is 5.
+/// The same happens if the lock is lost or quorate is killed. Otherwise the exit code is the command's.
 #[derive(Args, Debug)]
 pub struct LockArguments {
     /// The lock's node. Created if it does not exist.
@@ -42,6 +45,11 @@ pub struct RunArguments {
 }
 
 impl RunArguments {
+    /// Opens the session that will hold the lock or the leadership.
+    pub async fn open_session(&self, context: &mut Context) -> Outcome<Client> {
+        context.open_session(|builder| fence::session_options(builder, self.session_timeout)).await
+    }
+
     /// What others see of this contender.
     pub fn contender(&self) -> String {
         self.data.clone().unwrap_or_else(|| {
@@ -53,14 +61,16 @@ impl RunArguments {
 
 pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
     let LockArguments { path, wait, run } = arguments;
-    let client = context.open_session(Some(run.session_timeout)).await?;
-    let lock = Lock::new(&client, &path).data(run.contender());
+    let mut client = run.open_session(context).await?;
+    let lock = |client: &Client| Lock::new(client, &path).data(run.contender());
     let failed = |error: quorate::Error| Failure::from_client(&error, &path);
     let acquired = child::unless_stopped(async {
         match wait {
-            Some(Duration::ZERO) => lock.try_acquire().await,
-            Some(wait) => lock.acquire_within(wait).await,
-            None => lock.acquire().await.map(Some),
+            Some(Duration::ZERO) => lock(&client).try_acquire().await,
+            Some(wait) => lock(&client).acquire_within(wait).await,
+            None => {
+                contend(context, &mut client, async |client| lock(client).acquire().await).await.map(Some)
+            }
         }
     });
     let guard = match acquired.await.and_then(|acquired| acquired.map_err(failed)) {
@@ -74,10 +84,36 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
     let environment =
         [("QUORATE_FENCING_TOKEN", guard.token().to_string()), ("QUORATE_LOCK_PATH", path.clone())];
     let lost = async { format!("the lock {path} is lost: {}", guard.lost().await) };
-    let outcome = child::run(&context.output, &run.command, &environment, lost).await;
+    let fence = Fence::new(&client, &context.output);
+    let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;
     drop(guard);
     close(context, client).await;
     outcome
+}
+
+/// Waits for `acquire`. If the session expires meanwhile, replaces `client` and joins the queue again.
+pub async fn contend<T>(
+    context: &Context,
+    client: &mut Client,
+    acquire: impl AsyncFn(&Client) -> quorate::Result<T>,
+) -> quorate::Result<T> {
+    let mut outage = Outage::default();
+    loop {
+        match acquire(client).await {
+            Err(error) if matches!(error.kind(), ErrorKind::SessionExpired | ErrorKind::OutcomeUnknown) => {
+                outage.begin(&context.output, &error);
+            }
+            acquired => return acquired,
+        }
+        *client = loop {
+            outage.pause().await;
+            match client.successor().await {
+                Err(error) if error.is_retryable() => {}
+                successor => break successor?,
+            }
+        };
+        outage.end(&context.output);
+    }
 }
 
 /// Closing the session gives up at once whatever it holds or waits for. If that cannot be told, its

@@ -3,26 +3,30 @@
 //! If the stream breaks, the command opens it again after the last event that it printed. If the cluster no
 //! longer remembers that far back, it prints "gap".
 
+use std::time::Duration;
+
 use clap::Args;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::request::WatchKind;
-use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use serde::Serialize;
-use tonic::Streaming;
 
-use crate::api::Call;
+use crate::api::stream_failure;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::outage::Outage;
 use crate::output::human::excerpt;
 use crate::output::json::{DataJson, StatJson};
 use crate::output::style::Style;
 
+/// A member reports its position every second. A stream without any progress for this long is stuck.
+const STALL_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// Print events as they happen, until Ctrl-C.
 ///
-/// The watch continues over lost connections without losing or repeating an event, or prints "gap".
+/// The watch continues over outages of any length without losing or repeating an event, or prints "gap".
 #[derive(Args, Debug)]
 pub struct WatchArguments {
     /// The node, which need not exist yet.
@@ -73,37 +77,37 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     // A gap and its start. It is printed once the new watch is registered, so that a reader who reads again
     // then misses nothing.
     let mut missed: Option<Option<Position>> = None;
-    'streams: loop {
-        let mut stream = match open(context, &path, kind, position).await {
-            Ok(stream) => stream,
-            Err(Failure::Told { kind: "watch_gap", .. }) if has_started => {
+    let mut outage = Outage::default();
+    loop {
+        let request = v1::WatchRequest {
+            path: path.clone(),
+            kind: v1::WatchKind::from(kind).into(),
+            since: position.map(Into::into),
+            with_value: true,
+            credentials: context.api.credentials(),
+        };
+        let (member, mut stream) = match context.api.watch(&request).await {
+            Ok(opened) => opened,
+            Err(failure) if has_started && failure.is(ErrorKind::WatchGap) => {
                 missed = Some(position.take());
+                continue;
+            }
+            Err(failure) if has_started && failure.is_unavailable() => {
+                outage.begin(&context.output, &failure);
+                outage.pause().await;
                 continue;
             }
             Err(failure) => return Err(failure),
         };
-        loop {
-            // A quiet stream still says how far it has come: one that says nothing is dead.
-            let Ok(news) = tokio::time::timeout(context.timeout(), stream.message()).await else {
-                continue 'streams;
+        let failure = loop {
+            let news = match member.unless_stalled(STALL_TIMEOUT, stream.message()).await {
+                Some(Ok(Some(v1::WatchResponse { news: Some(news) }))) => news,
+                Some(Ok(Some(v1::WatchResponse { news: None }))) => continue,
+                Some(Ok(None)) => break Failure::unavailable("the member has ended the stream"),
+                Some(Err(status)) => break stream_failure(&status, &path),
+                None => break Failure::unavailable("the member has stopped sending"),
             };
-            let news = match news {
-                Ok(Some(v1::WatchResponse { news: Some(news) })) => news,
-                Ok(Some(v1::WatchResponse { news: None })) => continue,
-                Ok(None) => continue 'streams,
-                Err(status) => {
-                    let error = error_from_status(&status);
-                    let is_broken = error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown;
-                    if is_broken {
-                        continue 'streams;
-                    }
-                    if error.kind == ErrorKind::WatchGap && has_started {
-                        missed = Some(position.take());
-                        continue 'streams;
-                    }
-                    return Err(Failure::refused(&error, &path));
-                }
-            };
+            outage.end(&context.output);
             match news {
                 News::Started(reached) => {
                     position = position.max(Some(reached.into()));
@@ -132,26 +136,17 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                     }
                 }
             }
+        };
+        if has_started && failure.is(ErrorKind::WatchGap) {
+            missed = Some(position.take());
+        } else if failure.is_unavailable() {
+            context.api.abandon(&member);
+            outage.begin(&context.output, &failure);
+            outage.pause().await;
+        } else {
+            return Err(failure);
         }
     }
-}
-
-async fn open(
-    context: &mut Context,
-    path: &str,
-    kind: WatchKind,
-    since: Option<Position>,
-) -> Outcome<Streaming<v1::WatchResponse>> {
-    let request = v1::WatchRequest {
-        path: path.into(),
-        kind: v1::WatchKind::from(kind).into(),
-        since: since.map(Into::into),
-        with_value: true,
-        credentials: context.api.credentials(),
-    };
-    let answer =
-        context.api.znodes(Call::Read, path, async |client| client.watch(request.clone()).await).await?;
-    Ok(answer.into_inner())
 }
 
 fn gap(context: &Context, path: &str, position: Option<Position>) -> Outcome {

@@ -51,7 +51,7 @@ const WAIT: Duration = Duration::from_secs(5);
 /// The pause before a service is followed again after the first attempt that failed; doubled up to
 /// [`AGAIN_MAX`].
 const AGAIN_FIRST: Duration = Duration::from_millis(200);
-const AGAIN_MAX: Duration = Duration::from_secs(10);
+const AGAIN_MAX: Duration = Duration::from_secs(2);
 
 /// A request's key, for ring hash and Maglev. Put it into the request's extensions.
 ///

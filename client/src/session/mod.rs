@@ -16,7 +16,7 @@ pub(crate) mod watches;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_core::command::Operation;
@@ -146,6 +146,7 @@ pub(crate) struct Handle {
     jobs: mpsc::Sender<Job>,
     control: mpsc::UnboundedSender<Control>,
     state: watch::Receiver<SessionState>,
+    deadline: watch::Receiver<Instant>,
     facts: Arc<Facts>,
     opening: Opening,
     /// Where the task runs.
@@ -159,12 +160,20 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
     let (control, control_receiver) = mpsc::unbounded_channel();
     let facts = Arc::new(Facts::default());
     let (state_sender, state) = watch::channel(SessionState::Connected);
+    let (deadlines, deadline) = watch::channel(Instant::now());
     let opening = Opening::new(options.clone(), connector.clone());
-    let task =
-        task::Task::new(options, connector, jobs_receiver, control_receiver, state_sender, facts.clone());
+    let task = task::Task::new(
+        options,
+        connector,
+        jobs_receiver,
+        control_receiver,
+        state_sender,
+        deadlines,
+        facts.clone(),
+    );
     task.start().await?;
     let runtime = tokio::runtime::Handle::current();
-    Ok(Handle { jobs, control, state, facts, opening, runtime })
+    Ok(Handle { jobs, control, state, deadline, facts, opening, runtime })
 }
 
 impl Handle {
@@ -220,6 +229,10 @@ impl Handle {
 
     pub(crate) fn state(&self) -> watch::Receiver<SessionState> {
         self.state.clone()
+    }
+
+    pub(crate) fn deadline(&self) -> watch::Receiver<Instant> {
+        self.deadline.clone()
     }
 
     pub(crate) fn next_watch_key(&self) -> u64 {

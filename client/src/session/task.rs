@@ -61,6 +61,8 @@ pub(crate) struct Task {
     jobs: mpsc::Receiver<Job>,
     control: mpsc::UnboundedReceiver<Control>,
     state: watch::Sender<SessionState>,
+    /// Publishes `deadline`.
+    deadlines: watch::Sender<std::time::Instant>,
     facts: Arc<Facts>,
 
     requests: Requests,
@@ -99,6 +101,7 @@ impl Task {
         jobs: mpsc::Receiver<Job>,
         control: mpsc::UnboundedReceiver<Control>,
         state: watch::Sender<SessionState>,
+        deadlines: watch::Sender<std::time::Instant>,
         facts: Arc<Facts>,
     ) -> Task {
         let credentials = options
@@ -116,6 +119,7 @@ impl Task {
             jobs,
             control,
             state,
+            deadlines,
             facts,
             requests: Requests::default(),
             watches: Watches::default(),
@@ -138,16 +142,18 @@ impl Task {
     /// Opens the session and leaves the rest to a task of its own.
     pub(crate) async fn start(mut self) -> Result<()> {
         let give_up = Instant::now() + self.options.connect_timeout;
-        let mut last = Refusal::new(ErrorKind::Unavailable, "not tried");
+        let mut last: Option<Refusal> = None;
         let connection = loop {
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(Error::Connect(last.to_string()));
+                return Err(Error::Connect(last.map_or_else(|| "not tried".into(), |last| last.to_string())));
             }
-            match self.connector.attempt(self.hello(), left).await {
+            match self.connector.attempt(self.hello(), left, left).await {
                 Ok(connection) => break connection,
                 Err(error) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
-                Err(error) => last = error,
+                // An attempt that the deadline cut short says less than the one before it.
+                Err(_) if last.is_some() && Instant::now() >= give_up => {}
+                Err(error) => last = Some(error),
             }
             tokio::time::timeout_at(give_up, self.connector.pause()).await.ok();
         };
@@ -168,7 +174,7 @@ impl Task {
                 break Error::Closed;
             }
             // Ends the old stream before the new one begins.
-            drop(connection);
+            self.connector.abandon(connection);
             self.state.send_replace(SessionState::Suspended);
             if reason.kind == ErrorKind::SessionMoved || self.heard.is_none() {
                 // Another connection has the session (an attempt that we gave up, or another client with
@@ -189,7 +195,7 @@ impl Task {
     async fn serve(&mut self, connection: &mut Connection) -> End {
         let Connection { outbound, inbound, .. } = connection;
         let mut jobs = Vec::with_capacity(JOBS_AT_ONCE);
-        let mut heartbeat = tokio::time::interval(self.timeout / 3);
+        let mut heartbeat = tokio::time::interval(self.options.heartbeat_interval.min(self.timeout / 3));
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let deadline = tokio::time::sleep_until(self.deadline);
         let patience = tokio::time::sleep_until(Instant::now() + self.timeout / 3);
@@ -268,9 +274,9 @@ impl Task {
                 return Err(Error::SessionExpired);
             }
             let hello = self.hello();
-            let limit = left.min(self.timeout / 3).max(Duration::from_millis(100));
+            let handshake_max = (self.timeout / 3).max(Duration::from_millis(100));
             let attempt = async {
-                let connection = self.connector.attempt(hello, limit).await;
+                let connection = self.connector.attempt(hello, left, handshake_max).await;
                 if connection.is_err() {
                     self.connector.pause().await;
                 }
@@ -314,7 +320,7 @@ impl Task {
         self.session = SessionId(connected.session_id);
         self.password = connected.password.clone();
         self.timeout = Duration::from_millis(connected.timeout_ms.max(1).into());
-        self.deadline = connection.asked_at + self.timeout;
+        self.set_deadline(connection.asked_at + self.timeout);
         self.heartbeats.clear();
         self.heartbeat_due = None;
         self.heard = None;
@@ -526,13 +532,18 @@ impl Task {
             }
             self.heartbeats.pop_front();
             if sequence == answer.sequence {
-                self.deadline = self.deadline.max(sent + self.timeout);
+                self.set_deadline(self.deadline.max(sent + self.timeout));
             }
         }
         self.saw(Zxid(answer.zxid));
         if let Some(position) = answer.delivered_through {
             self.watches.delivered_through(position.into());
         }
+    }
+
+    fn set_deadline(&mut self, deadline: Instant) {
+        self.deadline = deadline;
+        self.deadlines.send_replace(deadline.into_std());
     }
 
     fn saw(&mut self, zxid: Zxid) {

@@ -1,17 +1,17 @@
 //! `quorate backup run`: takes snapshots, and stores the log between them as the cluster applies it.
 //!
-//! It reads a member's log as a stream. If that member stops, another one goes on, and entries that come twice are stored
-//! twice. A member keeps its log for some minutes only: whoever was away for longer has a gap, and begins again with a snapshot.
+//! It reads a member's log as a stream. If that member stops or loses its quorum, another one continues, and entries that come twice
+//! are stored twice. A member keeps its log for some minutes only: whoever was away for longer has a gap, and begins again with a snapshot.
 
 use std::time::Duration;
 
 use clap::Args;
 use futures_util::future::LocalBoxFuture;
 use indicatif::ProgressBar;
+use quorate::failover::Connection;
 use quorate_core::batch::Batch;
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::ErrorKind;
 use quorate_core::id::Timestamp;
-use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -19,11 +19,12 @@ use tonic::Streaming;
 
 use super::objects::{Entries, EntriesMeta, Object};
 use super::store::Store;
-use crate::api::Call;
+use crate::api::{Call, stream_failure};
 use crate::commands::snapshot::save::{SavedJson, download};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
+use crate::outage::Outage;
 use crate::output::human::{duration, instant, now_ms, size};
 use crate::output::json::hex;
 use crate::partial_file::Partial;
@@ -38,8 +39,12 @@ const REPORT: Duration = Duration::from_secs(60);
 /// Once so much of the log has been stored, a snapshot is due that saves replaying it; and never for less than this much.
 const LOG_PER_SNAPSHOT: u64 = 4;
 const LOG_MIN: u64 = 256 << 20;
-/// Between two tries to reach the cluster.
+/// The pause after a failed request to the cluster or the store.
 const AGAIN: Duration = Duration::from_secs(1);
+/// How often the member must confirm a quorum. Older releases keep the stream open when they are cut off.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How long that may take. An election takes less.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Back up the cluster continuously, until Ctrl-C.
 #[derive(Args, Debug)]
@@ -75,31 +80,82 @@ enum EventJson {
 }
 
 pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
-    let request = v1::StatusRequest {};
-    let status =
-        context.api.cluster(Call::Read, async |client| client.status(request).await).await?.into_inner();
+    let (_, status) = current_status(context).await?;
     let store = Store::prepare(&arguments.to, &status.cluster_id).await?;
     let mut signals = Signals::new()?;
     let mut archiver = Archiver::new(arguments, store, status, context).await?;
+    // With --once, a failed member is replaced by another, but an outage ends the command.
+    let mut moves_left = archiver.context.api.names().len();
     let ended = loop {
-        match archiver.follow(&mut signals).await {
+        let once = archiver.arguments.once;
+        let (failure, pause) = match archiver.follow(&mut signals).await {
             Ok(Followed::ToTheEnd) => break Ok(()),
-            Ok(Followed::ToAGap) => {}
-            // The cluster may be back soon, and then all goes on.
-            Err(failure) if failure.is_unavailable() && !archiver.arguments.once => {
-                archiver.bar.suspend(|| archiver.context.output.warn(&format!("{failure}; trying again")));
-                tokio::select! {
-                    () = sleep(AGAIN) => {}
-                    _ = signals.next() => break Ok(()),
-                }
-            }
+            Ok(Followed::ToAGap) => continue,
+            Ok(Followed::Interrupted(failure)) if once && moves_left == 0 => break Err(failure),
+            Ok(Followed::Interrupted(failure)) => (failure, Duration::ZERO),
+            Err(failure) if failure.is_unavailable() && !once => (failure, AGAIN),
             Err(failure) => break Err(failure),
+        };
+        moves_left = moves_left.saturating_sub(1);
+        archiver.bar.suspend(|| archiver.outage.begin(&archiver.context.output, &failure));
+        // What has arrived may be all that is left of the cluster.
+        match archiver.store_pending().await {
+            Err(failure) if !failure.is_unavailable() => break Err(failure),
+            _ => {}
+        }
+        tokio::select! {
+            () = sleep(pause.max(quorate::failover::backoff(1))) => {}
+            _ = signals.next() => break Ok(()),
         }
     };
     let stored = archiver.store_pending().await;
     archiver.bar.finish_and_clear();
     ended.and(stored)?;
     archiver.say_reach()
+}
+
+/// Returns a member that has just confirmed a quorum, and its status.
+async fn current_status(context: &mut Context) -> Outcome<(Connection, v1::StatusResponse)> {
+    let mut retries = context.api.names().len();
+    loop {
+        let (member, _) = context.api.current_member().await?;
+        let mut client = context.api.operators(&member);
+        let failure = match respond(&member, context.timeout(), client.status(v1::StatusRequest {})).await {
+            Ok(status) => return Ok((member, status)),
+            Err(failure) => failure,
+        };
+        if !failure.is_unavailable() || retries == 0 {
+            return Err(failure);
+        }
+        retries -= 1;
+        context.api.abandon(&member);
+    }
+}
+
+/// Waits for one member's response.
+async fn respond<T>(
+    member: &Connection,
+    timeout: Duration,
+    response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Outcome<T> {
+    match member.unless_stalled(timeout, response).await {
+        Some(response) => {
+            response.map(tonic::Response::into_inner).map_err(|status| stream_failure(&status, ""))
+        }
+        None => Err(Failure::unavailable("the member does not respond")),
+    }
+}
+
+/// Returns when the member no longer confirms a quorum.
+async fn until_stale(member: &Connection) -> Failure {
+    loop {
+        sleep(SYNC_INTERVAL).await;
+        match member.unless_stalled(SYNC_TIMEOUT, member.sync()).await {
+            Some(Ok(_)) => {}
+            Some(Err(status)) => return stream_failure(&status, ""),
+            None => return Failure::unavailable("the member cannot confirm a quorum"),
+        }
+    }
 }
 
 /// The state of a backup that is being made.
@@ -117,15 +173,18 @@ struct Archiver<'a> {
     reach: Option<Reach>,
     reported: Option<Instant>,
     snapshot: Snapshots,
+    outage: Outage,
 }
 
 /// How far the log was followed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 enum Followed {
     /// As far as it was to be.
     ToTheEnd,
     /// What comes next is no longer there: a new snapshot has it.
     ToAGap,
+    /// The member has failed or lost its quorum.
+    Interrupted(Failure),
 }
 
 /// Entries that are not stored yet.
@@ -196,19 +255,31 @@ impl<'a> Archiver<'a> {
             reach: None,
             reported: None,
             snapshot,
+            outage: Outage::default(),
         })
     }
 
     /// Goes on until it is told to stop, or the member does not answer any more.
     async fn follow(&mut self, signals: &mut Signals) -> Outcome<Followed> {
-        let from_index = match self.next {
-            Some(next) => next,
-            None => self.applied().await? + 1,
+        let (member, status) = tokio::select! {
+            current = current_status(self.context) => current?,
+            _ = signals.next() => return Ok(Followed::ToTheEnd),
         };
-        self.next = Some(from_index);
-        let request = v1::LogRequest { from_index };
-        let parts = self.context.api.cluster(Call::Read, async |client| client.log(request).await).await?;
-        let mut parts = parts.into_inner();
+        if status.cluster_id != self.cluster_id {
+            let message =
+                format!("the endpoints now lead to cluster {}, not {}", status.cluster_id, self.cluster_id);
+            return Err(
+                Failure::conflict(message).with_hint("a restored cluster needs a new backup directory")
+            );
+        }
+        let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
+        let mut client = self.context.api.operators(&member);
+        let mut parts = match respond(&member, self.context.timeout(), client.log(request)).await {
+            Ok(parts) => parts,
+            Err(failure) => return self.interrupted(&member, failure).await,
+        };
+        self.bar.suspend(|| self.outage.end(&self.context.output));
+        let mut stale = std::pin::pin!(until_stale(&member));
         let mut snapshot: Option<Snapshotting> = None;
         loop {
             if snapshot.is_none() && self.is_snapshot_due() {
@@ -228,13 +299,10 @@ impl<'a> Archiver<'a> {
                     snapshot = None;
                     self.finish_snapshot(taken?).await?;
                 }
+                failure = &mut stale => return self.interrupted(&member, failure).await,
                 part = next(&mut parts) => match part {
                     Ok(part) => self.take(part),
-                    Err(error) if error.kind == ErrorKind::WatchGap => {
-                        self.leave_gap(&error.detail).await?;
-                        return Ok(Followed::ToAGap);
-                    }
-                    Err(error) => return Err(Failure::refused(&error, "")),
+                    Err(failure) => return self.interrupted(&member, failure).await,
                 },
             }
             if self.pending.bytes >= PENDING_MAX {
@@ -243,12 +311,17 @@ impl<'a> Archiver<'a> {
         }
     }
 
-    /// The last entry that the cluster has applied.
-    async fn applied(&mut self) -> Outcome<u64> {
-        let request = v1::StatusRequest {};
-        let status =
-            self.context.api.cluster(Call::Read, async |client| client.status(request).await).await?;
-        Ok(status.into_inner().applied_index)
+    /// Handles the failure of a member's stream.
+    async fn interrupted(&mut self, member: &Connection, failure: Failure) -> Outcome<Followed> {
+        if failure.is(ErrorKind::WatchGap) {
+            self.leave_gap(&failure.to_string()).await?;
+            return Ok(Followed::ToAGap);
+        }
+        if !failure.is_unavailable() {
+            return Err(failure);
+        }
+        self.context.api.abandon(member);
+        Ok(Followed::Interrupted(failure))
     }
 
     /// The log no longer has what comes next. A new snapshot begins anew.
@@ -424,10 +497,10 @@ async fn wait_for(snapshot: &mut Option<Snapshotting>) -> Outcome<Snapshot> {
 ///
 /// # Cancel safety
 /// No part is lost.
-async fn next(parts: &mut Streaming<v1::LogPart>) -> Result<v1::LogPart, Error> {
+async fn next(parts: &mut Streaming<v1::LogPart>) -> Outcome<v1::LogPart> {
     match parts.message().await {
         Ok(Some(part)) => Ok(part),
-        Ok(None) => Err(Error::new(ErrorKind::Unavailable, "the member has ended the stream")),
-        Err(status) => Err(error_from_status(&status)),
+        Ok(None) => Err(Failure::unavailable("the member has ended the stream")),
+        Err(status) => Err(stream_failure(&status, "")),
     }
 }

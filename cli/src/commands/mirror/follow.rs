@@ -16,7 +16,10 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::compare::paths_of;
 use super::copy::{self, Copied, is_common};
 use super::side::Side;
+use crate::arguments::Format;
 use crate::failure::{Failure, Outcome};
+use crate::outage::Outage;
+use crate::output::Output;
 use crate::zookeeper::Event;
 
 /// Changes that come within this of each other are copied together.
@@ -52,6 +55,7 @@ pub(super) async fn run(
     let mut stop = pin!(stop);
     let mut is_stopping = false;
     let mut due = Due::default();
+    let (mut outage, output) = (Outage::default(), Output::new(Format::Table));
     while !is_stopping {
         let mut events = Vec::new();
         let is_due = due.is_all_in_doubt || !due.levels.is_empty();
@@ -94,11 +98,13 @@ pub(super) async fn run(
         let message = match done {
             Ok(()) => {
                 due = Due::default();
+                bar.suspend(|| outage.end(&output));
                 copied.in_words()
             }
             // A member has gone, its successor is being found.
             Err(failure) if failure.is_unavailable() => {
                 due.is_all_in_doubt = true;
+                bar.suspend(|| outage.begin(&output, &failure));
                 "waiting for a connection".into()
             }
             Err(failure) => return Err(failure),
@@ -132,6 +138,7 @@ async fn copy_due(
     copied: &mut Copied,
     bar: &ProgressBar,
 ) -> Outcome {
+    target.reconnect().await?;
     if due.is_all_in_doubt {
         let before = source.found().clone();
         let now = paths_of(source, top).await?;

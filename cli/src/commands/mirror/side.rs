@@ -26,7 +26,8 @@ pub(super) struct Side {
 #[derive(Debug)]
 enum Tree {
     ZooKeeper(zookeeper::Client),
-    Quorate(quorate::Client),
+    /// [`Side::reconnect`] replaces an expired session.
+    Quorate(Mutex<quorate::Client>),
     Past(Box<Past>),
     #[cfg(test)]
     Memory(Memory),
@@ -52,7 +53,7 @@ impl Side {
 
     /// A cluster.
     pub fn quorate(client: quorate::Client) -> Side {
-        Side::of(Tree::Quorate(client))
+        Side::of(Tree::Quorate(Mutex::new(client)))
     }
 
     /// A state out of a backup.
@@ -68,6 +69,16 @@ impl Side {
 
     fn of(tree: Tree) -> Side {
         Side { tree, found: Mutex::default() }
+    }
+
+    /// Opens a new session with the cluster if the old one has expired.
+    pub async fn reconnect(&self) -> Outcome {
+        if let Tree::Quorate(client) = &self.tree {
+            let successor =
+                session(client).successor().await.map_err(|error| Failure::from_client(&error, ""))?;
+            *client.lock().unwrap_or_else(PoisonError::into_inner) = successor;
+        }
+        Ok(())
     }
 
     /// The lasting nodes that were found here and not forgotten since.
@@ -122,6 +133,7 @@ impl Side {
                 Ok(Some(Node { data: data.bytes, acl, children, is_ephemeral }))
             }
             Tree::Quorate(client) => {
+                let client = session(client);
                 // Other copies write on this client meanwhile: nothing hangs on what of it these see.
                 let (node, children) = (client.get(path).into_future(), client.list(path).into_future());
                 let (node, children, acl) = tokio::join!(node, children, client.acl(path).into_future());
@@ -162,15 +174,16 @@ impl Side {
                 }
                 Err(error) => Err(zookeeper_failure(&error, path)),
             },
-            Tree::Quorate(client) => match client.create(path, node.data.clone()).acl(node.acl.clone()).await
-            {
-                Ok(_) => Ok(true),
-                Err(error) => match error.kind() {
-                    ErrorKind::NodeExists => Ok(true),
-                    ErrorKind::NoNode | ErrorKind::NoChildrenForEphemerals => Ok(false),
-                    _ => Err(Failure::from_client(&error, path)),
-                },
-            },
+            Tree::Quorate(client) => {
+                match session(client).create(path, node.data.clone()).acl(node.acl.clone()).await {
+                    Ok(_) => Ok(true),
+                    Err(error) => match error.kind() {
+                        ErrorKind::NodeExists => Ok(true),
+                        ErrorKind::NoNode | ErrorKind::NoChildrenForEphemerals => Ok(false),
+                        _ => Err(Failure::from_client(&error, path)),
+                    },
+                }
+            }
             Tree::Past(_) => unchangeable(),
             #[cfg(test)]
             Tree::Memory(tree) => Ok(tree.create(path, node)),
@@ -184,6 +197,7 @@ impl Side {
                 client.set_data(path, data).await.map_err(|error| zookeeper_failure(&error, path))
             }
             Tree::Quorate(client) => {
+                let client = session(client);
                 let set = client.set(path, data.clone()).await;
                 set.map(|_| ()).map_err(|error| Failure::from_client(&error, path))
             }
@@ -203,6 +217,7 @@ impl Side {
                 client.set_acl(path, acl).await.map_err(|error| zookeeper_failure(&error, path))
             }
             Tree::Quorate(client) => {
+                let client = session(client);
                 let set = client.set_acl(path, acl.to_vec()).await;
                 set.map(|_| ()).map_err(|error| Failure::from_client(&error, path))
             }
@@ -223,7 +238,7 @@ impl Side {
                 Err(zookeeper::Error::Refused(ErrorKind::NoNode | ErrorKind::NotEmpty)) => Ok(false),
                 Err(error) => Err(zookeeper_failure(&error, path)),
             },
-            Tree::Quorate(client) => match client.delete(path).await {
+            Tree::Quorate(client) => match session(client).delete(path).await {
                 Ok(_) => Ok(true),
                 Err(error) if matches!(error.kind(), ErrorKind::NoNode | ErrorKind::NotEmpty) => Ok(false),
                 Err(error) => Err(Failure::from_client(&error, path)),
@@ -243,6 +258,10 @@ impl Side {
             _ => Err(Failure::usage("--follow works with import only")),
         }
     }
+}
+
+fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
+    client.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 /// What to do about a refusal of ZooKeeper's.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
+use quorate::Client;
+use quorate::registry::{KeptRegistration, RegistrationState};
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::instance::WEIGHT_MAX;
 use quorate_core::registry::names::check_range;
@@ -16,18 +18,21 @@ use crate::api::Call;
 use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::outage::Outage;
 use crate::values::parse_duration;
 
 /// How long the registration of a killed process can last: the longest time to live, and a little more.
 const REMAINS_MAX: Duration = Duration::from_secs(45);
 /// Between two looks whether it has ended.
 const REMAINS_LOOK: Duration = Duration::from_millis(500);
+/// How long Ctrl-C waits for the removal. After that the instance expires by its time to live.
+const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Register an instance, and keep it until Ctrl-C.
 ///
 /// The instance is removed when the command ends, or after --ttl if the command is killed; started again before that,
-/// it waits for its own remains to go. With --lasting it stays until it is removed, and the cluster can check its
-/// health.
+/// it waits for its own remains to go. After an outage or a pause the command registers the instance again, unless
+/// it was deregistered or replaced. With --lasting it stays until it is removed, and the cluster can check its health.
 #[derive(Args, Debug)]
 pub struct RegisterArguments {
     #[arg(value_parser = parse_service)]
@@ -162,64 +167,127 @@ impl RegisterArguments {
 pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome {
     let instance = arguments.instance()?;
     let RegisterArguments { service, id, ttl, lasting, .. } = arguments;
-    let ttl_ms = if lasting { 0 } else { u32::try_from(ttl.as_millis()).unwrap_or(u32::MAX).max(1) };
     let request = v1::RegisterRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
-        instance: Some(instance.into()),
-        ttl_ms,
+        instance: Some(instance.clone().into()),
         credentials: context.api.credentials(),
         ..Default::default()
     };
-    let answer = child::unless_stopped(register(context, request)).await??;
-    context.api.saw(answer.zxid);
-    let document = ChangedJson { service: service.to_string(), id, zxid: answer.zxid };
-    context.output.show(&document, |_| format!("{} of {} is registered", document.id, document.service))?;
-    let Some(lease) = answer.lease else { return Ok(()) };
-    context.output.note("kept until Ctrl-C");
-    let outcome = child::unless_stopped(keep(context, &lease)).await;
-    // Leaving at once rather than after the time to live; if it cannot be told, that does it.
-    let request = v1::DeregisterRequest { lease: Some(lease), ..Default::default() };
-    let leaving =
-        context.api.registry(Call::NamedWrite, async |client| client.deregister(request.clone()).await);
-    let _ = tokio::time::timeout(Duration::from_secs(2), leaving).await;
+    let show = |context: &mut Context, zxid| {
+        context.api.saw(zxid);
+        let document = ChangedJson { service: service.to_string(), id: id.clone(), zxid };
+        context.output.show(&document, |_| format!("{id} of {service} is registered"))
+    };
+    if lasting {
+        let zxid = child::unless_stopped(register_persistent(context, request)).await??;
+        return show(context, zxid);
+    }
+    let registering = async {
+        if instance.check.is_some() {
+            validate_check(context, request).await?;
+        }
+        register(context, &service, instance, ttl).await
+    };
+    let (client, registration) = child::unless_stopped(registering).await??;
+    let outcome = child::unless_stopped(async {
+        show(context, registration.registered().0)?;
+        context.output.note("kept until Ctrl-C");
+        report(context, &registration, &format!("{id} of {service}")).await
+    });
+    let outcome = outcome.await;
+    let leaving = async {
+        // An error means that the session is over, which removes the instance too.
+        let _ = registration.deregister().await;
+        client.close().await
+    };
+    let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, leaving).await;
     outcome.and_then(|kept| kept)
+}
+
+async fn register_persistent(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome<u64> {
+    request.request_id = context.api.request_id().await?;
+    let response =
+        context.api.registry(Call::NamedWrite, async |client| client.register(request.clone()).await);
+    Ok(response.await?.into_inner().zxid)
+}
+
+/// Fails if the cluster's `check_targets` forbid the instance's check, which would otherwise stay critical.
+///
+/// Only the Register RPC validates that. It does so before it looks up the lease, so with a lease that does not exist
+/// it validates and writes nothing.
+async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome {
+    request.lease =
+        Some(v1::Lease { session_id: u64::MAX, password: vec![0; 16].into(), ..Default::default() });
+    match context.api.registry(Call::Read, async |client| client.register(request.clone()).await).await {
+        Err(failure) if !failure.is(ErrorKind::SessionExpired) => Err(failure),
+        _ => Ok(()),
+    }
 }
 
 /// Registers the instance. One that was killed finds its own earlier registration, which ends by itself soon; one that is
 /// still there after that is another's.
-async fn register(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome<v1::RegisterResponse> {
+async fn register(
+    context: &mut Context,
+    service: &ServiceName,
+    instance: Instance,
+    ttl: Duration,
+) -> Outcome<(Client, KeptRegistration)> {
+    let failed = |error| Failure::from_client(&error, "");
+    let mut client = context.open_session(|builder| builder.session_timeout(ttl)).await?;
     let deadline = Instant::now() + REMAINS_MAX;
     let mut has_said = false;
     loop {
-        request.request_id = context.api.request_id().await?;
-        let answer = context
-            .api
-            .registry(Call::NamedWrite, async |client| client.register(request.clone()).await)
-            .await;
-        match answer {
-            Err(failure)
-                if failure.is(ErrorKind::NodeExists) && request.ttl_ms > 0 && Instant::now() < deadline =>
-            {
-                if !has_said {
-                    context.output.note(&format!("{failure}; waiting for that registration to end"));
-                    has_said = true;
-                }
-                sleep(REMAINS_LOOK).await;
-            }
-            answer => return Ok(answer?.into_inner()),
+        let failure = match client.registry().keep_registered(&service.to_string(), instance.clone()).await {
+            Ok(registration) => return Ok((client, registration)),
+            Err(error) => failed(error),
+        };
+        let is_taken = failure.is(ErrorKind::NodeExists);
+        if !(is_taken || failure.is_unavailable()) || Instant::now() >= deadline {
+            super::super::lock::close(context, client).await;
+            return Err(failure);
         }
+        if is_taken && !std::mem::replace(&mut has_said, true) {
+            context.output.note(&format!("{failure}; waiting for that registration to end"));
+        }
+        sleep(REMAINS_LOOK).await;
+        client = client.successor().await.map_err(failed)?;
     }
 }
 
-/// Heartbeats, until the lease is lost.
-async fn keep(context: &mut Context, lease: &v1::Lease) -> Outcome {
-    let pause = Duration::from_millis(u64::from(lease.ttl_ms) / 3);
-    // Another member is asked before the lease is over.
-    context.api.hurry(pause);
+/// Reports what happens to the registration. Returns only if it fails.
+async fn report(context: &Context, registration: &KeptRegistration, name: &str) -> Outcome {
+    let output = &context.output;
+    let (mut states, mut registered) = (registration.state(), registration.registered());
+    let mut outage = Outage::default();
     loop {
-        tokio::time::sleep(pause).await;
-        let request = v1::HeartbeatRequest { lease: Some(lease.clone()) };
-        context.api.registry(Call::Read, async |client| client.heartbeat(request.clone()).await).await?;
+        let state = states.borrow_and_update().clone();
+        match &state {
+            RegistrationState::Disconnected => outage.begin(output, &"no member serves the session"),
+            RegistrationState::Failed(error) => return Err(Failure::from_client(error, "")),
+            _ => outage.end(output),
+        }
+        match state {
+            RegistrationState::Registered(zxid) if zxid != registered => {
+                registered = zxid;
+                output.warn(&format!("{name} is registered again"));
+            }
+            RegistrationState::Conflict => {
+                output.warn(&format!(
+                    "another process has registered {name}; waiting for that registration to end"
+                ));
+            }
+            RegistrationState::Deregistered => {
+                output.warn(&format!("{name} was deregistered; restart this command to register it again"));
+            }
+            RegistrationState::Replaced => {
+                output.warn(&format!("{name} was replaced by another registration"))
+            }
+            _ => {}
+        }
+        if states.changed().await.is_err() {
+            // The state is final. Exiting would make a service manager restart the command and undo the removal.
+            return std::future::pending().await;
+        }
     }
 }

@@ -3,20 +3,19 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use quorate_core::error::ErrorKind;
 use quorate_core::registry::ServiceName;
-use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use serde::Serialize;
 
 use super::{InstanceJson, instance, paint_status, parse_service};
-use crate::api::Call;
+use crate::api::stream_failure;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::outage::Outage;
 
 /// Print a service's instances as they come, change and go, until Ctrl-C.
 ///
-/// The watch continues over lost connections, and prints what has changed meanwhile.
+/// The watch continues over outages of any length, and prints what has changed meanwhile.
 #[derive(Args, Debug)]
 pub struct WatchArguments {
     #[arg(value_parser = parse_service)]
@@ -44,6 +43,8 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     let mut version = None;
     // What has been told: after a snapshot only what differs is.
     let mut known: BTreeMap<String, u64> = BTreeMap::new();
+    let mut has_policy = false;
+    let mut outage = Outage::default();
     loop {
         let request = v1::WatchServiceRequest {
             namespace: service.namespace().into(),
@@ -52,26 +53,25 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             since_version: version,
             credentials: context.api.credentials(),
         };
-        let mut stream = context
-            .api
-            .registry(Call::Read, async |client| client.watch_service(request.clone()).await)
-            .await?
-            .into_inner();
+        let (member, mut stream) = match context.api.watch_service(&request).await {
+            Ok(opened) => opened,
+            Err(failure) if version.is_some() && failure.is_unavailable() => {
+                outage.begin(&context.output, &failure);
+                outage.pause().await;
+                continue;
+            }
+            Err(failure) => return Err(failure),
+        };
         if version.is_none() {
             context.output.note(&format!("watching {subject} (Ctrl-C ends it)"));
         }
-        loop {
+        let failure = loop {
             let news = match stream.message().await {
                 Ok(Some(news)) => news,
-                Ok(None) => break,
-                Err(status) => {
-                    let error = error_from_status(&status);
-                    if error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown {
-                        break;
-                    }
-                    return Err(Failure::refused(&error, ""));
-                }
+                Ok(None) => break Failure::unavailable("the member has ended the stream"),
+                Err(status) => break stream_failure(&status, ""),
             };
+            outage.end(&context.output);
             let event = if version.is_none() { "present" } else { "put" };
             version = Some(news.version);
             let mut lines = Vec::new();
@@ -85,7 +85,9 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                     lines.push((event, put.id.clone(), Some(instance(put)?)));
                 }
             }
-            if news.policy.is_some() || news.policy_removed {
+            // A snapshot does not report that the policy was removed: it just has none.
+            if news.policy.is_some() || news.policy_removed || (news.snapshot && has_policy) {
+                has_policy = news.policy.is_some();
                 lines.push(("policy", String::new(), None));
             }
             for (event, id, instance) in lines {
@@ -98,7 +100,13 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                     return Ok(());
                 }
             }
+        };
+        if !failure.is_unavailable() {
+            return Err(failure);
         }
+        context.api.abandon(&member);
+        outage.begin(&context.output, &failure);
+        outage.pause().await;
     }
 }
 

@@ -1,23 +1,35 @@
 //! `quorate snapshot save`: writes a consistent snapshot of the whole state to a file.
+//!
+//! The member first confirms a quorum, so the snapshot has everything that was committed when the command started.
 
-use std::io::Write;
+use std::io::{Seek, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
 use indicatif::ProgressBar;
-use quorate_proto::convert::error_from_status;
+use quorate::failover::Connection;
 use quorate_proto::v1;
 use serde::Serialize;
 
-use crate::api::Call;
+use crate::api::stream_failure;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::human::size;
+use crate::output::human::{now_ms, size, time};
 use crate::output::json::hex;
 use crate::partial_file::Partial;
+use crate::snapshot_file;
+
+/// How long a member may take before it sends the first part: it stores what has changed since its last checkpoint.
+const PREPARING: Duration = Duration::from_secs(600);
+/// The least time that members get to confirm a quorum, whatever --timeout says.
+const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Save a consistent snapshot of the whole state.
+///
+/// The snapshot comes from a member that has a quorum. If none has within --timeout, it comes from the member with
+/// the newest data, and the command warns that it may be stale and says how old it is.
 #[derive(Args, Debug)]
 pub struct SaveArguments {
     /// The file to write.
@@ -35,6 +47,14 @@ pub struct SavedJson {
     pub applied_index: u64,
     pub zxid: u64,
     digest: String,
+    /// No member confirmed a quorum: the cluster may have committed later transactions.
+    possibly_stale: bool,
+    /// The time of the last transaction, if the snapshot may be stale.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time_ms: Option<i64>,
+    /// How long ago that was, by this machine's clock.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    age_ms: Option<i64>,
 }
 
 pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
@@ -44,36 +64,111 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     }
     let mut partial = Partial::create(&file)?;
     let bar = context.output.progress("{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
-    let saved = download(context, &mut partial, &bar).await?;
-    let document = SavedJson { file: file.display().to_string(), ..saved };
+    let saved = match download(context, &mut partial, &bar).await {
+        Ok(saved) => saved,
+        Err(DownloadError::NoQuorum(failure)) => {
+            let member = newest_member(context).await.ok_or(failure)?;
+            SavedJson { possibly_stale: true, ..receive(context, &member, &mut partial, &bar).await? }
+        }
+        Err(DownloadError::Failed(failure)) => return Err(failure),
+    };
+    let mut document = SavedJson { file: file.display().to_string(), ..saved };
     partial.finish(&file)?;
+    if document.possibly_stale {
+        let last = snapshot_file::read(&file).ok().map(|snapshot| snapshot.state.time());
+        document.time_ms = last.map(|last| last.0);
+        document.age_ms = last.map(|last| (now_ms() - last.0).max(0));
+        context.output.warn(&format!(
+            "no member confirmed a quorum, so the snapshot may be stale: its last transaction is from {}",
+            last.map_or_else(|| "an unknown time".into(), |last| time(last, now_ms())),
+        ));
+    }
     context.output.show(&document, |style| {
         format!(
-            "saved {} ({}) as of transaction {}\n{}",
+            "saved {} ({}) as of transaction {}{}\n{}",
             document.file,
             size(document.bytes),
             document.zxid,
+            if document.possibly_stale { style.warn(", possibly stale") } else { String::new() },
             style.dim(&format!("digest {}", document.digest)),
         )
     })
 }
 
-/// How long a member may take before it sends the first part: it stores what has changed since its last checkpoint.
-const PREPARING: Duration = Duration::from_secs(600);
+/// Why there is no current snapshot.
+pub enum DownloadError {
+    /// No member confirmed a quorum.
+    NoQuorum(Failure),
+    /// The transfer or the file failed.
+    Failed(Failure),
+}
 
-/// Receives a snapshot of the cluster into a file, checked but without its name yet.
-pub async fn download(context: &mut Context, partial: &mut Partial, bar: &ProgressBar) -> Outcome<SavedJson> {
-    context.api.allow(PREPARING);
-    let request = v1::SnapshotRequest {};
-    let parts = context.api.cluster(Call::Read, async |client| client.snapshot(request).await).await?;
-    let mut parts = parts.into_inner();
+impl From<DownloadError> for Failure {
+    fn from(error: DownloadError) -> Failure {
+        let (DownloadError::NoQuorum(failure) | DownloadError::Failed(failure)) = error;
+        failure
+    }
+}
+
+/// Receives a snapshot from a current member into a file, checked but without its name yet. If the member fails, it
+/// starts again on another.
+pub async fn download(
+    context: &mut Context,
+    partial: &mut Partial,
+    bar: &ProgressBar,
+) -> Result<SavedJson, DownloadError> {
+    context.api.allow(SYNC_TIMEOUT_MIN);
+    let mut retries = context.api.names().len();
+    loop {
+        let (member, committed) = context.api.current_member().await.map_err(|failure| {
+            if failure.is_unavailable() {
+                DownloadError::NoQuorum(failure)
+            } else {
+                DownloadError::Failed(failure)
+            }
+        })?;
+        let failure = match receive(context, &member, partial, bar).await {
+            Ok(saved) if saved.zxid >= committed.0 => return Ok(saved),
+            // A load balancer has sent the two requests to different members.
+            Ok(_) => Failure::unavailable("the member's snapshot is out of date; nothing was saved"),
+            Err(failure) => failure,
+        };
+        if !failure.is_unavailable() || retries == 0 {
+            return Err(DownloadError::Failed(failure));
+        }
+        retries -= 1;
+        context.api.abandon(&member);
+    }
+}
+
+/// Returns the responding member that has applied the most.
+async fn newest_member(context: &Context) -> Option<Connection> {
+    let members = context.api.all_members().await.into_iter().map(async |member| {
+        let mut client = context.api.operators(&member);
+        let status = member.unless_stalled(SYNC_TIMEOUT_MIN, client.status(v1::StatusRequest {})).await;
+        (status.and_then(Result::ok).map(|status| status.into_inner().applied_index), member)
+    });
+    join_all(members).await.into_iter().max_by_key(|(applied, _)| *applied).map(|(_, member)| member)
+}
+
+/// Replaces the file's content with one member's snapshot.
+async fn receive(
+    context: &Context,
+    member: &Connection,
+    partial: &mut Partial,
+    bar: &ProgressBar,
+) -> Outcome<SavedJson> {
+    let stalled = || Failure::unavailable("the member has stopped sending; nothing was saved");
+    let failed = |status| stream_failure(&status, "");
+    partial.file.set_len(0).and_then(|()| partial.file.rewind()).map_err(|error| partial.failed(&error))?;
+    let mut client = context.api.operators(member);
+    let parts =
+        member.unless_stalled(PREPARING.max(context.timeout()), client.snapshot(v1::SnapshotRequest {}));
+    let mut parts = parts.await.ok_or_else(stalled)?.map_err(failed)?.into_inner();
     let mut document = SavedJson::default();
     loop {
-        let part = tokio::time::timeout(context.timeout(), parts.message())
-            .await
-            .map_err(|_| Failure::unavailable("the member has stopped sending; nothing was saved"))?
-            .map_err(|status| Failure::refused(&error_from_status(&status), ""))?;
-        let Some(part) = part else { break };
+        let part = member.unless_stalled(context.timeout(), parts.message()).await;
+        let Some(part) = part.ok_or_else(stalled)?.map_err(failed)? else { break };
         if crc32fast::hash(&part.data) != part.crc32 {
             return Err(Failure::other("a part was damaged on its way; nothing was saved"));
         }

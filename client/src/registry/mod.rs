@@ -17,12 +17,16 @@
 //! The registry belongs to the whole cluster: a client's chroot does not apply. `quorate_core::registry`
 //! defines instances and services. [`crate::balance`] calls a service's instances.
 
+mod keeper;
+mod kept;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
+use quorate_core::acl::AclEntry;
 use quorate_core::change::{EventKind, Value};
-use quorate_core::command::Operation;
+use quorate_core::command::{Create, MultiOperation, Operation};
 use quorate_core::error::{Error as Refusal, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 pub use quorate_core::registry::{
@@ -34,6 +38,8 @@ use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+
+pub use kept::{KeptRegistration, RegistrationState};
 
 use crate::calls::answer_of_write;
 use crate::chroot::Chroot;
@@ -77,7 +83,7 @@ impl Registry {
     /// Dropping the future may leave the instance registered until the session ends.
     pub async fn register(&self, service: &str, instance: Instance) -> Result<Registration> {
         let service = self.name(service)?;
-        let registered = self.put(&service, &instance, Some(self.client.session_id())).await?;
+        let registered = self.put(&service, &instance, Some(self.client.session_id()), None).await?;
         Ok(Registration { registry: self.clone(), service, id: instance.id, registered, is_gone: false })
     }
 
@@ -90,7 +96,7 @@ impl Registry {
     /// # Cancel safety
     /// Dropping the future leaves the outcome unknown.
     pub async fn register_lasting(&self, service: &str, instance: Instance) -> Result<()> {
-        self.put(&self.name(service)?, &instance, None).await.map(drop)
+        self.put(&self.name(service)?, &instance, None, None).await.map(drop)
     }
 
     /// Removes an instance, even if another client registered it. Returns whether there was one.
@@ -230,6 +236,7 @@ impl Registry {
         service: &ServiceName,
         instance: &Instance,
         session: Option<SessionId>,
+        marker: Option<&str>,
     ) -> Result<Zxid> {
         let mut instance = instance.clone();
         instance.begin(None);
@@ -239,7 +246,7 @@ impl Registry {
         let mut write = create.map_err(|error| self.refused(error))?;
         let mut last = None;
         for _ in 0..TRIES {
-            match self.write(write).await {
+            match self.write_marked(write, marker).await {
                 Ok(zxid) => return Ok(zxid),
                 Err(error) => match error.kind() {
                     ErrorKind::NoNode => {
@@ -295,6 +302,23 @@ impl Registry {
         self.client.ensure_nodes(&service.instances_path(), nodes).await
     }
 
+    /// Writes a registration, and creates a [`keeper`]'s marker in the same transaction if that is allowed.
+    async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
+        let (mut operations, path) = match (operation.clone(), marker) {
+            (Operation::Create(create), Some(path)) => (vec![MultiOperation::Create(create)], path.into()),
+            (Operation::Multi(operations), Some(path)) => (operations, path.into()),
+            _ => return self.write(operation).await,
+        };
+        let marker = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Ephemeral };
+        operations.push(MultiOperation::Create(marker));
+        match self.write(Operation::Multi(operations)).await {
+            Err(error) if matches!(error.kind(), ErrorKind::NoAuth | ErrorKind::QuotaExceeded) => {
+                self.write(operation).await
+            }
+            outcome => outcome,
+        }
+    }
+
     async fn write(&self, operation: Operation) -> Result<Zxid> {
         self.client.write(operation, |answer, _| Ok(answer_of_write(answer)?.1)).await
     }
@@ -310,8 +334,8 @@ impl Registry {
 }
 
 /// A registered instance. It lives as long as this value and the session. Dropping it removes the instance
-/// without waiting, unless another registration has replaced it. To register again after the session is
-/// lost, await [`Client::ended`] and use [`Client::successor`].
+/// without waiting, unless another registration has replaced it. [`Registry::keep_registered`] also
+/// registers again after the session is lost.
 #[derive(Debug)]
 #[must_use = "dropping it removes the instance"]
 pub struct Registration {

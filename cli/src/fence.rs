@@ -1,0 +1,118 @@
+//! Decides when the command of `lock` or `elect` must end, so that it has ended before its session can expire.
+//!
+//! ```text
+//! last confirmed heartbeat        SIGTERM          SIGKILL   deadline
+//! |-------------------------------|----------------|---------|
+//!                 60 %                  35 %           5 %      of a session timeout of 10 s
+//! ```
+//!
+//! The grace period is at most [`GRACE`]. The [`Supervisor`] enforces the same times if this process cannot.
+
+use std::time::{Duration, Instant};
+
+use quorate::{Client, ClientBuilder};
+use tokio::sync::watch;
+
+use crate::output::Output;
+use crate::supervisor::Supervisor;
+
+/// The longest time between SIGTERM and SIGKILL.
+pub const GRACE: Duration = Duration::from_secs(5);
+
+/// Configures a session so that it moves to another member well before SIGTERM is due.
+pub fn session_options(builder: ClientBuilder, timeout: Duration) -> ClientBuilder {
+    builder
+        .session_timeout(timeout)
+        .heartbeat_interval(timeout / 10)
+        .keep_alive_timeout(Duration::from_secs(10).min(timeout) * 35 / 100)
+}
+
+/// The deadlines of one command. Dropping it without [`Fence::release`] makes the supervisor end the command.
+pub struct Fence {
+    deadlines: watch::Receiver<Instant>,
+    /// The session's deadline when it was last read.
+    deadline: Instant,
+    grace: Duration,
+    /// For SIGKILL to take effect, and for clocks that run at different rates.
+    margin: Duration,
+    supervisor: Option<Supervisor>,
+}
+
+impl Fence {
+    /// Follows a session's deadline, and starts a supervisor.
+    pub fn new(client: &Client, output: &Output) -> Fence {
+        let supervisor = Supervisor::start().inspect_err(|error| {
+            output.warn(&format!(
+                "cannot start a supervisor: {error}; the command survives if quorate is killed"
+            ));
+        });
+        let (mut deadlines, timeout) = (client.deadline(), client.session_timeout());
+        let deadline = *deadlines.borrow_and_update();
+        let grace = GRACE.min(timeout * 35 / 100);
+        let mut fence =
+            Fence { deadlines, deadline, grace, margin: timeout / 20, supervisor: supervisor.ok() };
+        fence.send_deadline();
+        fence
+    }
+
+    /// Returns whether it is too late to start the command.
+    pub fn is_due(&self) -> bool {
+        self.terminate_at() <= Instant::now()
+    }
+
+    /// Hands the command's process group to the supervisor.
+    pub fn attach(&mut self, group: u32) {
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.attach(group);
+        }
+    }
+
+    /// Waits until SIGTERM is due.
+    ///
+    /// # Cancel safety
+    /// Nothing is lost.
+    pub async fn due(&mut self) {
+        // After a pause the old deadline counts: the supervisor has acted on it.
+        while !self.is_due() {
+            let terminate_at = self.terminate_at();
+            tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(terminate_at.into()) => {}
+                Ok(()) = self.deadlines.changed() => if !self.is_due() {
+                    self.deadline = *self.deadlines.borrow_and_update();
+                    self.send_deadline();
+                },
+            }
+        }
+    }
+
+    /// Records that this process has sent SIGTERM, and returns the time until SIGKILL.
+    pub fn terminated(&mut self) -> Duration {
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.terminated();
+        }
+        GRACE.min(self.kill_at().saturating_duration_since(Instant::now()))
+    }
+
+    /// Dismisses the supervisor, because the command has ended.
+    pub fn release(self) {
+        if let Some(supervisor) = self.supervisor {
+            supervisor.release();
+        }
+    }
+
+    fn send_deadline(&mut self) {
+        let (terminate_at, kill_at) = (self.terminate_at(), self.kill_at());
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.set_deadline(terminate_at, kill_at);
+        }
+    }
+
+    fn kill_at(&self) -> Instant {
+        self.deadline - self.margin
+    }
+
+    fn terminate_at(&self) -> Instant {
+        self.kill_at() - self.grace
+    }
+}

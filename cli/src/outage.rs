@@ -1,0 +1,36 @@
+//! Reports on standard error when a long-running command loses the cluster, and when it is back.
+
+use std::fmt::Display;
+
+use quorate::failover::backoff;
+
+use crate::output::Output;
+
+/// Whether a command is disconnected. Each change is reported once.
+#[derive(Debug, Default)]
+pub struct Outage {
+    is_disconnected: bool,
+    failures: u32,
+}
+
+impl Outage {
+    /// Records a failed stream or attempt.
+    pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
+        if !std::mem::replace(&mut self.is_disconnected, true) {
+            output.warn(&format!("disconnected: {reason}; reconnecting"));
+        }
+    }
+
+    /// Waits before the next attempt, longer each time.
+    pub async fn pause(&mut self) {
+        tokio::time::sleep(backoff(self.failures)).await;
+        self.failures = self.failures.saturating_add(1);
+    }
+
+    /// Records that a member serves the command.
+    pub fn end(&mut self, output: &Output) {
+        if std::mem::take(self).is_disconnected {
+            output.warn("reconnected");
+        }
+    }
+}

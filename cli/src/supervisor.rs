@@ -1,0 +1,172 @@
+//! A small process that ends the command of `lock` or `elect` if `quorate` is killed or stopped.
+//!
+//! It is this program, started with [`ARGUMENT`] in a process group of its own. It reads lines from a pipe:
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `group ID` | the command's process group |
+//! | `deadline TERM KILL` | when the signals are due, in milliseconds of the machine's monotonic clock |
+//! | `terminated` | `quorate` has sent SIGTERM itself |
+//! | `release` | the command has ended |
+//!
+//! If the pipe closes without `release`, SIGTERM is due at once.
+
+/// The only argument of a supervisor process.
+pub const ARGUMENT: &str = "--supervise-process-group";
+
+pub use platform::{Supervisor, run};
+
+#[cfg(unix)]
+mod platform {
+    use std::io::{self, PipeWriter, Write};
+    use std::process::Stdio;
+    use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+    use std::time::{Duration, Instant};
+
+    use nix::sys::signal::{SigSet, Signal as Blocked};
+    use rustix::io::Errno;
+    use rustix::process::{Pid, Signal, kill_process_group, test_kill_process_group};
+    use rustix::time::{ClockId, clock_gettime};
+
+    use crate::fence::GRACE;
+
+    /// How often the clock is read. A timer would not count the time that the machine was suspended.
+    const POLL_INTERVAL: Duration = Duration::from_millis(50);
+    /// The head start of `quorate` for SIGTERM, so that the command gets only one.
+    const HEAD_START: Duration = Duration::from_millis(250);
+
+    /// The pipe to a running supervisor.
+    pub struct Supervisor {
+        pipe: PipeWriter,
+    }
+
+    impl Supervisor {
+        /// Starts the process.
+        pub fn start() -> io::Result<Supervisor> {
+            // This path stays valid when an upgrade replaces the binary.
+            let program =
+                if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
+            let (reader, pipe) = io::pipe()?;
+            let mut command = tokio::process::Command::new(program);
+            command.arg0("quorate").arg(super::ARGUMENT).process_group(0);
+            // It exits when the pipe closes, and the runtime reaps it.
+            command.stdin(reader).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+            Ok(Supervisor { pipe })
+        }
+
+        /// Names the process group to end.
+        pub fn attach(&mut self, group: u32) {
+            self.send(&format!("group {group}"));
+        }
+
+        /// Sets when SIGTERM and SIGKILL are due.
+        pub fn set_deadline(&mut self, terminate_at: Instant, kill_at: Instant) {
+            // In this order a pause between the two readings makes the deadline earlier, never later.
+            let (clock, now) = (clock(), Instant::now());
+            let convert = |at: Instant| (clock + at.saturating_duration_since(now)).as_millis();
+            self.send(&format!("deadline {} {}", convert(terminate_at), convert(kill_at)));
+        }
+
+        /// Reports that SIGTERM was sent.
+        pub fn terminated(&mut self) {
+            self.send("terminated");
+        }
+
+        /// Makes the supervisor exit without sending a signal.
+        pub fn release(mut self) {
+            self.send("release");
+        }
+
+        fn send(&mut self, line: &str) {
+            // If the supervisor was killed, this process still enforces the deadline itself.
+            let _ = self.pipe.write_all(format!("{line}\n").as_bytes());
+        }
+    }
+
+    /// Runs the supervisor process.
+    pub fn run() {
+        // A service manager sends these to all processes of a unit. The command must stay supervised.
+        let _ = SigSet::from_iter([Blocked::SIGTERM, Blocked::SIGINT, Blocked::SIGHUP]).thread_block();
+        let (sender, lines) = sync_channel(16);
+        // The thread ends with the process.
+        std::thread::spawn(move || {
+            io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        let mut group = None;
+        let (mut terminate_at, mut kill_at) = (Duration::MAX, Duration::MAX);
+        let mut is_terminated = false;
+        loop {
+            match lines.recv_timeout(POLL_INTERVAL) {
+                Ok(line) => {
+                    let time = |text: &str| Duration::from_millis(text.parse().unwrap_or(0));
+                    match line.split(' ').collect::<Vec<_>>()[..] {
+                        ["group", id] => group = id.parse().ok().filter(|id| *id > 1).and_then(Pid::from_raw),
+                        ["deadline", terminate, kill] if !is_terminated => {
+                            (terminate_at, kill_at) = (time(terminate) + HEAD_START, time(kill));
+                        }
+                        ["terminated"] => is_terminated = true,
+                        ["release"] => return,
+                        _ => {}
+                    }
+                    // A later deadline may be queued behind this line.
+                    continue;
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) if group.is_none() => return,
+                Err(RecvTimeoutError::Disconnected) if is_terminated => std::thread::sleep(POLL_INTERVAL),
+                Err(RecvTimeoutError::Disconnected) => terminate_at = Duration::ZERO,
+            }
+            let Some(group) = group else { continue };
+            // Once the group is empty, its id may be given to another process.
+            if test_kill_process_group(group) == Err(Errno::SRCH) {
+                return;
+            }
+            // The signals fail only if the group has ended meanwhile, or belongs to another user.
+            let now = clock();
+            if now >= kill_at {
+                let _ = kill_process_group(group, Signal::KILL);
+                return;
+            }
+            if now >= terminate_at && !std::mem::replace(&mut is_terminated, true) {
+                let _ = kill_process_group(group, Signal::TERM);
+                let _ = kill_process_group(group, Signal::CONT);
+                kill_at = kill_at.min(now + GRACE);
+            }
+        }
+    }
+
+    /// Reads a monotonic clock that all processes share.
+    fn clock() -> Duration {
+        #[cfg(target_os = "linux")]
+        let time = clock_gettime(ClockId::Boottime);
+        #[cfg(not(target_os = "linux"))]
+        let time = clock_gettime(ClockId::Monotonic);
+        Duration::try_from(time).unwrap_or_default()
+    }
+}
+
+#[cfg(not(unix))]
+mod platform {
+    //! There are no process groups to supervise.
+
+    use std::io;
+    use std::time::Instant;
+
+    pub struct Supervisor;
+
+    impl Supervisor {
+        pub fn start() -> io::Result<Supervisor> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        pub fn attach(&mut self, _group: u32) {}
+
+        pub fn set_deadline(&mut self, _terminate_at: Instant, _kill_at: Instant) {}
+
+        pub fn terminated(&mut self) {}
+
+        pub fn release(self) {}
+    }
+
+    pub fn run() {}
+}

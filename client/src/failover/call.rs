@@ -1,0 +1,235 @@
+//! Sends one request without a session, and again to other members as far as that is safe.
+
+use std::time::Duration;
+
+use quorate_core::error::{Error as Refusal, ErrorKind};
+use quorate_proto::convert::error_from_status;
+use tokio::time::{Instant, sleep};
+use tonic::Status;
+
+use super::{Connection, Failover, Unreachable, backoff};
+use crate::tls::explain;
+
+/// The default of [`Timeouts::attempt`], unless half of the total is less.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Longer timeouts are cut to this, so that deadlines cannot overflow.
+const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
+/// An attempt that received this many bytes more than all before it has made progress.
+const PROGRESS_MIN: u64 = 16 << 10;
+
+/// When a request may be sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    /// Always: it changes nothing.
+    Read,
+    /// Always: it has a request id, so it takes effect once.
+    NamedWrite,
+    /// Only after a rejection which says that nothing happened.
+    Write,
+    /// Never: it has several steps, and some may be done even after a rejection.
+    LongWrite,
+}
+
+/// How long a call may go without progress. A request or response that is being transferred is progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Timeouts {
+    /// Until the call fails.
+    pub total: Duration,
+    /// Until a request that may be repeated goes to another member. It doubles each time that it expires.
+    pub attempt: Duration,
+}
+
+impl Timeouts {
+    /// Returns the timeouts for requests that a healthy member responds to at once.
+    pub fn new(total: Duration) -> Timeouts {
+        Timeouts { total, attempt: ATTEMPT_TIMEOUT.min(total / 2) }
+    }
+}
+
+/// Why a call has no response.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CallError {
+    /// No member could be reached. The request had no effect.
+    #[error("{0}")]
+    Unreachable(Unreachable),
+    /// The last member's error. Its kind is `OutcomeUnknown` if a write may have taken effect.
+    #[error("{0}")]
+    Failed(Refusal),
+}
+
+/// Returns the error that a status stands for. A broken connection is `OutcomeUnknown`, and a rejected
+/// certificate is `AuthFailed`.
+pub fn classify(status: &Status) -> Refusal {
+    if let Some(reason) = explain(status) {
+        return Refusal::new(ErrorKind::AuthFailed, reason);
+    }
+    let error = error_from_status(status);
+    // tonic reports a stream that was reset, or that ends within a message, as INTERNAL.
+    let is_broken = std::error::Error::source(status).is_some()
+        || ["h2 protocol error", "Unexpected EOF"].iter().any(|text| status.message().starts_with(text));
+    match error.kind {
+        ErrorKind::Internal if is_broken => Refusal { kind: ErrorKind::OutcomeUnknown, ..error },
+        _ => error,
+    }
+}
+
+/// Returns whether another member, or a later attempt, may serve a read or a stream that failed with `error`.
+pub fn is_transient(error: &Refusal) -> bool {
+    error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown
+}
+
+/// The state of one call.
+struct Attempts {
+    retry: Retry,
+    timeouts: Timeouts,
+    deadline: Instant,
+    failures: u32,
+    /// Members of an older release, which do not know the request.
+    unimplemented: Vec<usize>,
+    /// An earlier attempt may have taken effect, whatever a later one reports.
+    may_be_done: bool,
+    last_error: Option<Refusal>,
+    received_max: u64,
+}
+
+/// One attempt in flight.
+struct Attempt {
+    connection: Connection,
+    timeout: Duration,
+    started: Instant,
+    received_before: u64,
+}
+
+impl Failover {
+    /// Calls `send` with one member after another, until it succeeds or another attempt would be useless or
+    /// unsafe. A request that a member's release does not know goes to each of the others once.
+    ///
+    /// # Errors
+    /// See [`CallError`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future leaves the outcome of a write unknown.
+    pub async fn call<T>(
+        &mut self,
+        retry: Retry,
+        timeouts: Timeouts,
+        mut send: impl AsyncFnMut(Connection) -> Result<T, Status>,
+    ) -> Result<T, CallError> {
+        // Only this loop is generic: `begin` and `fail` are compiled once for all calls.
+        let timeouts = Timeouts { total: timeouts.total.min(TIMEOUT_MAX), ..timeouts };
+        let mut attempts = Attempts {
+            retry,
+            timeouts,
+            deadline: Instant::now() + timeouts.total,
+            failures: 0,
+            unimplemented: Vec::new(),
+            may_be_done: false,
+            last_error: None,
+            received_max: 0,
+        };
+        loop {
+            let attempt = self.begin(&mut attempts).await?;
+            let response = send(attempt.connection.clone());
+            let status = match attempt.connection.unless_stalled(attempt.timeout, response).await {
+                Some(Ok(response)) => return Ok(response),
+                Some(Err(status)) => Some(status),
+                None => None,
+            };
+            self.fail(&mut attempts, attempt, status).await?;
+        }
+    }
+
+    async fn begin(&mut self, attempts: &mut Attempts) -> Result<Attempt, CallError> {
+        let connection = match self.connection_except(&attempts.unimplemented, attempts.time_left()).await {
+            Ok(connection) => connection,
+            Err(error) => {
+                let last_error = attempts.last_error.take();
+                // A member's own rejection says more than that time ran out while reconnecting.
+                return Err(match last_error {
+                    Some(last) if attempts.may_be_done || last.kind != ErrorKind::OutcomeUnknown => {
+                        attempts.give_up(last)
+                    }
+                    _ => CallError::Unreachable(error),
+                });
+            }
+        };
+        let timeout = match attempts.retry {
+            Retry::Read | Retry::NamedWrite if self.targets.len() > 1 => {
+                attempts.time_left().min(attempts.timeouts.attempt)
+            }
+            _ => attempts.time_left(),
+        };
+        let received_before = connection.traffic.received();
+        Ok(Attempt { connection, timeout, started: Instant::now(), received_before })
+    }
+
+    /// Pauses before the next attempt, or fails if there is none. `status` is `None` if the attempt stalled.
+    async fn fail(
+        &mut self,
+        attempts: &mut Attempts,
+        attempt: Attempt,
+        status: Option<Status>,
+    ) -> Result<(), CallError> {
+        let error = match &status {
+            Some(status) => classify(status),
+            None => {
+                attempts.timeouts.attempt = attempts.timeouts.attempt.saturating_mul(2);
+                let detail = format!("no response within {:?}", attempts.timeouts.total);
+                Refusal::new(ErrorKind::OutcomeUnknown, detail)
+            }
+        };
+        if error.kind == ErrorKind::Unimplemented && attempts.unimplemented.len() + 1 < self.targets.len() {
+            attempts.unimplemented.push(attempt.connection.index);
+            attempts.last_error = Some(error);
+            self.abandon(&attempt.connection);
+            return Ok(());
+        }
+        let is_lost = error.kind == ErrorKind::OutcomeUnknown;
+        attempts.may_be_done |= is_lost && attempts.retry != Retry::Read;
+        if is_transient(&error) {
+            self.abandon(&attempt.connection);
+        }
+        let received = attempt.connection.traffic.received() - attempt.received_before;
+        if received >= attempts.received_max + PROGRESS_MIN {
+            attempts.received_max = received;
+            let stalled_for = if status.is_none() { attempt.timeout } else { Duration::ZERO };
+            attempts.deadline = Instant::now() + attempts.timeouts.total.saturating_sub(stalled_for);
+        }
+        let may_repeat = match attempts.retry {
+            Retry::Read | Retry::NamedWrite => is_transient(&error),
+            Retry::Write => error.kind.is_retryable(),
+            Retry::LongWrite => false,
+        };
+        // The first round over the endpoints has only short pauses.
+        let pause = backoff(attempts.failures / self.targets.len() as u32);
+        attempts.failures += 1;
+        // A rejection that took long would not arrive in time again, and the reason would be lost. That holds
+        // unless an untried member is left.
+        let is_last_resort = !is_lost && attempts.failures as usize >= self.targets.len();
+        let needed = if is_last_resort { pause + attempt.started.elapsed() } else { pause };
+        if !may_repeat || needed >= attempts.time_left() {
+            // If time ran out during this attempt, the rejection before it is the better explanation.
+            let earlier =
+                attempts.last_error.take().filter(|last| status.is_none() && last.kind.is_retryable());
+            return Err(attempts.give_up(earlier.unwrap_or(error)));
+        }
+        attempts.last_error = Some(error);
+        sleep(pause).await;
+        Ok(())
+    }
+}
+
+impl Attempts {
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    fn give_up(&self, error: Refusal) -> CallError {
+        let kind = match error.kind {
+            ErrorKind::OutcomeUnknown if self.retry == Retry::Read => ErrorKind::Unavailable,
+            kind if self.may_be_done && kind.is_retryable() => ErrorKind::OutcomeUnknown,
+            kind => kind,
+        };
+        CallError::Failed(Refusal { kind, ..error })
+    }
+}

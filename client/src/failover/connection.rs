@@ -1,0 +1,174 @@
+//! One connection to one member.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use hyper_util::rt::TokioIo;
+use quorate_core::id::Zxid;
+use quorate_proto::v1;
+use quorate_proto::v1::znodes_client::ZnodesClient;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+use super::socket::{Phase, Socket, Stream, TICK, Traffic};
+use super::{STAGGER, Unreachable};
+use crate::error::{Error, Result};
+use crate::tls::{self, Tls};
+
+/// Fewer bytes in one tick are pings, and no progress of a request.
+const PROGRESS_MIN: u64 = 256;
+/// The timeout of HTTP/2 pings. [`Socket`] detects a dead member long before.
+const PING_TIMEOUT: Duration = Duration::from_secs(3600);
+
+/// An endpoint as it was configured.
+#[derive(Clone, Debug)]
+pub(super) struct Target {
+    name: String,
+    endpoint: Endpoint,
+    tls: Tls,
+    keep_alive_timeout: Duration,
+    /// Counts connections, so that each starts with another address of a name that has several.
+    dialed: Arc<AtomicUsize>,
+}
+
+impl Target {
+    pub(super) fn parse(name: &str, tls: &Tls, keep_alive_timeout: Duration) -> Result<Target> {
+        let url = if name.contains("://") || name.starts_with("unix:") {
+            name.into()
+        } else {
+            format!("{}://{name}", tls.scheme())
+        };
+        let endpoint = Endpoint::from_shared(url)
+            .map_err(|error| Error::BadArguments(format!("endpoint {name:?}: {error}")))?
+            // Covers name resolution and the TLS handshake, which take several round trips.
+            .connect_timeout(keep_alive_timeout * 2)
+            .initial_stream_window_size(4 << 20)
+            .initial_connection_window_size(8 << 20)
+            .http2_keep_alive_interval(keep_alive_timeout * 2 / 7)
+            .keep_alive_timeout(PING_TIMEOUT)
+            .keep_alive_while_idle(true);
+        tls.apply(&endpoint)?;
+        let dialed = Arc::new(AtomicUsize::new(fastrand::u16(..).into()));
+        Ok(Target { name: name.into(), endpoint, tls: tls.clone(), keep_alive_timeout, dialed })
+    }
+
+    /// Connects, and waits for the member's first bytes.
+    pub(super) async fn connect(&self, index: usize) -> Result<Connection, Unreachable> {
+        let failed = |reason: &str, tls| Unreachable { reason: format!("{}: {reason}", self.name), tls };
+        let endpoint = self.tls.apply(&self.endpoint).map_err(|error| failed(&error.to_string(), None))?;
+        let traffic = Arc::new(Traffic::default());
+        let mut phase = traffic.phase.subscribe();
+        let (target, shared) = (self.clone(), traffic.clone());
+        let connector = tower::service_fn(move |_| {
+            let (target, traffic) = (target.clone(), shared.clone());
+            async move {
+                let socket = Socket::new(target.dial().await?, traffic, target.keep_alive_timeout);
+                io::Result::Ok(TokioIo::new(socket))
+            }
+        });
+        let channel = endpoint.connect_with_connector(connector).await;
+        let channel = channel.map_err(|error| failed(&tls::told(&error), tls::explain(&error)))?;
+        let phase = phase.wait_for(|phase| *phase != Phase::Opening).await.map(|phase| *phase);
+        match phase {
+            Ok(Phase::Open | Phase::Closed) => Ok(Connection { index, channel, traffic }),
+            _ => Err(failed("accepts connections but does not respond", None)),
+        }
+    }
+
+    async fn dial(&self) -> io::Result<Box<dyn Stream>> {
+        #[cfg(unix)]
+        if let Some(path) = self.name.strip_prefix("unix://").or_else(|| self.name.strip_prefix("unix:")) {
+            return Ok(Box::new(tokio::net::UnixStream::connect(path).await?));
+        }
+        let uri = self.endpoint.uri();
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+        let mut addresses: Vec<_> = lookup_host((host, port)).await?.collect();
+        addresses.sort_unstable();
+        let first = self.dialed.fetch_add(1, Ordering::Relaxed) % addresses.len().max(1);
+        addresses.rotate_left(first);
+
+        let mut addresses = addresses.into_iter();
+        let mut attempts = FuturesUnordered::new();
+        let mut error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        loop {
+            // A lost SYN is sent again at growing intervals. A new attempt finds a returning member sooner.
+            let attempt = |address| timeout(self.keep_alive_timeout, TcpStream::connect(address));
+            attempts.extend(addresses.next().map(attempt));
+            match timeout(STAGGER, attempts.next()).await {
+                Ok(Some(Ok(Ok(stream)))) => {
+                    stream.set_nodelay(true)?;
+                    return Ok(Box::new(stream));
+                }
+                Ok(Some(Ok(Err(failed)))) => error = failed,
+                Ok(Some(Err(elapsed))) => error = elapsed.into(),
+                Ok(None) => return Err(error),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+/// A connection to one member. Its requests and streams fail when the member stops responding. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    /// The endpoint's position in the configured list.
+    pub(super) index: usize,
+    channel: Channel,
+    pub(super) traffic: Arc<Traffic>,
+}
+
+impl Connection {
+    /// Returns the channel, for the clients of [`crate::proto`].
+    pub fn channel(&self) -> Channel {
+        self.channel.clone()
+    }
+
+    /// Confirms that the member is current: it has applied everything that was committed before this call.
+    /// Returns its last transaction.
+    ///
+    /// # Errors
+    /// The member has no quorum, or the connection failed.
+    ///
+    /// # Cancel safety
+    /// Nothing is left behind.
+    pub async fn sync(&self) -> Result<Zxid, Status> {
+        let response = ZnodesClient::new(self.channel()).sync(v1::SyncRequest { path: "/".into() }).await?;
+        Ok(Zxid(response.into_inner().zxid))
+    }
+
+    /// Waits for `response`. Returns `None` if the connection transfers nothing but pings for `timeout`.
+    ///
+    /// # Cancel safety
+    /// That of `response`.
+    pub async fn unless_stalled<T>(&self, timeout: Duration, response: impl Future<Output = T>) -> Option<T> {
+        let stalled = pin!(self.stalled(timeout));
+        tokio::select! {
+            biased;
+            response = response => Some(response),
+            () = stalled => None,
+        }
+    }
+
+    async fn stalled(&self, timeout: Duration) {
+        let mut idle = Duration::ZERO;
+        // The request's own headers must not extend a short timeout.
+        while idle < timeout || self.traffic.upload_time() >= TICK + (idle - timeout) {
+            let before = self.traffic.received();
+            let step = if idle < timeout { TICK.min(timeout - idle) } else { TICK };
+            sleep(step).await;
+            idle =
+                if self.traffic.received() - before >= PROGRESS_MIN { Duration::ZERO } else { idle + step };
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        *self.traffic.phase.borrow() == Phase::Open
+    }
+}

@@ -1,0 +1,242 @@
+//! Chooses a member, and moves to another when it fails. Sessions and the command line both use this.
+//!
+//! ```no_run
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! use std::time::Duration;
+//!
+//! use quorate::failover::{Retry, Timeouts};
+//! use quorate::proto::{GetRequest, znodes_client::ZnodesClient};
+//!
+//! let mut failover = quorate::Client::builder().endpoints(["10.0.0.1:7400", "10.0.0.2:7400"]).failover()?;
+//! let request = GetRequest { path: "/greeting".into(), ..Default::default() };
+//! let timeouts = Timeouts::new(Duration::from_secs(10));
+//! let node = failover
+//!     .call(Retry::Read, timeouts, async |member| ZnodesClient::new(member.channel()).get(request.clone()).await)
+//!     .await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! - Endpoints are tried in order, each a quarter of a second after the one before, or at once if that one failed.
+//!   The first member that confirms a quorum is used until it fails. Then it goes to the end of the order.
+//! - If none confirms a quorum, any member that responds is used: some requests need none.
+//! - A [`Connection`] fails when its member stops responding, even if it is never closed.
+//! - [`Failover::call`] sends a request again as far as its [`Retry`] allows.
+
+mod call;
+mod connection;
+mod socket;
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::time::{Instant, sleep, sleep_until};
+
+pub use call::{CallError, Retry, Timeouts, classify, is_transient};
+pub use connection::Connection;
+use connection::Target;
+
+use crate::error::{Error, Result};
+use crate::tls::Tls;
+
+/// The head start of an endpoint over the next one.
+const STAGGER: Duration = Duration::from_millis(250);
+/// After this long without a member that confirms a quorum, any member that responds is used.
+const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+/// Bounds how long a client takes to notice that the cluster is back.
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
+
+/// Returns the pause after `failures` failed attempts, with jitter, so that clients do not all return at once.
+pub fn backoff(failures: u32) -> Duration {
+    BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX).mul_f64(0.5 + fastrand::f64() / 2.0)
+}
+
+/// No member could be reached.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{reason}")]
+pub struct Unreachable {
+    /// The endpoint and its error.
+    pub reason: String,
+    /// Why the TLS handshake failed, if that was the cause.
+    pub tls: Option<String>,
+}
+
+/// The endpoints of a cluster, and the connection in use. [`crate::ClientBuilder::failover`] creates one.
+#[derive(Clone, Debug)]
+pub struct Failover {
+    targets: Vec<Target>,
+    /// Indexes of `targets`, preferred ones first.
+    order: Vec<usize>,
+    last_failed: Option<usize>,
+    current: Option<Connection>,
+}
+
+/// How far an endpoint has come in one search.
+enum Candidate {
+    Connecting,
+    Unreachable(Unreachable),
+    /// It responds, and was asked to confirm a quorum.
+    Syncing(Connection),
+    /// It responds, but has no quorum.
+    Stale(Connection),
+    Current(Connection),
+}
+
+impl Failover {
+    pub(crate) fn new(endpoints: &[String], tls: &Tls, keep_alive_timeout: Duration) -> Result<Failover> {
+        if endpoints.is_empty() {
+            return Err(Error::BadArguments("no endpoints".into()));
+        }
+        let targets = endpoints.iter().map(|name| Target::parse(name, tls, keep_alive_timeout));
+        let targets = targets.collect::<Result<Vec<Target>>>()?;
+        Ok(Failover { order: (0..targets.len()).collect(), targets, last_failed: None, current: None })
+    }
+
+    /// Tries the endpoints in random order, which spreads clients over the members.
+    pub(crate) fn shuffled(mut self) -> Failover {
+        fastrand::shuffle(&mut self.order);
+        self
+    }
+
+    /// Returns the connection in use, or connects to a member.
+    ///
+    /// # Errors
+    /// No member responded within `timeout`, or the TLS handshake failed with all of them.
+    ///
+    /// # Cancel safety
+    /// Nothing is left behind.
+    pub async fn connection(&mut self, timeout: Duration) -> Result<Connection, Unreachable> {
+        self.connection_except(&[], timeout).await
+    }
+
+    /// Stops using a member whose request or stream has failed. The others are tried first from now on.
+    pub fn abandon(&mut self, connection: &Connection) {
+        self.current.take_if(|current| current.index == connection.index);
+        self.order.retain(|index| *index != connection.index);
+        self.order.extend((connection.index < self.targets.len()).then_some(connection.index));
+        self.last_failed = Some(connection.index);
+    }
+
+    /// Connects once to every endpoint, and returns the connections of the members that respond.
+    ///
+    /// # Cancel safety
+    /// Nothing is left behind.
+    pub async fn connect_all(&self) -> Vec<Connection> {
+        let attempts = self.targets.iter().enumerate().map(|(index, target)| target.connect(index));
+        join_all(attempts).await.into_iter().flatten().collect()
+    }
+
+    async fn connection_except(
+        &mut self,
+        excluded: &[usize],
+        timeout: Duration,
+    ) -> Result<Connection, Unreachable> {
+        match self.current.take() {
+            Some(current) if current.is_open() => return Ok(self.current.insert(current).clone()),
+            Some(closed) => self.abandon(&closed),
+            None => {}
+        }
+        let connection = self.search(excluded, timeout).await?;
+        Ok(self.current.insert(connection).clone())
+    }
+
+    /// Finds the best member, as the module's comment describes, without keeping its connection.
+    pub(crate) async fn search(
+        &self,
+        excluded: &[usize],
+        timeout: Duration,
+    ) -> Result<Connection, Unreachable> {
+        let order: Vec<usize> =
+            self.order.iter().copied().filter(|index| !excluded.contains(index)).collect();
+        let mut candidates: Vec<Candidate> = order.iter().map(|_| Candidate::Connecting).collect();
+        let mut failures = vec![0; order.len()];
+        let connect = |rank: usize, pause: Duration| {
+            let index = order[rank];
+            async move {
+                if !pause.is_zero() {
+                    sleep(pause).await;
+                }
+                let connected = self.targets[index].connect(index).await;
+                (rank, connected.map_or_else(Candidate::Unreachable, Candidate::Syncing))
+            }
+        };
+        let mut steps: FuturesUnordered<BoxFuture<'_, (usize, Candidate)>> = FuturesUnordered::new();
+        let (mut started, mut next_start) = (0, Instant::now());
+        let deadline = next_start + timeout;
+        let fallback_at = next_start + QUORUM_TIMEOUT.min(timeout / 2);
+        let mut may_fall_back = false;
+        loop {
+            if started < order.len() && next_start <= Instant::now() {
+                steps.push(connect(started, Duration::ZERO).boxed());
+                (started, next_start) = (started + 1, Instant::now() + STAGGER.min(timeout / 8));
+            }
+            tokio::select! {
+                biased;
+                Some((rank, candidate)) = steps.next() => {
+                    match &candidate {
+                        Candidate::Current(connection) => return Ok(connection.clone()),
+                        Candidate::Syncing(connection) if order.len() == 1 => return Ok(connection.clone()),
+                        Candidate::Syncing(connection) => steps.push(probe(rank, connection.clone()).boxed()),
+                        Candidate::Unreachable(_) => {
+                            steps.push(connect(rank, backoff(failures[rank])).boxed());
+                            failures[rank] += 1;
+                            next_start = Instant::now();
+                        }
+                        Candidate::Stale(_) | Candidate::Connecting => next_start = Instant::now(),
+                    }
+                    candidates[rank] = candidate;
+                }
+                () = sleep_until(next_start), if started < order.len() => {}
+                () = sleep_until(fallback_at), if !may_fall_back => may_fall_back = true,
+                () = sleep_until(deadline) => return Err(unreachable(&candidates)),
+            }
+            if let Some(connection) = self.fallback(&candidates, may_fall_back) {
+                return Ok(connection.clone());
+            }
+            let is_tls_error =
+                |candidate: &_| matches!(candidate, Candidate::Unreachable(Unreachable { tls: Some(_), .. }));
+            if candidates.iter().all(is_tls_error) {
+                return Err(unreachable(&candidates));
+            }
+        }
+    }
+
+    /// Returns the member to use although it has not confirmed a quorum. The one that failed last must wait for
+    /// the others, or it would always be chosen ahead of a distant one.
+    fn fallback<'a>(&self, candidates: &'a [Candidate], is_due: bool) -> Option<&'a Connection> {
+        let is_connecting = candidates.iter().any(|candidate| matches!(candidate, Candidate::Connecting));
+        let syncing = candidates.iter().filter_map(|candidate| match candidate {
+            Candidate::Syncing(connection) => Some(connection),
+            _ => None,
+        });
+        let stale = candidates.iter().filter_map(|candidate| match candidate {
+            Candidate::Stale(connection) => Some(connection),
+            _ => None,
+        });
+        if !is_due && (is_connecting || syncing.clone().next().is_some()) {
+            return None;
+        }
+        syncing.chain(stale).find(|connection| !is_connecting || Some(connection.index) != self.last_failed)
+    }
+}
+
+async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
+    match connection.sync().await {
+        Err(status) if is_transient(&classify(&status)) => (rank, Candidate::Stale(connection)),
+        // Any other rejection is one that the caller must see.
+        _ => (rank, Candidate::Current(connection)),
+    }
+}
+
+/// Returns the most helpful of the errors.
+fn unreachable(candidates: &[Candidate]) -> Unreachable {
+    let errors = candidates.iter().filter_map(|candidate| match candidate {
+        Candidate::Unreachable(error) => Some(error),
+        _ => None,
+    });
+    let error = errors.min_by_key(|error| error.tls.is_none()).cloned();
+    error.unwrap_or_else(|| Unreachable { reason: "no member responded in time".into(), tls: None })
+}

@@ -1,0 +1,177 @@
+//! A socket that fails when its member stops responding.
+//!
+//! HTTP/2 pings make a live member send something on an idle connection. Their own timeout is not used: on a slow
+//! link the acknowledgement waits behind other data, and the connection would be closed while it makes progress.
+//! Any received byte counts instead.
+
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+use tokio::time::{Instant, Sleep, sleep};
+
+/// Timeouts are counted in ticks, so that a pause of this process is not blamed on the member.
+pub(super) const TICK: Duration = Duration::from_millis(250);
+/// Bytes per second that the slowest supported link uploads.
+const UPLOAD_RATE_MIN: u64 = 64 << 10;
+/// A member's flow control window for one stream. No more than this is in flight without a response.
+const IN_FLIGHT_MAX: u64 = 1 << 20;
+
+/// The life cycle of a socket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// Nothing was received yet. The kernel accepts connections for a frozen process too.
+    #[default]
+    Opening,
+    /// The member has sent something.
+    Open,
+    /// Closed before the member sent anything.
+    Failed,
+    /// Closed later.
+    Closed,
+}
+
+/// What a connection's socket has transferred.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    pub(super) phase: watch::Sender<Phase>,
+    received: AtomicU64,
+    /// An estimate of the written bytes that are still in buffers on their way to the member.
+    in_flight: AtomicU64,
+}
+
+impl Traffic {
+    /// Returns the number of bytes received so far.
+    pub(super) fn received(&self) -> u64 {
+        self.received.load(Relaxed)
+    }
+
+    /// Returns how long the written bytes may still need to reach the member, which cannot respond before that.
+    pub(super) fn upload_time(&self) -> Duration {
+        Duration::from_millis(self.in_flight.load(Relaxed) * 1000 / UPLOAD_RATE_MIN)
+    }
+
+    fn record_read(&self, bytes: usize) {
+        if self.received.fetch_add(bytes as u64, Relaxed) == 0 {
+            self.phase.send_replace(Phase::Open);
+        }
+        // During an upload the member sends a window update when half of the window has arrived.
+        self.in_flight.store(self.in_flight.load(Relaxed) / 2, Relaxed);
+    }
+
+    fn record_write(&self, bytes: usize) {
+        self.in_flight.store((self.in_flight.load(Relaxed) + bytes as u64).min(IN_FLIGHT_MAX), Relaxed);
+    }
+}
+
+/// A TCP or Unix stream.
+pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// A stream whose reads and writes fail once nothing was received for `timeout`.
+pub(super) struct Socket {
+    stream: Box<dyn Stream>,
+    traffic: Arc<Traffic>,
+    timeout: Duration,
+    tick: Pin<Box<Sleep>>,
+    received_at_tick: u64,
+    idle: Duration,
+}
+
+impl Socket {
+    pub(super) fn new(stream: Box<dyn Stream>, traffic: Arc<Traffic>, timeout: Duration) -> Socket {
+        let (tick, received_at_tick) = (Box::pin(sleep(TICK)), traffic.received());
+        Socket { stream, traffic, timeout, tick, received_at_tick, idle: Duration::ZERO }
+    }
+
+    /// Stands in for an operation that is pending, and fails it after the timeout.
+    fn poll_timeout<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
+        while self.tick.as_mut().poll(context).is_ready() {
+            let received = self.traffic.received();
+            self.idle = if received == self.received_at_tick { self.idle + TICK } else { Duration::ZERO };
+            self.received_at_tick = received;
+            if self.idle >= self.timeout + self.traffic.upload_time() {
+                let message = format!("the member has not responded for {:?}", self.idle);
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)));
+            }
+            self.tick.as_mut().reset(Instant::now() + TICK);
+        }
+        Poll::Pending
+    }
+
+    fn written(
+        &mut self,
+        poll: Poll<io::Result<usize>>,
+        context: &mut Context<'_>,
+    ) -> Poll<io::Result<usize>> {
+        match poll {
+            Poll::Ready(result) => Poll::Ready(result.inspect(|bytes| self.traffic.record_write(*bytes))),
+            Poll::Pending => self.poll_timeout(context),
+        }
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let Poll::Ready(result) = Pin::new(&mut self.stream).poll_read(context, buffer) else {
+            return self.poll_timeout(context);
+        };
+        if buffer.filled().len() > before {
+            self.traffic.record_read(buffer.filled().len() - before);
+        }
+        Poll::Ready(result)
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let poll = Pin::new(&mut self.stream).poll_write(context, bytes);
+        self.written(poll, context)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let poll = Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        self.written(poll, context)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.traffic.phase.send_replace(if self.traffic.received() == 0 {
+            Phase::Failed
+        } else {
+            Phase::Closed
+        });
+    }
+}

@@ -1,0 +1,322 @@
+//! Keeps an instance registered over any number of sessions.
+//!
+//! Invariants:
+//! - the keeper replaces or deletes only a node that one of its own sessions owns, and guards the write with the
+//!   node's creation and version;
+//! - it creates the node again only after it has searched the change log for a deregistration.
+//!
+//! A deletion event does not name its cause. So each registration also creates an ephemeral *marker* node. The end
+//! of the session deletes both in one transaction; a deregistration leaves the marker.
+
+use std::collections::VecDeque;
+
+use futures_util::FutureExt;
+use quorate_core::change::{EventKind, Value};
+use quorate_core::error::ErrorKind;
+use quorate_core::id::{Position, SessionId, Zxid};
+use quorate_core::registry::registration;
+use quorate_core::request::Consistency;
+use tokio::sync::{oneshot, watch};
+use tokio::time::sleep;
+
+use super::{Entry, Instance, RegistrationState, Registry, ServiceName};
+use crate::error::{Error, Result};
+use crate::failover::backoff;
+use crate::session::SessionState;
+use crate::watch::{NodeEvent, WatchEvent};
+
+/// How many sessions are remembered whose registration has an unknown outcome.
+const SESSIONS_MAX: usize = 16;
+/// More than the change log holds for one node, so that a replay is never paused.
+const REPLAY_MAX: usize = 1 << 20;
+
+pub(super) struct Keeper {
+    pub(super) state: watch::Sender<RegistrationState>,
+    pub(super) latest: watch::Sender<(Registry, Zxid)>,
+    /// Uses the newest session.
+    registry: Registry,
+    service: ServiceName,
+    /// The last known record.
+    instance: Instance,
+    /// The sessions that may own the instance's node, oldest first.
+    sessions: VecDeque<SessionId>,
+    /// Makes the markers of this keeper unique within a session.
+    nonce: u32,
+    /// There was no deregistration up to this transaction.
+    checked: Zxid,
+}
+
+impl Keeper {
+    /// Registers the instance for the first time.
+    pub(super) async fn register(
+        registry: Registry,
+        service: ServiceName,
+        instance: Instance,
+    ) -> Result<Keeper> {
+        let (session, nonce) = (registry.client.session_id(), fastrand::u32(..));
+        let marker = marker_path(&service, session, nonce);
+        let registered = registry.put(&service, &instance, Some(session), Some(&marker)).await?;
+        Ok(Keeper {
+            state: watch::Sender::new(RegistrationState::Registered(registered)),
+            latest: watch::Sender::new((registry.clone(), registered)),
+            registry,
+            service,
+            instance,
+            sessions: VecDeque::from([session]),
+            nonce,
+            checked: registered,
+        })
+    }
+
+    /// Keeps the instance until its state is final or `stop` is dropped, then removes what is left of it.
+    pub(super) async fn run(mut self, stop: oneshot::Receiver<()>) -> Result<()> {
+        tokio::select! {
+            last = self.keep() => self.publish(last),
+            _ = stop => {}
+        }
+        self.remove().await
+    }
+
+    /// Returns the final state.
+    async fn keep(&mut self) -> RegistrationState {
+        let mut failures = 0;
+        loop {
+            let error = match self.step().await {
+                Ok(Some(last)) => return last,
+                Ok(None) => {
+                    failures = 0;
+                    continue;
+                }
+                Err(error) => error,
+            };
+            match error.kind() {
+                _ if error == Error::Closed => return RegistrationState::Failed(error),
+                ErrorKind::SessionExpired | ErrorKind::OutcomeUnknown | ErrorKind::Unavailable => {
+                    self.publish(RegistrationState::Disconnected);
+                }
+                // Another client has changed the node meanwhile.
+                ErrorKind::NodeExists
+                | ErrorKind::NoNode
+                | ErrorKind::BadVersion
+                | ErrorKind::GuardFailed => {}
+                // The expired session counts against quotas until the cluster has ended it too.
+                ErrorKind::QuotaExceeded => {}
+                _ if error.is_retryable() => {}
+                _ => return RegistrationState::Failed(error),
+            }
+            tracing::debug!(service = %self.service, id = self.instance.id, %error, "registration check failed");
+            sleep(backoff(failures)).await;
+            failures = failures.saturating_add(1);
+        }
+    }
+
+    /// Monitors the instance in its session, or registers it in a new one. Returns the state if it is final.
+    async fn step(&mut self) -> Result<Option<RegistrationState>> {
+        self.registry = Registry { client: self.registry.client.successor().await? };
+        let (session, registered) = {
+            let (registry, registered) = &*self.latest.borrow();
+            (registry.client.session_id(), *registered)
+        };
+        if session == self.registry.client.session_id() {
+            return self.monitor(registered).await.map(Some);
+        }
+        self.register_again().await
+    }
+
+    /// Follows the instance's node until it is removed. Fails when the session ends.
+    async fn monitor(&mut self, registered: Zxid) -> Result<RegistrationState> {
+        let client = self.registry.client.clone();
+        let mut session = client.state();
+        let mut events = client.watch(&self.path()).consistency(Consistency::Session).await?;
+        loop {
+            if *session.borrow_and_update() != SessionState::Connected {
+                self.publish(RegistrationState::Disconnected);
+            }
+            let path = self.path();
+            let node = client.get(&path).consistency(Consistency::Session).into_future();
+            match self.reporting_disconnects(node).await {
+                Ok(node) if node.stat.czxid == registered => {
+                    self.checked = node.zxid;
+                    self.remember(node.data.as_deref());
+                    self.publish(RegistrationState::Registered(registered));
+                }
+                Err(error) if error.kind() != ErrorKind::NoNode => return Err(error),
+                gone => {
+                    // This fails if it was the session's end that deleted the node.
+                    client.sync("/").await?;
+                    let is_replaced = gone.is_ok();
+                    return Ok(if is_replaced {
+                        RegistrationState::Replaced
+                    } else {
+                        RegistrationState::Deregistered
+                    });
+                }
+            }
+            tokio::select! {
+                event = events.next() => drop(event.unwrap_or(Err(Error::Closed))?),
+                _ = session.changed() => {}
+                // Keeps `checked` within the change log.
+                () = sleep(client.session_timeout()) => {}
+            }
+        }
+    }
+
+    async fn reporting_disconnects<T>(&self, request: impl Future<Output = T>) -> T {
+        let mut session = self.registry.client.state();
+        let report = async {
+            // An error means that the session's task has ended, which fails the request.
+            let _ = session.wait_for(|state| *state != SessionState::Connected).await;
+            self.publish(RegistrationState::Disconnected);
+            std::future::pending().await
+        };
+        tokio::select! {
+            response = request => response,
+            never = report => never,
+        }
+    }
+
+    async fn register_again(&mut self) -> Result<Option<RegistrationState>> {
+        let client = self.registry.client.clone();
+        let session = client.session_id();
+        let before = client.sync("/").await?;
+        let existing = self.registry.entry(&self.service, &self.instance.id).await?;
+        let own = existing.as_ref().filter(|entry| self.sessions.contains(&entry.owner));
+        match own {
+            Some(own) => self.instance = own.instance.clone(),
+            None => {
+                if let Some(last) = self.find_removal().await? {
+                    return Ok(Some(last));
+                }
+            }
+        }
+        self.checked = before;
+        let write = match (own, &existing) {
+            (Some(own), _) => registration::replace(&self.service, &self.instance, Some(session), own),
+            (None, Some(other)) => return self.wait_until_free(other).await,
+            (None, None) => {
+                self.registry.make_parents(&self.service).await?;
+                let mut instance = self.instance.clone();
+                instance.begin(None);
+                registration::register(&self.service, &instance, Some(session), None)
+            }
+        };
+        let write = write.map_err(|error| self.registry.refused(error))?;
+        if !self.sessions.contains(&session) {
+            if self.sessions.len() == SESSIONS_MAX {
+                // The first one has the last confirmed registration.
+                self.sessions.remove(1);
+            }
+            self.sessions.push_back(session);
+        }
+        let marker = marker_path(&self.service, session, self.nonce);
+        let registered = self.registry.write_marked(write, Some(&marker)).await?;
+        self.sessions = VecDeque::from([session]);
+        self.checked = registered;
+        self.latest.send_replace((self.registry.clone(), registered));
+        self.publish(RegistrationState::Registered(registered));
+        Ok(None)
+    }
+
+    /// Waits for a change of another process's registration of the id.
+    async fn wait_until_free(&mut self, other: &Entry) -> Result<Option<RegistrationState>> {
+        if other.instance.generation > self.instance.generation {
+            return Ok(Some(RegistrationState::Replaced));
+        }
+        self.publish(RegistrationState::Conflict);
+        let mut events = self.registry.client.watch(&self.path()).await?;
+        let now = self.registry.client.exists(&self.path()).await?;
+        if now.is_some_and(|stat| stat.czxid == other.registered) {
+            events.next().await.unwrap_or(Err(Error::Closed))?;
+        }
+        Ok(None)
+    }
+
+    /// Searches the changes since `checked` for a removal that was not an expiry, and for the last record.
+    async fn find_removal(&mut self) -> Result<Option<RegistrationState>> {
+        let events = self.replay(&self.path(), self.checked).await?;
+        let own: Vec<&NodeEvent> =
+            events.iter().filter(|event| self.sessions.contains(&event.stat.ephemeral_owner)).collect();
+        for event in &own {
+            if let Some(Value::Kept(data)) = &event.value {
+                self.remember(data.as_deref());
+            }
+        }
+        let Some(deletion) = own.last().filter(|event| event.kind == EventKind::NodeDeleted) else {
+            return Ok(None);
+        };
+        let zxid = deletion.position.zxid;
+        if events.iter().any(|event| event.kind == EventKind::NodeCreated && event.position.zxid == zxid) {
+            return Ok(Some(RegistrationState::Replaced));
+        }
+        let marker = marker_path(&self.service, deletion.stat.ephemeral_owner, self.nonce);
+        let outlived = match self.registry.client.exists(&marker).await {
+            Ok(Some(_)) => true,
+            Ok(None) => !self.replay(&marker, zxid).await?.is_empty(),
+            Err(error) if error.kind() == ErrorKind::NoAuth => false,
+            Err(error) => return Err(error),
+        };
+        Ok(outlived.then_some(RegistrationState::Deregistered))
+    }
+
+    /// Returns a node's events after a transaction; none if the change log does not cover it.
+    async fn replay(&self, path: &str, after: Zxid) -> Result<Vec<NodeEvent>> {
+        let client = &self.registry.client;
+        if after > client.last_zxid() {
+            // The cluster was created again, with a shorter history.
+            return Ok(Vec::new());
+        }
+        let watch = client.watch(path).since(Position::after(after)).with_value().capacity(REPLAY_MAX);
+        let mut watch = match watch.await {
+            Err(error) if error.kind() == ErrorKind::WatchGap => return Ok(Vec::new()),
+            watch => watch?,
+        };
+        // Events arrive before the responses that expose them.
+        client.sync("/").await?;
+        let mut events = Vec::new();
+        while let Some(Some(event)) = tokio::task::unconstrained(watch.next()).now_or_never() {
+            if let WatchEvent::Node(event) = event? {
+                events.push(event);
+            }
+        }
+        Ok(events)
+    }
+
+    /// Deletes the instance and the marker, as far as the newest session owns them. A registration that is still
+    /// in flight is ordered before these requests.
+    async fn remove(&self) -> Result<()> {
+        let client = &self.registry.client;
+        let (path, session) = (self.path(), client.session_id());
+        let marker = marker_path(&self.service, session, self.nonce);
+        let marked = client.exists(&marker).await.ok().flatten().map(|stat| stat.czxid);
+        let registered = self.latest.borrow().1;
+        let is_own = |czxid: Zxid| czxid == registered || Some(czxid) == marked;
+        let own = client.exists(&path).await?.map(|stat| stat.czxid).filter(|czxid| is_own(*czxid));
+        if let Some(created) = own {
+            client.delete_own(&path, created).await?;
+        }
+        if let Some(created) = marked {
+            client.delete_own(&marker, created).await?;
+        }
+        Ok(())
+    }
+
+    fn remember(&mut self, record: Option<&[u8]>) {
+        if let Some(instance) = record.and_then(|record| Instance::decode(record).ok())
+            && instance.id == self.instance.id
+        {
+            self.instance = instance;
+        }
+    }
+
+    fn publish(&self, state: RegistrationState) {
+        self.state.send_if_modified(|current| std::mem::replace(current, state.clone()) != state);
+    }
+
+    fn path(&self) -> String {
+        self.service.instance_path(&self.instance.id)
+    }
+}
+
+fn marker_path(service: &ServiceName, session: SessionId, nonce: u32) -> String {
+    format!("{}/owner-{:x}-{nonce:08x}", service.path(), session.0)
+}
