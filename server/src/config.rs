@@ -110,6 +110,9 @@ pub struct Settings {
     /// How long DNS answers may be kept, in seconds.
     #[arg(long, env = "QUORATE_DNS_TTL_S")]
     pub dns_ttl_s: Option<u32>,
+    /// A stale member responds to DNS queries with SERVFAIL once its data is this many seconds old. Default: never.
+    #[arg(long, env = "QUORATE_DNS_MAX_STALE_S")]
+    pub dns_max_stale_s: Option<u32>,
     /// Zones of those who ask, by network, comma-separated: `10.1.0.0/16=a,10.2.0.0/16=b`.
     #[arg(long, env = "QUORATE_DNS_ZONES")]
     pub dns_zones: Option<String>,
@@ -379,6 +382,7 @@ impl Settings {
             dns_listen: self.dns_listen.or(base.dns_listen),
             dns_domain: self.dns_domain.or(base.dns_domain),
             dns_ttl_s: self.dns_ttl_s.or(base.dns_ttl_s),
+            dns_max_stale_s: self.dns_max_stale_s.or(base.dns_max_stale_s),
             dns_zones: self.dns_zones.or(base.dns_zones),
             zookeeper_listen: self.zookeeper_listen.or(base.zookeeper_listen),
             zookeeper_tls_listen: self.zookeeper_tls_listen.or(base.zookeeper_tls_listen),
@@ -444,7 +448,8 @@ impl Settings {
                 invalid("dns_zones", format!("{pair:?} is not NETWORK=ZONE, such as 10.1.0.0/16=a"))
             })
         });
-        Ok(Some(DnsSettings { listen, domain, ttl, zones: zones.collect::<Result<_, _>>()? }))
+        let max_stale = self.dns_max_stale_s.map(|seconds| Duration::from_secs(seconds.into()));
+        Ok(Some(DnsSettings { listen, domain, ttl, max_stale, zones: zones.collect::<Result<_, _>>()? }))
     }
 
     /// Which ports speak TLS. `tls_certificate` and its like are for them alone.

@@ -273,7 +273,7 @@ pub async fn serve(
         metrics: metrics.clone(),
         coordinator: known.clone(),
         switch: switch.clone(),
-        stopping: is_stopping.clone(),
+        stopping: is_stopping,
     };
     let _reporting = TaskGuard::spawn("systemd", supervisor::report(pages_of.clone()));
     let http_door = TaskGuard::spawn(
@@ -366,7 +366,6 @@ pub async fn serve(
     }
     let guard = coordinator.clone().run_room_guard(config.data_dir.clone(), config.disk_reserve_bytes);
     tasks.push(TaskGuard::spawn("room guard", guard));
-    tasks.push(TaskGuard::spawn("readiness", coordinator.clone().run_readiness(is_stopping)));
     tasks.push(TaskGuard::spawn("monitor", coordinator.clone().run_monitor(gates.certificates.clone())));
     let targets = config.limits.check_targets.clone();
     let checks = coordinator.clone().run_checks(Arc::new(grpc::prober::NetworkProber::new(targets)));
@@ -374,7 +373,7 @@ pub async fn serve(
     let links = coordinator.clone().run_links(LinkDialer::new(gates.certificates.clone()));
     tasks.push(TaskGuard::spawn("links", links));
     tasks.push(TaskGuard::spawn("grpc door", grpc));
-    tasks.push(TaskGuard::spawn("ready", announce(replica.clone(), ready)));
+    tasks.push(TaskGuard::spawn("ready", announce(coordinator.clone(), ready)));
     tasks.push(TaskGuard::spawn("memory", give_back_memory()));
     tracing::info!(
         member = %config.member,
@@ -397,6 +396,7 @@ pub async fn serve(
     if outcome.is_ok() {
         replica.hand_over().await;
     }
+    replica.stop_serving();
     local.end_everything(&Error::new(ErrorKind::Unavailable, "this member is stopping; try another"));
     tokio::time::sleep(DRAIN).await;
     drop(tasks);
@@ -533,6 +533,8 @@ pub async fn open_rooms(
         acquaintances,
         starts_in_log: started.starts_in_log,
         starts_file,
+        log: started.log,
+        suspension: started.suspension,
         lease: config.timing.election_max,
         heartbeat: config.timing.heartbeat,
         environment: environment.clone(),
@@ -551,6 +553,7 @@ pub async fn open_rooms(
     );
     tasks.push(TaskGuard::spawn("wakes", local.clone().run_wakes()));
     tasks.push(TaskGuard::spawn("heartbeats", coordinator.clone().run_heartbeats()));
+    tasks.push(TaskGuard::spawn("serving", coordinator.clone().run_serving()));
     tasks.push(TaskGuard::spawn("resends", coordinator.clone().run_resends()));
     tasks.push(TaskGuard::spawn("expiry", coordinator.clone().run_expiry()));
     tasks.push(TaskGuard::spawn("digests", coordinator.clone().run_comparisons()));
@@ -585,9 +588,9 @@ async fn listen(key: &'static str, address: &str) -> Result<TcpListener, ServerE
     bound.map_err(|source| ServerError::Listen { key, address: address.to_owned(), source })
 }
 
-/// Tells whoever waits that this member has a quorum.
-async fn announce(replica: Replica, ready: oneshot::Sender<()>) {
-    if replica.read_barrier().await.is_ok() && ready.send(()).is_err() {
-        tracing::debug!("nobody waited for this member to be ready");
-    }
+/// Notifies the caller when this member first serves clients.
+async fn announce(coordinator: Coordinator, ready: oneshot::Sender<()>) {
+    coordinator.until_current().await;
+    // The caller may not be waiting.
+    let _ = ready.send(());
 }

@@ -21,7 +21,7 @@ pub async fn report(door: Door) {
     let mut told = String::new();
     send(&[NotifyState::Ready]);
     loop {
-        let status = match door.readiness().await {
+        let status = match door.readiness() {
             Ok(()) => "serves clients".to_owned(),
             Err(reason) => reason,
         };

@@ -20,13 +20,14 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteResult};
 use quorate_core::request::{Consistency, ReadRequest};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use super::Coordinator;
 use super::auth::gather;
 use super::read::{check_paths, needed};
 use crate::local_state::Attaching;
+use crate::replica::serving::Serving;
 use crate::sessions::inbox::{InboxReceiver, InboxSender, Incoming, Waiting, inbox};
 use crate::sessions::outbox::{Outbox, OutboxReader, Outgoing, PROMISED_BYTES, outbox};
 use crate::tasks::TaskGuard;
@@ -65,6 +66,8 @@ pub struct Connection {
     pub inbox: InboxSender,
     /// The frontend takes replies and events from here.
     pub outbox: OutboxReader,
+    /// The leader keeps the session for at least its timeout after this moment. Closed when the session detaches.
+    pub confirmed_at: watch::Receiver<Instant>,
     /// Lets the frontend end the connection.
     pub closer: Outbox,
     /// Ends the session's task and detaches it.
@@ -93,6 +96,7 @@ impl Coordinator {
     /// `MemberBehind` if the client has seen more than this member; `SessionExpired` for an unknown
     /// session or a wrong password; `Unavailable` without a quorum.
     pub async fn connect(&self, connect: Connect) -> Result<Connection, Error> {
+        self.ensure_serving().await?;
         self.wait_zxid(connect.last_zxid_seen, CATCH_UP).await?;
         let timeout_ms = self.shared.limits.session_timeout_ms(connect.timeout_ms);
         let member = self.shared.member;
@@ -102,7 +106,10 @@ impl Coordinator {
         };
         let (outbox, outbox_reader) = outbox(Some(&self.shared.metrics.clients_cut_off));
         let progress = Arc::new(Notify::new());
+        // The leader starts the session's timer when it applies the attach, which is later than this.
+        let (confirmations, confirmed_at) = watch::channel(Instant::now());
         let attaching = Attaching {
+            confirmed_at: confirmations,
             outbox: outbox.clone(),
             identities: connect.identities.clone(),
             acknowledged: connect.acknowledged,
@@ -133,7 +140,7 @@ impl Coordinator {
             _task: TaskGuard::spawn("session", session.run(requests)),
         };
         let zxid = self.shared.local.progress_now().zxid;
-        Ok(Connection { attachment, zxid, inbox, outbox: outbox_reader, closer, guard })
+        Ok(Connection { attachment, zxid, inbox, outbox: outbox_reader, confirmed_at, closer, guard })
     }
 
     /// Opens a session that no connection owns yet, exactly once for this request id.
@@ -304,6 +311,7 @@ impl SessionLoop {
             ));
             return Err(Ended);
         }
+        self.coordinator.ensure_serving().await.map_err(|error| self.end(error))?;
         let limits = self.coordinator.limits();
         let (writes, bytes) = (limits.session_writes - 1, limits.session_write_bytes);
         self.wait_in_flight(writes, bytes).await?;
@@ -338,6 +346,10 @@ impl SessionLoop {
         }
         if let (Ok(()), Some(zxid)) = (&fresh, at_least) {
             fresh = self.coordinator.wait_fresh(Consistency::AtLeast(zxid)).await;
+        }
+        if let (Err(_), Serving::Stale(reason)) = (&fresh, self.coordinator.serving()) {
+            // The client sends the reads again to the member that it moves to.
+            return Err(self.end(reason.into()));
         }
         let local = &self.coordinator.shared.local;
         let waiting_max = (PROMISED_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
@@ -387,6 +399,11 @@ impl SessionLoop {
             }
         }
         Ok(())
+    }
+
+    fn end(&self, reason: Error) -> Ended {
+        self.outbox.close(reason);
+        Ended
     }
 
     fn answer_read(&self, xid: u64, result: Result<ReadResult, Error>) {

@@ -21,7 +21,7 @@ impl Coordinator {
         gauges.writes_in_flight.set(sizes.in_flight as i64);
         gauges.outbox_messages.set(sizes.outbox_messages as i64);
         gauges.proposal_queue.set(self.shared.replica.proposal_queue_depth() as i64);
-        gauges.is_leader.set(i64::from(status.leader == Some(status.member)));
+        gauges.is_leader.set(self.shared.replica.is_leader().into());
         gauges.term.set(status.term as i64);
         gauges.applied_index.set(status.applied_index as i64);
         gauges

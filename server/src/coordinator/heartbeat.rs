@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_core::id::{AttachEpoch, SessionId};
 use tokio::sync::Notify;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Coordinator;
 
@@ -69,14 +69,17 @@ impl Coordinator {
             self.shared.heartbeats.ready.notified().await;
             sleep(GATHER).await;
             let waiting = self.shared.heartbeats.take();
-            let mut touched: Vec<_> = waiting.touched.into_iter().collect();
-            touched.sort_unstable();
-            match self.shared.replica.touch(touched).await {
+            let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
+            sessions.sort_unstable();
+            let sent_at = Instant::now();
+            match self.shared.replica.touch(sessions.clone()).await {
                 Ok(touched) => {
                     // An end that the leader knew of has ended the attachment once it has applied here.
                     if self.shared.local.wait_applied(touched.index).await.is_err() {
                         return;
                     }
+                    sessions.retain(|session| touched.ending.binary_search(session).is_err());
+                    self.shared.local.confirm_sessions(&sessions, sent_at);
                     for (session, epoch, sequence) in waiting.to_answer {
                         // A session that is being ended gets no answer. If it continues, its client sends
                         // another heartbeat.
@@ -87,8 +90,16 @@ impl Coordinator {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "heartbeats did not reach a leader with a quorum");
+                    let is_attached = |session, epoch| self.shared.local.in_flight(session, epoch).is_some();
+                    for (session, epoch) in sessions {
+                        if is_attached(session, epoch) {
+                            self.shared.heartbeats.touch(session, epoch);
+                        }
+                    }
                     for (session, epoch, sequence) in waiting.to_answer {
-                        self.shared.heartbeats.expect_answer(session, epoch, sequence);
+                        if is_attached(session, epoch) {
+                            self.shared.heartbeats.expect_answer(session, epoch, sequence);
+                        }
                     }
                     sleep(RETRY).await;
                 }

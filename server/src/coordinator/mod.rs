@@ -2,7 +2,7 @@
 //!
 //! - [`connection`]: opens and resumes sessions, and serves a session's requests in order;
 //! - [`write`](mod@write): turns a request into a command and keeps it until it has applied here;
-//! - [`read`]: waits until this member's state is fresh enough; [`readiness`]: whether it can serve;
+//! - [`read`]: waits until this member's state is fresh enough; [`serving`]: what a stale member does with its clients;
 //! - [`heartbeat`]: gathers heartbeats and passes them to the leader;
 //! - [`expiry`]: the leader's timers, which end sessions and remove nodes through the log; [`deadlines`]: which
 //!   sessions are silent;
@@ -35,10 +35,10 @@ pub mod locks;
 pub mod operators;
 pub mod publication;
 pub mod read;
-pub mod readiness;
 pub mod registrar;
 pub mod reports;
 pub mod room_guard;
+pub mod serving;
 mod status_node;
 pub mod upgrade;
 pub mod write;
@@ -77,7 +77,7 @@ struct Shared {
     directory: directory::Directory,
     damper: registrar::Damper,
     reports: reports::Reports,
-    /// Whether this member could serve at the last look.
+    /// Whether this member is ready for clients.
     is_ready: watch::Sender<bool>,
     monitor: health::Monitor,
     /// Allows one long read of the tree at a time.

@@ -20,7 +20,7 @@ use tracing::{Instrument, trace_span};
 use super::Coordinator;
 use crate::traces::TARGET;
 
-/// How long a read waits for a quorum or for this member to catch up.
+/// How long a read waits for this member to reach the zxid that the client names.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long readiness waits for a quorum.
 const READY_PATIENCE: Duration = Duration::from_millis(1500);
@@ -94,16 +94,21 @@ impl Coordinator {
             Consistency::Session => Ok(()),
             Consistency::Linearizable if is_broken(Break::StaleReads) => Ok(()),
             Consistency::Linearizable => {
-                let barrier = timeout(FRESHNESS_TIMEOUT, self.shared.replica.read_barrier());
-                match barrier.instrument(trace_span!(target: TARGET, "read barrier")).await {
-                    Ok(result) => result,
-                    Err(_) => Err(Error::new(
-                        ErrorKind::Unavailable,
-                        format!("no quorum confirmed the read within {} s", FRESHNESS_TIMEOUT.as_secs()),
-                    )),
+                self.ensure_serving().await?;
+                tokio::select! {
+                    biased;
+                    result = self.shared.replica.read_barrier().instrument(trace_span!(target: TARGET, "read barrier")) => result,
+                    reason = self.until_stale() => Err(reason.into()),
                 }
             }
-            Consistency::AtLeast(zxid) => self.wait_zxid(zxid, FRESHNESS_TIMEOUT).await,
+            Consistency::AtLeast(zxid) => tokio::select! {
+                biased;
+                result = self.wait_zxid(zxid, FRESHNESS_TIMEOUT) => result,
+                // A stale member is not worth waiting for.
+                _ = async { if self.ensure_serving().await.is_ok() { self.until_stale().await; } } => {
+                    self.wait_zxid(zxid, Duration::ZERO).await
+                }
+            },
         }
     }
 

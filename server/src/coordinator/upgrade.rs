@@ -8,6 +8,7 @@ use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_core::request::Consistency;
 use quorate_core::rules::Rules;
 use tokio::time::{sleep, timeout};
 
@@ -40,7 +41,7 @@ impl Coordinator {
     /// # Errors
     /// As any write's.
     pub async fn upgrade(&self, is_dry_run: bool) -> Result<Upgrade, Error> {
-        self.shared.replica.read_barrier().await?;
+        self.wait_fresh(Consistency::Linearizable).await?;
         let before = self.shared.local.with_state(|state| state.rules());
         let members = self.shared.replica.rules_of_members().await;
         let newest = members.iter().filter_map(|member| member.newest).max().unwrap_or(before).max(before);

@@ -88,6 +88,7 @@ impl Coordinator {
         let origin = Origin::Call { member: self.shared.member, ticket, request };
         let command = Command { origin, identities, operation }.encoded();
         self.shared.limits.check_encoded(command.len())?;
+        self.ensure_serving().await?;
         if let Some(why) = self.shared.replica.refusal() {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }

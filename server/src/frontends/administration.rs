@@ -2,6 +2,7 @@
 
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::request::Consistency;
 use quorate_core::roles::Role;
 
 use super::xds::clients::Clients;
@@ -72,7 +73,7 @@ impl Administration {
         }
         if role == Role::Admin {
             // A right that was taken away counts no more. Without a quorum nothing could be changed anyway.
-            coordinator.replica().read_barrier().await?;
+            coordinator.wait_fresh(Consistency::Linearizable).await?;
         }
         if coordinator.local().with_state(|state| state.has_role(identities, role)) {
             return Ok(());

@@ -3,7 +3,7 @@
 //! - `/healthz`: the process runs and its disk has not failed;
 //! - `/commands/ruok`: the same for probes made for ZooKeeper;
 //! - `/v1/prometheus/targets`: services for Prometheus to scrape ([`targets`]);
-//! - `/readyz`: the member can serve: it knows a leader, reaches a quorum, and is not stopping.
+//! - `/readyz`: this member is [current](crate::replica::serving) and is not stopping.
 //!
 //! The port is open before the member has joined its cluster. A member that waits for others is healthy, but
 //! not ready.
@@ -66,7 +66,7 @@ async fn metrics(State(door): State<Door>) -> impl IntoResponse {
 }
 
 async fn ready(State(door): State<Door>) -> impl IntoResponse {
-    match door.readiness().await {
+    match door.readiness() {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
     }
@@ -77,22 +77,13 @@ impl Door {
     ///
     /// # Errors
     /// Why not, for people.
-    pub async fn readiness(&self) -> Result<(), String> {
-        let Door { coordinator, switch, stopping, .. } = self;
-        let mut stopping = stopping.clone();
-        let stop = async {
-            let _ = stopping.wait_for(|is_stopping| *is_stopping).await;
-        };
-        let answered = async {
-            match coordinator.get() {
-                Some(coordinator) => coordinator.wait_ready().await.map_err(|error| error.to_string()),
-                None => Err(format!("this member is not part of its cluster yet: {}", switch.waits_for())),
-            }
-        };
-        tokio::select! {
-            biased;
-            () = stop => Err("this member is stopping".to_owned()),
-            outcome = answered => outcome,
+    pub fn readiness(&self) -> Result<(), String> {
+        if *self.stopping.borrow() || self.stopping.has_changed().is_err() {
+            return Err("this member is stopping".to_owned());
+        }
+        match self.coordinator.get() {
+            Some(coordinator) => coordinator.check_ready().map_err(|error| error.to_string()),
+            None => Err(format!("this member is not part of its cluster yet: {}", self.switch.waits_for())),
         }
     }
 }

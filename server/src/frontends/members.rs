@@ -26,7 +26,13 @@ pub async fn serve(mut arrivals: Arrivals, switch: PeerSwitch) {
                 let (switch, grpc) = (switch.clone(), grpc.clone());
                 connections.spawn(async move {
                     // gRPC has the words to tell a member that it lacks TLS.
-                    let other = if arrival.lacks_tls { Some(arrival) } else { answer(arrival, &switch).await };
+                    let other = match arrival.lacks_tls {
+                        true => Some(arrival),
+                        false => answer(arrival, &switch).await.map(|(mut socket, read)| {
+                            socket.put_back(&read);
+                            socket
+                        }),
+                    };
                     if let Some(other) = other {
                         // Fails only if the port closes.
                         let _ = grpc.send(other).await;

@@ -16,7 +16,8 @@ use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Answer, Applied};
 use quorate_core::watches::WatcherId;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
 
 use super::{Inner, LocalState, MARKS};
 use crate::sessions::in_flight::InFlight;
@@ -36,6 +37,8 @@ pub struct Attaching {
     pub acknowledged: WriteNumber,
     /// Told whenever one of the session's writes has applied, or the session has ended here.
     pub progress: Arc<Notify>,
+    /// Receives the sending time of each heartbeat that the leader has confirmed.
+    pub confirmed_at: watch::Sender<Instant>,
 }
 
 /// A connection that owns a session on this member.
@@ -48,6 +51,7 @@ pub(super) struct Attached {
     /// In order.
     pub(super) reads: VecDeque<WaitingRead>,
     pub(super) progress: Arc<Notify>,
+    pub(super) confirmed_at: watch::Sender<Instant>,
 }
 
 /// A read that is done as soon as the write before it has applied, before anything else applies.
@@ -153,6 +157,30 @@ impl LocalState {
             "lost the connection to the leader while the write was under way; with a request_id a retry is safe",
         );
         self.lock().fail_calls(&error, |number, call| number < ticket && call.command.is_none());
+    }
+
+    /// Records that the leader has confirmed heartbeats of these sessions, which were sent to it at `sent_at`.
+    pub fn confirm_sessions(&self, sessions: &[(SessionId, AttachEpoch)], sent_at: Instant) {
+        let inner = self.lock();
+        for (session, epoch) in sessions {
+            if let Some(attached) = inner.attached.get(session).filter(|attached| attached.epoch == *epoch) {
+                attached.confirmed_at.send_replace(sent_at);
+            }
+        }
+    }
+
+    /// Fails all calls in flight, and detaches the sessions that wait for a write or an event. The other sessions can
+    /// still read with session consistency.
+    pub fn end_waiting_clients(&self, reason: &Error) {
+        let mut inner = self.lock();
+        let is_waiting = |attached: &Attached| {
+            !attached.in_flight.is_empty() || inner.watches.count_of(attached.watcher) > 0
+        };
+        let waiting = inner.attached.iter().filter(|(_, attached)| is_waiting(attached));
+        for session in waiting.map(|(session, _)| *session).collect::<Vec<_>>() {
+            inner.detach(session, Some(reason.clone()));
+        }
+        inner.fail_all_calls(reason);
     }
 
     /// Answers a heartbeat after every event queued so far.
@@ -270,7 +298,7 @@ impl Inner {
     }
 
     fn attach(&mut self, attachment: &Attachment, attaching: Attaching) {
-        let Attaching { outbox, identities, acknowledged, progress } = attaching;
+        let Attaching { outbox, identities, acknowledged, progress, confirmed_at } = attaching;
         self.detach(attachment.session, Some(moved()));
         let watcher = self.add_watcher(outbox.clone(), identities);
         let mut replies = self.state.replies_after(attachment.session, acknowledged);
@@ -292,7 +320,7 @@ impl Inner {
         }
         let epoch = attachment.epoch;
         let (in_flight, reads) = (InFlight::default(), VecDeque::new());
-        let attached = Attached { epoch, watcher, outbox, in_flight, reads, progress };
+        let attached = Attached { epoch, watcher, outbox, in_flight, reads, progress, confirmed_at };
         self.attached.insert(attachment.session, attached);
     }
 
@@ -322,17 +350,18 @@ impl Inner {
         for session in sessions {
             self.detach(session, Some(reason.clone()));
         }
+        self.fail_all_calls(reason);
         for (watcher, hearer) in self.watchers.drain() {
             hearer.outbox.close(reason.clone());
             self.watches.remove_watcher(watcher);
         }
-        for (_, call) in self.calls.drain() {
-            let unknown = Error::new(
-                ErrorKind::OutcomeUnknown,
-                format!("{}; retry with the same request_id", reason.detail),
-            );
-            let _ = call.answer.send(Err(unknown));
-        }
+    }
+
+    fn fail_all_calls(&mut self, reason: &Error) {
+        // Connecting again is harmless, whatever became of the first attempt.
+        self.fail_calls(reason, |_, call| call.attaching.is_some());
+        let detail = format!("{}; retry with the same request_id", reason.detail);
+        self.fail_calls(&Error::new(ErrorKind::OutcomeUnknown, detail), |_, _| true);
     }
 
     fn fail_calls(&mut self, error: &Error, is_lost: impl Fn(u64, &PendingCall) -> bool) {

@@ -21,6 +21,8 @@ use super::{Inner, Leadership};
 const WAITING_MAX: usize = 200_000;
 /// Pause after a failed round.
 const RETRY: Duration = Duration::from_millis(10);
+/// Pause after the leader has responded that this member was removed.
+const REMOVED_RETRY: Duration = Duration::from_secs(1);
 /// How long a round may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -73,6 +75,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leade
             };
             match index {
                 Some(index) => {
+                    inner.serving.is_removed.send_if_modified(std::mem::take);
                     for reader in waiting.drain(..) {
                         let _ = reader.send(index);
                     }
@@ -97,6 +100,11 @@ async fn round(inner: &Inner, confirmation: &mut Confirmation, leader: Option<Me
     }
     match inner.ask_member(leader.0, &PeerRequest::ReadIndex, PATIENCE).await {
         Ok(PeerResponse::ReadIndex(index)) => Some(index),
+        Ok(PeerResponse::NotMember) => {
+            inner.serving.is_removed.send_replace(true);
+            sleep(REMOVED_RETRY).await;
+            None
+        }
         Ok(_) | Err(_) => None,
     }
 }

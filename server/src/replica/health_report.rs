@@ -116,7 +116,7 @@ impl Replica {
         let progress = |id: u64, matched_index: u64| MemberProgress {
             is_voter: metrics.membership_config.voter_ids().any(|voter| voter == id),
             matched_index,
-            bytes_acknowledged: 0,
+            bytes_acknowledged: self.inner.bytes_acknowledged(id),
         };
         let members = metrics.replication.as_ref()?.iter();
         let members =

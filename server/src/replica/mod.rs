@@ -8,6 +8,7 @@
 //!   and [`peer_listener`] over gRPC for members of release 0.1.0;
 //! - [`state_machine`]: committed entries reach the local state, the next room;
 //! - [`barrier`]: one quorum round for all reads that wait; [`confirmation`]: whether this member still leads;
+//! - [`serving`]: whether this member is current; [`watchdog`] and [`suspension`]: a member that holds up writes gives way;
 //! - [`membership`]: who is a member, [`reconfiguration`] how Raft comes to agree on it, [`quorum_check`] whether it can;
 //!   [`succession`]: who stands when the leader died; [`pacemaker`]: when Raft looks at the time;
 //! - [`snapshots`]: the durable checkpoint, as Raft's snapshot; [`log_holds`]: for whom the log behind it is kept;
@@ -47,6 +48,7 @@ pub mod quorum_check;
 pub mod reconfiguration;
 pub mod recover;
 pub mod restore;
+pub mod serving;
 pub mod session_facts;
 pub mod snapshot_store;
 pub mod snapshots;
@@ -54,8 +56,10 @@ pub mod starts_file;
 pub mod state_machine;
 pub mod storage;
 pub mod succession;
+pub mod suspension;
 mod throttle;
 pub mod types;
+mod watchdog;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -79,19 +83,23 @@ use self::cluster_clock::ClusterClock;
 use self::founding::{Birth, FoundingError, Hello};
 use self::greeting::Answer;
 use self::link_lags::LinkLags;
+use self::log_store::LogReader;
 use self::membership::Healthy;
 use self::pacemaker::Pacemaker;
 use self::peer_service::PeerService;
 use self::peers::{
-    Envelope, MemberStatus, PeerError, PeerRequest, PeerResponse, PeerTransport, Touched, decode, encode,
+    Envelope, MemberStatus, PeerError, PeerRequest, PeerResponse, PeerTransport, StreamKind, StreamProgress,
+    Touched, decode, encode,
 };
 pub use self::proposer::Room;
 use self::proposer::{Group, ProposalQueue, Proposer, proposal_queue};
 use self::reconfiguration::Steps;
+use self::serving::{ServingState, Timeouts};
 use self::snapshots::Snapshots;
 use self::starts_file::StartsFile;
 use self::state_machine::StateMachine;
 use self::succession::Succession;
+use self::suspension::Suspension;
 use self::throttle::Throttle;
 use self::types::{EntryPayload, TypeConfig};
 use crate::beat::Beat;
@@ -181,6 +189,11 @@ pub(in crate::replica) struct Inner {
     link_lags: LinkLags,
     health_reporter: std::sync::OnceLock<std::sync::Weak<dyn health_report::HealthReporter>>,
     beat: Beat,
+    timeouts: Timeouts,
+    serving: ServingState,
+    suspension: Arc<Suspension>,
+    /// For how long the write to the log that is in progress has not completed.
+    disk_stall: watch::Sender<Duration>,
 }
 
 /// What a replica is wired from.
@@ -209,6 +222,10 @@ pub struct Wiring {
     pub starts_in_log: BTreeMap<u64, Start>,
     /// This member's count of its starts.
     pub starts_file: StartsFile,
+    /// A reader of Raft's log.
+    pub log: LogReader,
+    /// Shared with Raft's network.
+    pub suspension: Arc<Suspension>,
     /// How long followers honour a silent leader.
     pub lease: Duration,
     /// From one of a leader's heartbeats to the next.
@@ -284,6 +301,10 @@ impl Replica {
             link_lags: LinkLags::default(),
             health_reporter: Default::default(),
             beat: Beat::start(),
+            timeouts: Timeouts::new(wiring.lease),
+            serving: ServingState::default(),
+            suspension: wiring.suspension,
+            disk_stall: watch::Sender::default(),
         });
         let tasks = vec![
             TaskGuard::spawn("leadership", follow_leadership(wiring.raft, leadership_sender)),
@@ -292,6 +313,9 @@ impl Replica {
             TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), asked)),
             TaskGuard::spawn("succession", succession::run(inner.clone())),
             TaskGuard::spawn("pacemaker", pacemaker::run(inner.clone())),
+            TaskGuard::spawn("serving state", serving::run(inner.clone())),
+            TaskGuard::spawn("watchdog", watchdog::run(inner.clone())),
+            TaskGuard::spawn("disk monitor", watchdog::monitor_disk(inner.clone(), wiring.log)),
             TaskGuard::spawn("checkpoints", snapshots::run_checkpoints(inner.clone())),
             TaskGuard::spawn("acquaintances", acquaintances::run(inner.clone())),
             TaskGuard::spawn("starts", acquaintances::count_start(inner.clone())),
@@ -587,7 +611,13 @@ impl Replica {
                 Some("free disk space is below a quarter of the reserve (disk_reserve_mb); make room")
             }
         };
-        room.map(str::to_owned).into_iter().chain(self.refusal()).collect()
+        let disk = self.disk_stalled_for().map(|duration| {
+            format!("this member's disk has not completed a write for {} s", duration.as_secs())
+        });
+        let suspended = self.inner.suspension.reason().filter(|_| disk.is_none());
+        let suspended =
+            suspended.map(|reason| format!("this member will not lead until it recovers: {reason}"));
+        room.map(str::to_owned).into_iter().chain(self.refusal()).chain(disk).chain(suspended).collect()
     }
 
     /// How much disk there is from now on: what this member refuses to propose while it leads.
@@ -650,6 +680,22 @@ impl Inner {
         let metrics = metrics.borrow_watched();
         let peers = metrics.replication.iter().flatten();
         peers.map(|(id, matched)| (*id, matched.as_ref().map(|log_id| log_id.index()))).collect()
+    }
+
+    /// Returns a counter that grows while entries or a snapshot arrive at a follower, also within one message.
+    fn bytes_acknowledged(&self, member: u64) -> u64 {
+        let kinds = [StreamKind::Append, StreamKind::Snapshot];
+        kinds.into_iter().map(|kind| self.stream_progress(member, kind).acknowledged).sum()
+    }
+
+    fn stream_progress(&self, member: u64, kind: StreamKind) -> StreamProgress {
+        let address = self.peer_address(member);
+        address.map(|address| self.transport.progress(&address, kind)).unwrap_or_default()
+    }
+
+    fn peer_address(&self, member: u64) -> Option<String> {
+        let stored = self.membership();
+        Some(self.acquaintances.address_of(member, &stored.membership().get_node(&member)?.peer))
     }
 
     fn voters(&self) -> Vec<u64> {
@@ -717,12 +763,10 @@ impl Inner {
         request: &PeerRequest,
         patience: Duration,
     ) -> Result<PeerResponse, PeerError> {
-        let address = self.membership().membership().get_node(&member).map(|node| node.peer.clone());
-        let Some(address) = address else {
+        let Some(address) = self.peer_address(member) else {
             return Err(PeerError::Unreachable(format!("member {member} has no known address")));
         };
         let request = encode(&self.envelope(member), request);
-        let address = self.acquaintances.address_of(member, &address);
         let answer = self.transport.call(&address, request, patience).await?;
         Ok(decode(&answer)?.1)
     }

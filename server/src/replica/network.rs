@@ -1,17 +1,19 @@
 //! openraft's network, spoken over a [`PeerTransport`].
 //!
 //! Entries travel on one stream a peer, requests pipelined, answers in order; a request that only
-//! tells of a newer commit gets none. A stream whose oldest unanswered request waits too long is given
-//! up, so that a frozen peer is noticed. Every failure is reported as `Unreachable`, which makes
+//! tells of a newer commit gets none. The transport notices a lost connection; here a stream is also
+//! given up when the peer is alive but has stopped consuming it. Every failure is reported as `Unreachable`, which makes
 //! openraft back off instead of spinning.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential, v2::RaftNetworkV2};
@@ -24,16 +26,22 @@ use quorate_core::breaks::{Break, is_broken};
 
 use super::acquaintances::Acquaintances;
 use super::peers::{
-    Envelope, PeerError, PeerRequest, PeerResponse, PeerTransport, SnapshotOffer, StreamKind, decode, encode,
+    Envelope, Inbound, PeerError, PeerRequest, PeerResponse, PeerTransport, SnapshotOffer, StreamKind,
+    decode, encode,
 };
 use super::snapshots::{SnapshotHandle, Snapshots};
+use super::suspension::Suspension;
 use super::types::{MemberAddress, TypeConfig, Vote};
+use crate::tasks::TaskGuard;
 
-/// The longest that an append stream's oldest request may wait for its answer.
-const APPEND_PATIENCE: Duration = Duration::from_secs(2);
-
-/// How long a single append may take at least: a busy machine answers late.
-const HEARTBEAT_PATIENCE: Duration = Duration::from_millis(400);
+/// An append stream is given up when the peer neither responds nor receives more of it for this long.
+const APPEND_STALL: Duration = Duration::from_secs(5);
+/// The same for a snapshot, which the peer installs before it responds. The leader keeps its log meanwhile.
+const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
+/// The least time that a heartbeat gets, although openraft waits for only one heartbeat interval.
+const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
+/// The most heartbeats to one peer that stay in flight after openraft has stopped waiting for them.
+const LATE_HEARTBEATS_MAX: usize = 8;
 
 /// Makes a [`PeerNetwork`] for each peer.
 #[derive(Clone, Debug)]
@@ -48,6 +56,8 @@ pub struct PeerNetworkFactory {
     pub member: u64,
     /// Whom it may speak to, and where.
     pub acquaintances: Arc<Acquaintances>,
+    /// Whether it may send at all.
+    pub suspension: Arc<Suspension>,
 }
 
 /// openraft's way to one peer.
@@ -59,6 +69,8 @@ pub struct PeerNetwork {
     envelope: Envelope,
     acquaintances: Arc<Acquaintances>,
     stored_address: String,
+    suspension: Arc<Suspension>,
+    late_heartbeats: Vec<TaskGuard>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
@@ -82,6 +94,8 @@ impl PeerNetworkFactory {
             envelope: Envelope { cluster: self.cluster, from: self.member, to: target },
             acquaintances: self.acquaintances.clone(),
             stored_address: node.peer.clone(),
+            suspension: self.suspension.clone(),
+            late_heartbeats: Vec::new(),
         }
     }
 }
@@ -89,6 +103,9 @@ impl PeerNetworkFactory {
 impl PeerNetwork {
     /// Where the peer is now, once it may be spoken to.
     async fn address(&self) -> Result<String, PeerError> {
+        if let Some(reason) = self.suspension.reason() {
+            return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
+        }
         self.acquaintances.check(self.envelope.to).await?;
         Ok(self.acquaintances.address_of(self.envelope.to, &self.stored_address))
     }
@@ -109,9 +126,17 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // A heartbeat that is late is still worth more than none: openraft gives up by itself.
-        let patience = option.soft_ttl().max(HEARTBEAT_PATIENCE);
-        match self.ask(&PeerRequest::Append(rpc), patience).await.map_err(unreachable)? {
+        let address = self.address().await.map_err(unreachable)?;
+        let request = encode(&self.envelope, &PeerRequest::Append(rpc));
+        let timeout = (4 * option.hard_ttl()).max(HEARTBEAT_TIMEOUT_MIN);
+        let (suspension, peer) = (self.suspension.clone(), self.envelope.to);
+        let call = self.transport.call(&address, request, timeout).inspect(move |response| {
+            if response.is_ok() {
+                suspension.record_response(peer);
+            }
+        });
+        let response = Heartbeat { call: Some(call.boxed()), late: &mut self.late_heartbeats }.await;
+        match response.and_then(|bytes| decode(&bytes)).map_err(unreachable)?.1 {
             PeerResponse::Append(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
@@ -177,11 +202,16 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 let answers: BoxStream<'s, _> = Box::pin(answers);
                 return Ok(answers);
             }
+            let (transport, peer) = (&self.transport, Arc::<str>::from(address));
             let answers = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
-                let sent = sent.clone();
+                let (sent, peer) = (sent.clone(), peer.clone());
                 async move {
                     let (mut inbound, answered) = state?;
-                    match next_answer(&mut inbound, &sent, answered).await {
+                    let position = || {
+                        let is_waiting = sent.load(Ordering::Relaxed) > answered;
+                        is_waiting.then(|| transport.progress(&peer, StreamKind::Append).acknowledged)
+                    };
+                    match next_response(&mut inbound, APPEND_STALL, position).await {
                         None => None,
                         Some(Ok(bytes)) => match decode::<StreamAppendResult<TypeConfig>>(&bytes) {
                             Ok((_, result)) => {
@@ -194,7 +224,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                     }
                 }
             });
-            let answers: BoxStream<'s, _> = Box::pin(answers);
+            // Entries renew the follower's lease, and closing the stream starts its election early.
+            let mut suspension = self.suspension.subscribe();
+            let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
+            let answers: BoxStream<'s, _> = Box::pin(answers.take_until(suspended));
             Ok(answers)
         })
     }
@@ -236,10 +269,18 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
             // Of a file that cannot be read to its end the receiver misses the footer, and refuses the rest.
             let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
+            let chunks_sent = Arc::new(AtomicU64::new(0));
+            let counter = chunks_sent.clone();
+            let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
             let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
             let mut inbound =
                 self.transport.stream(&address, StreamKind::Snapshot, Box::pin(outbound)).await?;
-            let answer: Bytes = match inbound.next().await {
+            // Older releases acknowledge no bytes; for them, taking chunks is the only sign of progress.
+            let position = || {
+                let acknowledged = self.transport.progress(&address, StreamKind::Snapshot).acknowledged;
+                Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
+            };
+            let answer: Bytes = match next_response(&mut inbound, SNAPSHOT_STALL, position).await {
                 Some(answer) => answer?,
                 None => return Err(PeerError::Unreachable("snapshot stream ended without an answer".into())),
             };
@@ -269,24 +310,56 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 }
 
-/// The next answer, or an error if the oldest unanswered request has waited too long.
-async fn next_answer(
-    inbound: &mut super::peers::Inbound,
-    sent: &AtomicU64,
-    answered: u64,
-) -> Option<Result<Bytes, PeerError>> {
-    let mut was_waiting = false;
-    loop {
-        match tokio::time::timeout(APPEND_PATIENCE, inbound.next()).await {
-            Ok(answer) => return answer,
-            Err(_) => {
-                let is_waiting = sent.load(Ordering::Relaxed) > answered;
-                if is_waiting && was_waiting {
-                    return Some(Err(PeerError::Timeout(APPEND_PATIENCE)));
-                }
-                was_waiting = is_waiting;
-            }
+/// A heartbeat that continues in the background if openraft stops waiting for it.
+///
+/// Cancelling the call would close its connection. Where connecting takes longer than a heartbeat interval, no
+/// later heartbeat would ever be delivered.
+struct Heartbeat<'a> {
+    call: Option<BoxFuture<'static, Result<Bytes, PeerError>>>,
+    late: &'a mut Vec<TaskGuard>,
+}
+
+impl Future for Heartbeat<'_> {
+    type Output = Result<Bytes, PeerError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let call = self.call.as_mut().expect("a future is not polled after it has completed");
+        let response = std::task::ready!(call.as_mut().poll(context));
+        self.call = None;
+        Poll::Ready(response)
+    }
+}
+
+impl Drop for Heartbeat<'_> {
+    fn drop(&mut self) {
+        self.late.retain(|task| !task.is_finished());
+        // There is no runtime if the worker is dropped because the runtime shuts down.
+        if let Some(call) = self.call.take()
+            && self.late.len() < LATE_HEARTBEATS_MAX
+            && tokio::runtime::Handle::try_current().is_ok()
+        {
+            self.late.push(TaskGuard::spawn("late heartbeat", call.map(drop)));
         }
+    }
+}
+
+/// Returns the next response, or a timeout once `position` has stayed the same for a whole `stall` period.
+/// `position` is `None` while no response is due.
+async fn next_response(
+    inbound: &mut Inbound,
+    stall: Duration,
+    position: impl Fn() -> Option<u64>,
+) -> Option<Result<Bytes, PeerError>> {
+    let mut previous = None;
+    loop {
+        if let Ok(response) = tokio::time::timeout(stall, inbound.next()).await {
+            return response;
+        }
+        let current = position();
+        if current.is_some() && current == previous {
+            return Some(Err(PeerError::Timeout(stall)));
+        }
+        previous = current;
     }
 }
 

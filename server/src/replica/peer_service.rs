@@ -56,6 +56,14 @@ impl PeerHandler for PeerService {
             StreamKind::Snapshot => self.snapshot(input),
         }
     }
+
+    fn message_arriving(&self, kind: StreamKind) {
+        // On a slow link a large append delays the heartbeats, but proves just as well that the leader is alive.
+        if kind == StreamKind::Append {
+            self.inner.succession.heard();
+            self.inner.pacemaker.accepted();
+        }
+    }
 }
 
 impl PeerService {
@@ -91,6 +99,7 @@ impl PeerService {
 
     async fn answer(&self, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         let inner = &self.inner;
+        inner.suspension.record_request(from);
         if is_of_raft(&request) {
             inner.may_hear(from).await?;
         }
@@ -110,6 +119,9 @@ impl PeerService {
                 inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(refused)
             }
             PeerRequest::TransferLeader(request) => {
+                if let Some(reason) = inner.suspension.reason() {
+                    return Ok(PeerResponse::TransferLeader(Err(reason.to_string())));
+                }
                 let taken = inner.raft.handle_transfer_leader(request).await.map_err(refused)?;
                 Ok(PeerResponse::TransferLeader(taken.map_err(|error| error.to_string())))
             }
@@ -117,6 +129,9 @@ impl PeerService {
                 inner.confirms(vote).await.map(PeerResponse::Confirmed).map_err(refused)
             }
             PeerRequest::ReadIndex => {
+                if inner.membership().membership().get_node(&from).is_none() {
+                    return Ok(PeerResponse::NotMember);
+                }
                 self.check_leading()?;
                 inner.barrier.index().await.map(PeerResponse::ReadIndex).map_err(refused)
             }

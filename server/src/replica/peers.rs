@@ -47,7 +47,7 @@ pub enum PeerError {
 }
 
 /// Which kind of conversation a stream is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StreamKind {
     /// Log entries one way, acknowledgements the other.
     Append,
@@ -55,6 +55,15 @@ pub enum StreamKind {
     Propose,
     /// A snapshot's chunks one way, one answer at the end.
     Snapshot,
+}
+
+/// How far the streams of one kind to one peer have got, in message bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StreamProgress {
+    /// Bytes that the peer has reported as received, parts of messages included. It never decreases.
+    pub acknowledged: u64,
+    /// Bytes that the latest stream has sent beyond those.
+    pub in_flight: u64,
 }
 
 /// Carries messages to peers. An implementer never blocks the thread, keeps a stream's order, and
@@ -75,6 +84,11 @@ pub trait PeerTransport: Send + Sync + fmt::Debug + 'static {
         kind: StreamKind,
         input: Outbound,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>>;
+
+    /// Returns the progress of streams to a peer; zero if this transport does not measure it.
+    fn progress(&self, _address: &str, _kind: StreamKind) -> StreamProgress {
+        StreamProgress::default()
+    }
 }
 
 /// Answers peers: [`super::peer_service::PeerService`], behind whatever wire.
@@ -84,6 +98,9 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
 
     /// Holds a conversation.
     fn stream(&self, kind: StreamKind, input: Inbound) -> Inbound;
+
+    /// Reports that more of a stream's next message has arrived, but not all of it.
+    fn message_arriving(&self, _kind: StreamKind) {}
 }
 
 /// Who speaks to whom.
@@ -199,6 +216,8 @@ pub enum PeerResponse {
     Report(Bytes),
     /// The bytes of the request.
     Echo(Bytes),
+    /// To a read index request from a member that is not in the membership.
+    NotMember,
 }
 
 /// What a leader says of sessions that it was told of.

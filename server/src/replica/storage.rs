@@ -32,6 +32,7 @@ use super::peers::PeerTransport;
 use super::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, SnapshotStore, open_or_rebuild};
 use super::snapshots::Snapshots;
 use super::state_machine::StateMachine;
+use super::suspension::Suspension;
 use super::types::{EntryPayload, StoredMembership};
 use crate::config::Config;
 use crate::local_state::LocalState;
@@ -136,6 +137,10 @@ pub struct Started {
     pub snapshots: Arc<Snapshots>,
     /// What the log says of members' starts above what has applied.
     pub starts_in_log: BTreeMap<u64, Start>,
+    /// A reader of Raft's log.
+    pub log: LogReader,
+    /// Shared with Raft's network.
+    pub suspension: Arc<Suspension>,
 }
 
 /// Opens the log and loads the checkpoint.
@@ -206,12 +211,14 @@ pub async fn start_raft(
         config.checkpoints,
         durable,
     ));
+    let suspension = Arc::new(Suspension::default());
     let network = PeerNetworkFactory {
         transport,
         snapshots: snapshots.clone(),
         cluster: founded.cluster,
         member: config.member.0,
         acquaintances,
+        suspension: suspension.clone(),
     };
     let mut tail = log.reader();
     let machine = StateMachine::new(local.clone(), snapshots.clone(), metrics.clone(), applied, membership);
@@ -230,7 +237,7 @@ pub async fn start_raft(
         founding::note_member(disk.as_ref(), &config.data_dir, founded)?;
     }
     let starts_in_log = read_starts(&mut tail, local.progress_now().index).await?;
-    Ok(Started { raft, snapshots, starts_in_log })
+    Ok(Started { raft, snapshots, starts_in_log, log: tail, suspension })
 }
 
 /// The members' latest starts that the log tells of above `applied`. They may not be committed: a member notes a

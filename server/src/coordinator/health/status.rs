@@ -15,6 +15,7 @@ use super::Peer;
 use crate::coordinator::Coordinator;
 use crate::replica::health_report::HealthReporter;
 use crate::replica::peers::MemberStatus;
+use crate::replica::serving::{Serving, StaleReason};
 use crate::security::certificates::Certificates;
 
 /// Removed members that are tracked at most; more are not reported.
@@ -52,7 +53,7 @@ impl Coordinator {
 
     /// Returns whether this member serves current data.
     pub(super) fn is_serving(&self) -> bool {
-        self.metrics().gauges.has_leader.get() == 1
+        self.serving() == Serving::Current
     }
 
     fn status_without_backups(&self) -> v1::StatusResponse {
@@ -112,9 +113,12 @@ impl Coordinator {
             }
         });
         v1::Diagnostics {
-            stale_reason: String::new(),
-            is_removed: false,
-            disk_stalled_ms: 0,
+            stale_reason: match self.serving() {
+                Serving::Stale(reason) => reason.to_string(),
+                Serving::Current => String::new(),
+            },
+            is_removed: self.serving() == Serving::Stale(StaleReason::Removed),
+            disk_stalled_ms: self.replica().disk_stalled_for().map_or(0, millis),
             commit_stalled_ms: millis(stalls.commit),
             writes_stalled_ms: millis(stalls.writes),
             has_backlog: stalls.has_backlog,

@@ -3,16 +3,18 @@
 //! - A service is answered with the nearest instances that serve, in random order. The caller's zone follows from its
 //!   network, or is the member's.
 //! - "Nobody" is not "no such name": resolvers would drop the IPv4 address of a service that has no IPv6 one.
+//! - A stale member still responds, and marks its responses with an extended error (RFC 8914).
 //! - What does not fit is marked as cut short, always, so that callers ask again over TCP.
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_core::acl::Identity;
 use quorate_core::registry::nearness::{Locale, serving};
 use quorate_core::registry::{Entry, Instance, Service, ServiceName};
 use quorate_core::roles;
-use simple_dns::rdata::{A, AAAA, CNAME, NS, OPT, PTR, RData, SOA, SRV, TXT};
+use simple_dns::rdata::{A, AAAA, CNAME, NS, OPT, OPTCode, PTR, RData, SOA, SRV, TXT};
 use simple_dns::{
     CLASS, CharacterString, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, RCODE, ResourceRecord, TYPE,
 };
@@ -20,6 +22,7 @@ use simple_dns::{
 use super::names::{Subject, read};
 use crate::coordinator::Coordinator;
 use crate::environment::Environment;
+use crate::replica::serving::Serving;
 
 /// An answer over TCP may be so long.
 pub const TCP_BYTES_MAX: usize = u16::MAX as usize;
@@ -30,6 +33,12 @@ const EDNS_BYTES_MAX: u16 = 1232;
 /// The highest weight in a SRV record.
 const SRV_WEIGHT_MAX: u64 = 65_535;
 
+/// The EDNS option "Extended DNS Error", and the three of its codes that a stale member sends (RFC 8914).
+const EXTENDED_ERROR: u16 = 15;
+const STALE_ANSWER: u16 = 3;
+const NOT_READY: u16 = 14;
+const STALE_NXDOMAIN: u16 = 19;
+
 /// How this port answers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsSettings {
@@ -39,6 +48,8 @@ pub struct DnsSettings {
     pub domain: Vec<String>,
     /// How long answers may be kept, in seconds.
     pub ttl: u32,
+    /// A stale member responds with SERVFAIL once its data is older than this.
+    pub max_stale: Option<Duration>,
     /// Zones of callers, by network.
     pub zones: Vec<(Identity, String)>,
 }
@@ -130,6 +141,15 @@ impl Answers {
             *reply.rcode_mut() = RCODE::Refused;
             return reply.build_bytes_vec().ok();
         };
+        if self.coordinator.serving() != Serving::Current {
+            let age = self.coordinator.data_age().unwrap_or(Duration::MAX);
+            if self.settings.max_stale.is_some_and(|max| age > max) {
+                add_extended_error(&mut reply, NOT_READY, age);
+                *reply.rcode_mut() = RCODE::ServerFailure;
+                return reply.build_bytes_vec().ok();
+            }
+            add_extended_error(&mut reply, if is_unknown { STALE_NXDOMAIN } else { STALE_ANSWER }, age);
+        }
         reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
         if is_unknown {
             *reply.rcode_mut() = RCODE::NameError;
@@ -283,6 +303,15 @@ impl Answers {
             minimum: ttl,
         };
         ResourceRecord::new(name(&self.domain()), CLASS::IN, ttl, RData::SOA(data))
+    }
+}
+
+/// Adds an extended error that states the data's age, if the query used EDNS.
+fn add_extended_error(reply: &mut Packet<'_>, code: u16, age: Duration) {
+    if let Some(options) = reply.opt_mut() {
+        let text = format!("data is {} s old", age.as_secs());
+        let data = [&code.to_be_bytes(), text.as_bytes()].concat();
+        options.opt_codes.push(OPTCode { code: EXTENDED_ERROR, data: data.into() });
     }
 }
 

@@ -36,18 +36,34 @@ pub struct Counting {
 impl Counting {
     /// Of all services that [`quorate_proto::FILE_DESCRIPTOR_SET`] describes.
     pub fn new(metrics: &Metrics) -> Counting {
-        let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).unwrap_or_default().file;
-        let mut methods = BTreeMap::new();
-        for file in &files {
-            for service in &file.service {
-                for method in &service.method {
-                    let name = format!("{}/{}", service.name(), method.name());
-                    methods.insert(format!("/{}.{name}", file.package()), name);
-                }
-            }
-        }
+        let methods = methods().into_iter().map(|method| (method.path, method.name)).collect();
         Counting { requests: metrics.requests.clone(), methods: Arc::new(methods) }
     }
+}
+
+/// A method in [`quorate_proto::FILE_DESCRIPTOR_SET`].
+pub(super) struct Method {
+    /// `/package.Service/Method`.
+    pub path: String,
+    /// `Service/Method`.
+    pub name: String,
+    /// Whether its response is a stream.
+    pub is_streaming: bool,
+}
+
+pub(super) fn methods() -> Vec<Method> {
+    let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).unwrap_or_default().file;
+    let mut methods = Vec::new();
+    for file in &files {
+        for service in &file.service {
+            for method in &service.method {
+                let name = format!("{}/{}", service.name(), method.name());
+                let path = format!("/{}.{name}", file.package());
+                methods.push(Method { path, name, is_streaming: method.server_streaming() });
+            }
+        }
+    }
+    methods
 }
 
 impl<S> Layer<S> for Counting {

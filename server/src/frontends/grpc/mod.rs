@@ -6,6 +6,7 @@
 //! - [`registry`], [`ring`]: services, and owners of keys; [`prober`]: the network of health checks;
 //! - [`links`]: other clusters;
 //! - [`cluster`]: members, digests, snapshots, sessions;
+//! - [`streams`]: ends streams while this member is stale;
 //! - [`counting`]: counts all calls; [`waiting`]: what the port says before the member is part of its cluster; [`refusing`]: what it says to clients without TLS.
 //!
 //! coordinator/ serves the requests.
@@ -26,19 +27,25 @@ pub mod refusing;
 pub mod registry;
 pub mod ring;
 pub mod session;
+mod streams;
 pub mod waiting;
 pub mod znodes;
 
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
 use linkerd2_proxy_api::destination::destination_server::DestinationServer;
 use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPoliciesServer;
 use quorate_proto::keda::external_scaler_server::ExternalScalerServer;
 use quorate_proto::quorate::peer::v1::peer_server::PeerServer;
 use quorate_proto::v1;
 use quorate_proto::xds::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
@@ -47,6 +54,7 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 use self::caller::Callers;
 use self::counting::Counting;
 use self::refusing::only_welcome;
+use self::streams::EndStaleStreams;
 use crate::coordinator::Coordinator;
 use crate::coordinator::auth::Authenticator;
 use crate::frontends::administration::Administration;
@@ -61,6 +69,8 @@ use crate::tasks::TaskGuard;
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// A silent connection is probed this often.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// How long a connection to a stale member stays usable for new calls.
+const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
 /// Calls of one connection that were given up before this member, standing still, came to them. Beyond it the
 /// connection ends, with all else that it carries.
 const GIVEN_UP_MAX: usize = 4096;
@@ -91,7 +101,7 @@ pub async fn serve(
     report_health(&health, ServingStatus::NotServing).await;
     let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
     let counting = Counting::new(coordinator.metrics());
-    let callers = Callers::new(coordinator, authenticator);
+    let callers = Callers::new(coordinator.clone(), authenticator);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
@@ -105,10 +115,7 @@ pub async fn serve(
         }
     };
     let linkerd = LinkerdDoor::new(callers.clone());
-    let served = server()
-        .layer(counting)
-        .layer(MapRequestLayer::new(large_requests::let_in))
-        .layer(MapResponseLayer::new(apart::let_out))
+    let routes = Routes::default()
         .add_service(limited!(
             v1::session_server::SessionServer,
             session::SessionDoor::new(callers.clone(), administration.clone())
@@ -141,11 +148,42 @@ pub async fn serve(
         ))
         .add_service(health_service)
         .add_service(reflection_v1)
-        .add_service(reflection_v1alpha)
-        .serve_with_incoming(only_welcome(arrivals))
-        .await;
-    if let Err(error) = served {
-        tracing::error!(%error, "the gRPC port has closed");
+        .add_service(reflection_v1alpha);
+    let mut server = server()
+        .layer(counting)
+        .layer(EndStaleStreams::new(coordinator.clone()))
+        .layer(MapRequestLayer::new(large_requests::let_in))
+        .layer(MapResponseLayer::new(apart::let_out));
+    // A client behind a load balancer, or one that keeps the first address that connects, retries on the same
+    // connection forever. So a stale member sends GOAWAY. tonic does that only when a server shuts down, hence
+    // successive servers share the listener. The calls in flight on the previous ones still complete.
+    let arrivals = Arc::new(Mutex::new(only_welcome(arrivals).boxed()));
+    let mut servers = JoinSet::new();
+    loop {
+        let shared = arrivals.clone();
+        let arrivals = futures_util::stream::poll_fn(move |context| {
+            shared.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
+        });
+        let (retire, retired) = oneshot::channel::<()>();
+        let (stopped, has_stopped) = oneshot::channel::<()>();
+        let shutdown = retired.map(move |_| drop(stopped));
+        servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(arrivals, shutdown));
+        until_clients_should_move(&coordinator).await;
+        drop(retire);
+        // The listener wakes only the task that polled it last, which must be the next server.
+        let _ = has_stopped.await;
+        while let Some(finished) = servers.try_join_next() {
+            if let Ok(Err(error)) = finished {
+                tracing::error!(%error, "the gRPC server failed");
+            }
+        }
+    }
+}
+
+/// Resolves when a current member becomes stale, and periodically while it stays stale.
+async fn until_clients_should_move(coordinator: &Coordinator) {
+    if timeout(GOAWAY_PERIOD, coordinator.until_current()).await.is_ok() {
+        coordinator.until_stale().await;
     }
 }
 

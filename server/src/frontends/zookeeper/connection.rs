@@ -25,6 +25,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Door;
+use super::gate::ResponseGate;
 use super::notes::{Note, Notes};
 use super::replies::{put_read, put_write};
 use super::requests::{self, Asked, MembersAsked, Shape};
@@ -32,6 +33,7 @@ use super::traffic::Traffic;
 use super::{four_letter, read_only, reconfig};
 use crate::coordinator::connection::{Connect, Connection};
 use crate::frontends::requests::Answers;
+use crate::replica::serving::Serving;
 use crate::sessions::inbox::{InboxSender, Incoming};
 use crate::sessions::outbox::{OutboxReader, Outgoing};
 use crate::tasks::TaskGuard;
@@ -40,8 +42,6 @@ use crate::tasks::TaskGuard;
 const FRAME_BYTES_MAX: usize = 0xf_ffff;
 /// How long a client may take to greet.
 const GREETING: Duration = Duration::from_secs(10);
-/// After this time, a client waits for its session only while there is a quorum.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
 /// Between two attempts to attach while the leader changes.
 const ATTACH_AGAIN: Duration = Duration::from_millis(50);
 /// The socket is read in pieces of about this size.
@@ -52,9 +52,6 @@ const WRITE_BYTES: usize = 64 << 10;
 const TAKE_MAX: usize = 512;
 /// A write buffer that grew beyond this is given back.
 pub(super) const BUFFER_KEPT: usize = 256 << 10;
-
-/// How long a quorum may take to say how far this cluster is.
-const CURRENT: Duration = Duration::from_secs(5);
 
 /// How long a client may take to read the last answers when its connection ends.
 pub(super) const PARTING: Duration = Duration::from_secs(10);
@@ -70,7 +67,7 @@ where
         Ok(Some(Beginning::Word(word))) => four_letter::answer(&door, word, &identities, writer).await,
         Ok(Some(Beginning::Frame(frame))) => {
             let Ok(hello) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
-            if hello.read_only == Some(true) && !read_only::has_quorum(&door.coordinator).await {
+            if hello.read_only == Some(true) && door.coordinator.ensure_serving().await.is_err() {
                 read_only::serve(door, frames, writer, hello, identities).await;
             } else {
                 open(door, frames, writer, (address, hello), identities).await;
@@ -117,6 +114,15 @@ async fn open<R, W>(
         }
     };
     let attachment = connection.attachment;
+    let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
+    let mut gate = ResponseGate::new(connection.confirmed_at.clone(), session_timeout);
+    if !gate.is_open() {
+        // The attach was slow, and its response starts the client's timer like any other.
+        door.coordinator.touch(attachment.session, attachment.epoch);
+    }
+    if !gate.wait_open().await {
+        return;
+    }
     let timeout_ms = i32::try_from(attachment.timeout_ms).unwrap_or(i32::MAX);
     let session = attachment.session.0.cast_signed();
     ConnectResponse { timeout_ms, session, password: attachment.password, read_only }.put(&mut out);
@@ -125,34 +131,25 @@ async fn open<R, W>(
     }
     let traffic = Arc::new(Traffic::default());
     let _listed = door.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
-    converse(door, frames, writer, connection, (identities, traffic)).await;
+    converse(door, frames, writer, (connection, gate), (identities, traffic)).await;
 }
 
 /// Whether a client has seen more than there is, as one has that comes from the cluster of which this one took the
 /// tree over, or was restored.
 async fn is_ahead_of_all(door: &Door, seen: Zxid) -> bool {
     let is_ahead = || door.coordinator.local().progress_now().zxid < seen;
-    is_ahead()
-        && timeout(CURRENT, door.coordinator.replica().read_barrier()).await.is_ok_and(|now| now.is_ok())
-        && is_ahead()
+    is_ahead() && door.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
 }
 
-/// Opens or resumes the session. A member without a quorum soon refuses the client, so that it tries
-/// another member. While a leader is being elected, the client waits.
+/// Opens or resumes the session. The client waits during an election. A stale member rejects it, so that it tries
+/// another member.
 async fn attach(door: &Door, connect: &Connect) -> Result<Connection, Error> {
-    let started = Instant::now();
     loop {
-        let mut attempt = std::pin::pin!(door.coordinator.connect(connect.clone()));
-        let result = loop {
-            match timeout(QUORUM_PATIENCE, &mut attempt).await {
-                Ok(result) => break result,
-                Err(_) if read_only::has_quorum(&door.coordinator).await => {}
-                Err(_) => return Err(Error::new(ErrorKind::Unavailable, "no quorum")),
-            }
-        };
-        match result {
+        match door.coordinator.connect(connect.clone()).await {
             // The connection to the leader was lost. Attaching again is harmless.
-            Err(error) if error.kind == ErrorKind::Unavailable && started.elapsed() < QUORUM_PATIENCE => {
+            Err(error)
+                if error.kind == ErrorKind::Unavailable && door.coordinator.serving() == Serving::Current =>
+            {
                 sleep(ATTACH_AGAIN).await;
             }
             result => return result,
@@ -164,16 +161,17 @@ async fn converse<R, W>(
     door: Door,
     frames: Frames<R>,
     writer: W,
-    connection: Connection,
+    (connection, gate): (Connection, ResponseGate),
     (identities, traffic): (Vec<Identity>, Arc<Traffic>),
 ) where
     R: AsyncRead + Unpin + Send + Sync + 'static,
     W: AsyncWrite + Unpin + Send,
 {
     let notes = Notes::default();
-    let Connection { attachment, zxid, inbox, outbox, closer, guard } = connection;
+    let Connection { attachment, zxid, inbox, outbox, closer, guard, .. } = connection;
     let counters = [door.traffic.clone(), traffic];
     let (is_encrypted, answers) = (door.is_encrypted, door.answers.clone());
+    let coordinator = door.coordinator.clone();
     let reading = ReadingHalf {
         door,
         counters: counters.clone(),
@@ -186,10 +184,13 @@ async fn converse<R, W>(
         is_over: false,
     };
     let reader = TaskGuard::spawn("zookeeper reader", async move {
-        let reason = reading.run().await;
-        closer.close(Error::new(ErrorKind::Unavailable, reason));
+        closer.close(tokio::select! {
+            biased;
+            reason = coordinator.until_stale() => reason.into(),
+            reason = reading.run() => Error::new(ErrorKind::Unavailable, reason),
+        });
     });
-    let writing = WritingHalf { writer, is_encrypted, outbox, notes, counters, answers, zxid: zxid.0 };
+    let writing = WritingHalf { writer, is_encrypted, outbox, gate, notes, counters, answers, zxid: zxid.0 };
     writing.run().await;
     drop(reader);
     drop(guard);
@@ -370,6 +371,7 @@ struct WritingHalf<W> {
     writer: W,
     is_encrypted: bool,
     outbox: OutboxReader,
+    gate: ResponseGate,
     notes: Notes,
     counters: [Arc<Traffic>; 2],
     answers: Answers,
@@ -401,6 +403,10 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
         while let Ok(taken) = self.outbox.take(TAKE_MAX).await {
             if taken.is_empty() {
                 return;
+            }
+            // A client that is closing its session no longer relies on it, and no confirmation may come.
+            if !self.gate.wait_open().await && !self.notes.is_closing() {
+                break;
             }
             let mut goes_on = true;
             for outgoing in taken {

@@ -15,7 +15,8 @@ use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
-use super::{Door, Listed, read_only};
+use super::{Door, Listed};
+use crate::replica::serving::Serving;
 
 /// The ZooKeeper version whose protocol this is, then Quorate's own. The date has ZooKeeper 3.6's format,
 /// because the Go client reads no other.
@@ -41,7 +42,7 @@ pub async fn answer(
     let answer = match (admitted, &word) {
         (Err(refusal), _) => Some(format!("{}\n", refusal.detail)),
         (Ok(()), b"isro") => {
-            Some(if read_only::has_quorum(&door.coordinator).await { "rw" } else { "ro" }.into())
+            Some(if door.coordinator.serving() == Serving::Current { "rw" } else { "ro" }.into())
         }
         (Ok(()), word) => text(door, word),
     };
@@ -82,9 +83,12 @@ fn text(door: &Door, word: &[u8; 4]) -> Option<String> {
     })
 }
 
-/// `leader`, `follower`, `observer` or `standalone`; `None` without a leader.
+/// `leader`, `follower`, `observer` or `standalone`; `None` on a stale member or without a leader.
 fn mode(door: &Door) -> Option<&'static str> {
     let coordinator = &door.coordinator;
+    if coordinator.serving() != Serving::Current {
+        return None;
+    }
     let leader = coordinator.replica().leadership().borrow().leader?;
     let members = coordinator.replica().members();
     let is_voter = members.iter().any(|member| member.id == coordinator.member() && member.is_voter);

@@ -2,6 +2,7 @@
 //!
 //! - [`connection`]: one client, from its greeting to its end; [`read_only`]: one that is content with
 //!   a member that has no quorum;
+//! - [`gate`]: withholds responses that would let a client trust its session for too long;
 //! - [`requests`] and [`replies`]: from the wire to the core's words and back; the encoding itself is
 //!   [`quorate_proto::zookeeper`];
 //! - [`reconfig`]: the members, changed in ZooKeeper's words;
@@ -11,6 +12,7 @@
 
 pub mod connection;
 pub mod four_letter;
+mod gate;
 mod notes;
 pub mod read_only;
 pub mod reconfig;

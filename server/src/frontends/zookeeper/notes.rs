@@ -45,6 +45,11 @@ impl Notes {
         note
     }
 
+    /// Returns whether the connection ends after the last pending response.
+    pub fn is_closing(&self) -> bool {
+        self.lock().back().is_some_and(|note| note.is_last)
+    }
+
     /// Waits until all that was asked has been answered. One waits at a time.
     pub async fn all_taken(&self) {
         while !self.lock().is_empty() {

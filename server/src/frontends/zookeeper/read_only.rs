@@ -1,8 +1,8 @@
 //! Serves a client that accepts a member without a quorum: reads show what this member last knew, and writes
 //! are refused.
 //!
-//! Nothing can change here while there is no quorum, so watches are not kept. The connection ends when the
-//! quorum is back, and the client registers its watches again on its next connection. The session belongs to
+//! Watches are not kept. The connection ends when this member is
+//! current again, and the client registers its watches again on its next connection. The session belongs to
 //! this connection only, unless the client names one that this member knows. That session still exists, but
 //! is not attached.
 
@@ -21,29 +21,19 @@ use quorate_proto::zookeeper::records::{
     ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, opcode, put_reply_header,
 };
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::Door;
 use super::connection::{BUFFER_KEPT, Frames, PARTING};
 use super::replies::put_read;
 use super::requests::{self, Asked, Shape};
-use crate::coordinator::Coordinator;
 
-/// A quorum that does not answer for this long is none.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// How often it is asked for again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
 /// How long a client that has seen more than this member is let wait for it.
 const CATCH_UP: Duration = Duration::from_millis(500);
 /// Sessions of such connections have ids that no log ever gives.
 const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
-
-/// Whether a quorum answers this member now.
-pub async fn has_quorum(coordinator: &Coordinator) -> bool {
-    matches!(timeout(PATIENCE, coordinator.wait_fresh(Consistency::Linearizable)).await, Ok(Ok(())))
-}
 
 /// Serves reads until the client leaves or the quorum is back.
 pub(super) async fn serve<R, W>(
@@ -82,11 +72,7 @@ pub(super) async fn serve<R, W>(
     let mut reading = Reading { door, identities, session };
     let silence = Duration::from_millis(timeout_ms.into());
     let coordinator = reading.door.coordinator.clone();
-    let mut quorum_is_back = std::pin::pin!(async move {
-        while !has_quorum(&coordinator).await {
-            sleep(ASK_AGAIN).await;
-        }
-    });
+    let mut quorum_is_back = std::pin::pin!(coordinator.until_current());
     loop {
         let written =
             timeout(silence, async { writer.write_all(&out).await.and(writer.flush().await) }).await;

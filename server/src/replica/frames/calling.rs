@@ -3,24 +3,28 @@
 //! Calls take a connection on which no answer is awaited, or open one. A stream has a connection to itself. A
 //! connection fails with its call, so that a late answer is never taken for that of the next one.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, SinkExt, Stream, StreamExt};
+use futures_util::{FutureExt, SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::Framed;
 
-use super::{Codec, Frame, OPENING_BYTES, Purpose, closed, messages, send_all, split, unreachable};
+use super::stream::{Counters, Options, split};
+use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose, closed, unreachable};
 use crate::replica::peer_transport::GrpcTransport;
-use crate::replica::peers::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
+use crate::replica::peers::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
 use crate::security::dialing::Dialer;
-use crate::security::socket::Socket;
 
+/// A stream fails when nothing arrives for this long, not even a keepalive.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection may take to come up, and again to be answered.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection that no call has used for so long is closed.
@@ -28,36 +32,67 @@ const IDLE_MAX: Duration = Duration::from_secs(30);
 /// After this time a member that knew no frames is asked again: it may be of a newer release by now.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
-type Connection = Framed<Socket, Codec>;
+type Connection = Framed<Box<dyn ByteStream>, Codec>;
+
+/// Opens connections to peers.
+pub trait Connector: Send + Sync + fmt::Debug + 'static {
+    /// Connects to `HOST:PORT`.
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
+}
+
+impl Connector for Dialer {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        let (dialer, address) = (self.clone(), address.to_owned());
+        Box::pin(async move { Ok(Box::new(dialer.dial(&address).await?) as Box<dyn ByteStream>) })
+    }
+}
 
 /// Connections to other members.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone)]
 pub struct FrameTransport {
     shared: Arc<Shared>,
 }
 
-#[derive(Debug, Default)]
 struct Shared {
-    dialer: Dialer,
-    /// For members that know no frames.
-    grpc: GrpcTransport,
-    /// What is known of the member at an address.
-    known: Mutex<HashMap<String, Known>>,
+    connector: Arc<dyn Connector>,
+    /// The transport for peers of older releases.
+    fallback: Arc<dyn PeerTransport>,
+    /// By peer address. An entry is dropped after a failure.
+    known: Mutex<BTreeMap<String, Known>>,
+    /// By peer address and kind of stream. These outlive failures.
+    counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct Known {
-    /// On these no answer is awaited, since then.
+    /// Connections without a call in flight, and since when.
     idle: Vec<(Instant, Connection)>,
-    /// When it was found to know no frames.
+    /// When the peer was found to need the fallback.
     knows_none_since: Option<Instant>,
 }
 
 impl FrameTransport {
-    /// One that connects by this dialer.
+    /// Creates a transport over real sockets.
     pub fn new(dialer: Dialer) -> FrameTransport {
-        let grpc = GrpcTransport::new(dialer.clone());
-        FrameTransport { shared: Arc::new(Shared { dialer, grpc, known: Mutex::default() }) }
+        FrameTransport::over(Arc::new(dialer.clone()), Arc::new(GrpcTransport::new(dialer)))
+    }
+
+    /// Creates a transport over any byte streams. `fallback` is used for peers that do not repeat the opening.
+    pub fn over(connector: Arc<dyn Connector>, fallback: Arc<dyn PeerTransport>) -> FrameTransport {
+        let shared = Shared { connector, fallback, known: Mutex::default(), counters: Mutex::default() };
+        FrameTransport { shared: Arc::new(shared) }
+    }
+}
+
+impl Default for FrameTransport {
+    fn default() -> FrameTransport {
+        FrameTransport::new(Dialer::default())
+    }
+}
+
+impl fmt::Debug for FrameTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FrameTransport").field("connector", &self.shared.connector).finish_non_exhaustive()
     }
 }
 
@@ -94,6 +129,10 @@ impl PeerTransport for FrameTransport {
             opened
         })
     }
+
+    fn progress(&self, address: &str, kind: StreamKind) -> StreamProgress {
+        self.shared.counters(address, kind).get()
+    }
 }
 
 impl Shared {
@@ -102,7 +141,7 @@ impl Shared {
             Some(connection) => connection,
             None => match self.open(address, Purpose::Calls).await? {
                 Some(socket) => Framed::new(socket, Codec::new()),
-                None => return self.grpc.call(address, request, patience).await,
+                None => return self.fallback.call(address, request, patience).await,
             },
         };
         connection.send(Frame::Message(request)).await.map_err(|error| unreachable(&error))?;
@@ -110,7 +149,7 @@ impl Shared {
             Some(Ok(Frame::Message(answer))) => Ok(answer),
             Some(Ok(Frame::Failed(error))) => Err(error),
             Some(Err(error)) => return Err(unreachable(&error)),
-            Some(Ok(Frame::End)) | None => return Err(closed()),
+            Some(Ok(Frame::End | Frame::Keepalive { .. })) | None => return Err(closed()),
         };
         self.keep(address, connection);
         answer
@@ -118,13 +157,17 @@ impl Shared {
 
     async fn converse(&self, address: &str, kind: StreamKind, input: Outbound) -> Result<Inbound, PeerError> {
         let Some(socket) = self.open(address, Purpose::Stream(kind)).await? else {
-            return self.grpc.stream(address, kind, input).await;
+            return self.fallback.stream(address, kind, input).await;
         };
-        let (reader, mut writer) = split(socket);
-        let mut answers = Box::pin(messages(reader));
-        // The first answer is empty: the other side takes part.
+        let options = Options {
+            timeout: Some(STREAM_TIMEOUT),
+            counters: self.counters(address, kind),
+            on_partial_message: Box::new(|| {}),
+        };
+        let (mut answers, sender) = split(socket, options);
+        // An empty first response accepts the stream.
         answers.next().await.ok_or_else(closed)??;
-        let mut sending = Box::pin(async move { send_all(&mut writer, input.map(Frame::Message)).await });
+        let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
         let mut is_sending = true;
         // The task that waits for answers also sends: a task of its own would cost each message a switch.
         Ok(Box::pin(futures_util::stream::poll_fn(move |context| {
@@ -134,17 +177,17 @@ impl Shared {
                     return Poll::Ready(Some(Err(unreachable(&error))));
                 }
             }
-            answers.as_mut().poll_next(context)
+            answers.poll_next_unpin(context)
         })))
     }
 
     /// Opens a connection. `None` if the member knows no frames.
-    async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Socket>, PeerError> {
+    async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
         let known = self.known().get(address).and_then(|known| known.knows_none_since);
         if known.is_some_and(|since| since.elapsed() < ASK_AGAIN) {
             return Ok(None);
         }
-        let dialed = timeout(CONNECT_TIMEOUT, self.dialer.dial(address)).await;
+        let dialed = timeout(CONNECT_TIMEOUT, self.connector.connect(address)).await;
         let mut socket = match dialed {
             Ok(Ok(socket)) => socket,
             Ok(Err(error)) => return Err(unreachable(&error)),
@@ -194,7 +237,12 @@ impl Shared {
         self.known().remove(address);
     }
 
-    fn known(&self) -> MutexGuard<'_, HashMap<String, Known>> {
+    fn counters(&self, address: &str, kind: StreamKind) -> Arc<Counters> {
+        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        counters.entry((address.to_owned(), kind)).or_default().clone()
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,56 +1,71 @@
-//! The wire between members: frames, on one connection for each conversation.
+//! The peer protocol's framing.
 //!
 //! A frame is a length, a kind and a body (docs/formats.md). A connection carries either calls, one after the
-//! other, or one stream of a [`StreamKind`]. Its first bytes say which, and the answering side repeats them.
+//! other, or one [`stream`] of a [`StreamKind`]. Its first bytes say which, and the accepting side repeats them.
 //!
-//! [`calling`] dials, [`answering`] answers. Both speak gRPC with members of release 0.1.0, which know no frames.
+//! [`calling`] dials and [`answering`] accepts. Both fall back to gRPC for older releases: 0.1.0 has no frames, and
+//! 0.2.0 has no keepalives in its streams.
 
 pub mod answering;
 pub mod calling;
+mod stream;
 
 use std::io;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use futures_util::{FutureExt, SinkExt, Stream, StreamExt};
-use tokio::io::{AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio_util::codec::{Decoder, Encoder, FramedRead, FramedWrite, LengthDelimitedCodec};
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
 use super::peer_transport::MESSAGE_BYTES_MAX;
 use super::peers::{PeerError, StreamKind};
-use crate::security::socket::Socket;
+
+/// A connection that can carry frames: a socket, or the simulator's substitute.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
 /// The first bytes of every connection with frames; one that names its purpose follows.
 const GREETING: &[u8; 7] = b"quorate";
 /// The length of [`GREETING`] and the purpose.
 const OPENING_BYTES: usize = GREETING.len() + 1;
-/// A stream sends a larger message from where it is, without a copy into the connection's buffer.
-const BUFFERED_MAX: usize = 64 << 10;
-/// The kind of a [`Frame::Message`].
+/// The kinds of [`Frame`] on the wire.
 const MESSAGE: u8 = 0;
+const END: u8 = 1;
+const FAILED: u8 = 2;
+const KEEPALIVE: u8 = 3;
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
-    /// Questions, each sent when the one before it is answered.
+    /// Requests, each sent after the response to the previous one.
     Calls,
-    /// One conversation.
+    /// One stream.
     Stream(StreamKind),
+    /// One stream of frame format 1, opened by release 0.2.0.
+    StreamWithoutKeepalives(StreamKind),
 }
 
 impl Purpose {
-    const ALL: [Purpose; 4] = [
+    const ALL: [Purpose; 7] = [
         Purpose::Calls,
         Purpose::Stream(StreamKind::Append),
         Purpose::Stream(StreamKind::Propose),
         Purpose::Stream(StreamKind::Snapshot),
+        Purpose::StreamWithoutKeepalives(StreamKind::Append),
+        Purpose::StreamWithoutKeepalives(StreamKind::Propose),
+        Purpose::StreamWithoutKeepalives(StreamKind::Snapshot),
     ];
 
     fn opening(self) -> [u8; OPENING_BYTES] {
+        let letter = |kind| match kind {
+            StreamKind::Append => b'a',
+            StreamKind::Propose => b'p',
+            StreamKind::Snapshot => b's',
+        };
         let purpose = match self {
             Purpose::Calls => b'c',
-            Purpose::Stream(StreamKind::Append) => b'a',
-            Purpose::Stream(StreamKind::Propose) => b'p',
-            Purpose::Stream(StreamKind::Snapshot) => b's',
+            Purpose::Stream(kind) => letter(kind).to_ascii_uppercase(),
+            Purpose::StreamWithoutKeepalives(kind) => letter(kind),
         };
         let mut opening = [purpose; OPENING_BYTES];
         opening[..GREETING.len()].copy_from_slice(GREETING);
@@ -72,6 +87,8 @@ enum Frame {
     End,
     /// The answering side cannot answer, or not any further.
     Failed(PeerError),
+    /// The sender is alive, and has received this many bytes of this stream's messages.
+    Keepalive { received: u64 },
 }
 
 impl From<Result<Bytes, PeerError>> for Frame {
@@ -106,8 +123,11 @@ impl Decoder for Codec {
         let kind = frame.split_to(1)[0];
         match kind {
             MESSAGE => Ok(Some(Frame::Message(frame.freeze()))),
-            1 => Ok(Some(Frame::End)),
-            2 => postcard::from_bytes(&frame)
+            END => Ok(Some(Frame::End)),
+            KEEPALIVE => <[u8; 8]>::try_from(&frame[..])
+                .map(|count| Some(Frame::Keepalive { received: u64::from_be_bytes(count) }))
+                .map_err(|_| malformed("a keepalive without its byte count")),
+            FAILED => postcard::from_bytes(&frame)
                 .map(|error| Some(Frame::Failed(error)))
                 .map_err(|_| malformed("a failure that cannot be read")),
             _ => Err(malformed("a frame of an unknown kind")),
@@ -121,8 +141,9 @@ impl Encoder<Frame> for Codec {
     fn encode(&mut self, frame: Frame, to: &mut BytesMut) -> io::Result<()> {
         let (kind, body) = match frame {
             Frame::Message(body) => (MESSAGE, body),
-            Frame::End => (1, Bytes::new()),
-            Frame::Failed(error) => (2, postcard::to_allocvec(&error).map_err(io::Error::other)?.into()),
+            Frame::End => (END, Bytes::new()),
+            Frame::Keepalive { received } => (KEEPALIVE, Bytes::copy_from_slice(&received.to_be_bytes())),
+            Frame::Failed(error) => (FAILED, postcard::to_allocvec(&error).map_err(io::Error::other)?.into()),
         };
         to.put_slice(&head(kind, &body)?);
         to.put_slice(&body);
@@ -142,62 +163,13 @@ fn head(kind: u8, body: &[u8]) -> io::Result<[u8; 5]> {
     Ok([a, b, c, d, kind])
 }
 
-type Reader = FramedRead<ReadHalf<Socket>, Codec>;
-type Writer = FramedWrite<WriteHalf<Socket>, Codec>;
-
-fn split(socket: Socket) -> (Reader, Writer) {
-    let (reader, writer) = tokio::io::split(socket);
-    (FramedRead::new(reader, Codec::new()), FramedWrite::new(writer, Codec::new()))
-}
-
-/// The messages of a stream. A connection that closes before the sender has ended the stream is a failure.
-fn messages(reader: Reader) -> impl Stream<Item = Result<Bytes, PeerError>> {
-    futures_util::stream::unfold(Some(reader), |reader| async move {
-        let mut reader = reader?;
-        match reader.next().await {
-            Some(Ok(Frame::Message(message))) => Some((Ok(message), Some(reader))),
-            Some(Ok(Frame::End)) => None,
-            Some(Ok(Frame::Failed(error))) => Some((Err(error), None)),
-            Some(Err(error)) => Some((Err(unreachable(&error)), None)),
-            None => Some((Err(closed()), None)),
-        }
-    })
-    .fuse()
-}
-
 /// What the messages in these bytes say, up to the first frame that is broken or incomplete.
 pub fn messages_in(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
     let (mut codec, mut rest) = (Codec::new(), BytesMut::from(bytes));
     std::iter::from_fn(move || codec.decode(&mut rest).ok()?).filter_map(|frame| match frame {
         Frame::Message(message) => Some(message),
-        Frame::End | Frame::Failed(_) => None,
+        Frame::End | Frame::Failed(_) | Frame::Keepalive { .. } => None,
     })
-}
-
-/// Sends frames until there are no more, then [`Frame::End`]. Those that are ready together leave together.
-async fn send_all(
-    writer: &mut FramedWrite<impl AsyncWrite + Unpin, Codec>,
-    frames: impl Stream<Item = Frame>,
-) -> io::Result<()> {
-    let mut frames = std::pin::pin!(frames);
-    loop {
-        let ready = match frames.next().now_or_never() {
-            Some(ready) => ready,
-            None => {
-                writer.flush().await?;
-                frames.next().await
-            }
-        };
-        match ready {
-            Some(Frame::Message(body)) if body.len() > BUFFERED_MAX => {
-                writer.flush().await?;
-                let head = head(MESSAGE, &body)?;
-                writer.get_mut().write_all_buf(&mut head.chain(body)).await?;
-            }
-            Some(frame) => writer.feed(frame).await?,
-            None => return writer.send(Frame::End).await,
-        }
-    }
 }
 
 fn unreachable(error: &io::Error) -> PeerError {
@@ -218,6 +190,7 @@ mod tests {
             Frame::Message(Bytes::from_static(b"one")),
             Frame::Message(Bytes::new()),
             Frame::Failed(PeerError::Refused("no".to_owned())),
+            Frame::Keepalive { received: 1 << 40 },
             Frame::End,
         ];
         let (mut codec, mut written) = (Codec::new(), BytesMut::new());
@@ -231,17 +204,6 @@ mod tests {
             read.extend(codec.decode(&mut arrived).expect("whole frames"));
         }
         assert_eq!(read, sent);
-    }
-
-    #[tokio::test]
-    async fn large_messages_keep_their_place_among_small_ones_and_leave_no_buffer() {
-        let sizes = [1, BUFFERED_MAX + 1, 0, 2, 1 << 20, BUFFERED_MAX + 2, BUFFERED_MAX, 3];
-        let sent = sizes.map(|size| (0..size).map(|at| at as u8).collect::<Bytes>());
-        let mut writer = FramedWrite::new(Vec::new(), Codec::new());
-        let frames = futures_util::stream::iter(sent.clone()).map(Frame::Message);
-        send_all(&mut writer, frames).await.expect("written to memory");
-        assert!(messages_in(writer.get_ref()).eq(sent));
-        assert!(writer.write_buffer().capacity() <= 4 * BUFFERED_MAX);
     }
 
     #[test]

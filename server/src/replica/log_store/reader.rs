@@ -67,6 +67,11 @@ impl LogReader {
         }
     }
 
+    /// Returns the sequence number of the batch that is being written, if any. It stays the same while the disk hangs.
+    pub fn write_in_progress(&self) -> Option<u64> {
+        lock(&self.view).writing
+    }
+
     /// The entries of `range` that the log has, in order: all of them, or as many as make about
     /// `bytes_max`, but at least one if there is one.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {

@@ -31,6 +31,8 @@ pub struct View {
     pub failure: Option<Arc<str>>,
     /// Bytes written since the log was opened.
     pub bytes_written: u64,
+    /// The sequence number of the batch that the writer is working on.
+    pub writing: Option<u64>,
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_bytes_max: usize,
@@ -63,6 +65,7 @@ impl View {
             segments,
             failure: None,
             bytes_written: 0,
+            writing: None,
             cache: VecDeque::new(),
             cache_bytes: 0,
             cache_bytes_max,

@@ -143,6 +143,7 @@ impl Writer {
     ) {
         while let Some(job) = queue.recv().await {
             let mut jobs = group(job, &mut queue);
+            lock(&self.view).writing = Some(self.next_sequence);
             tokio::time::sleep(pause()).await;
             self.process(&mut jobs);
         }
@@ -151,7 +152,11 @@ impl Writer {
     /// Writes jobs as one batch and tells everybody. Leaves `jobs` empty. Returns the segments that it has
     /// deleted, still open.
     pub fn process(&mut self, jobs: &mut Vec<Job>) -> Vec<Segment> {
-        let failed_before = lock(&self.view).failure.clone();
+        let failed_before = {
+            let mut view = lock(&self.view);
+            view.writing = Some(self.next_sequence);
+            view.failure.clone()
+        };
         let failure = match failed_before {
             Some(reason) => Some(reason),
             None => self.write(jobs).err().map(|error| self.fail(error)),
@@ -165,6 +170,7 @@ impl Writer {
         {
             self.fail(error);
         }
+        lock(&self.view).writing = None;
         deleted
     }
 

@@ -1,0 +1,67 @@
+//! Withholds a session's responses while the leader has not recently confirmed a heartbeat of it.
+//!
+//! A ZooKeeper client trusts its session for two thirds of the timeout after each response or event. The leader
+//! keeps the session for the whole timeout after each heartbeat. So nothing may be sent once the last confirmed
+//! heartbeat is a third of the timeout old: the client then notices before its session can expire, even if the
+//! closing of the connection never reaches it.
+
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+/// The gate of one connection.
+#[derive(Debug)]
+pub(super) struct ResponseGate {
+    confirmed_at: watch::Receiver<Instant>,
+    third: Duration,
+}
+
+impl ResponseGate {
+    pub(super) fn new(confirmed_at: watch::Receiver<Instant>, session_timeout: Duration) -> ResponseGate {
+        ResponseGate { confirmed_at, third: session_timeout / 3 }
+    }
+
+    /// Returns whether a response may be sent now.
+    pub(super) fn is_open(&self) -> bool {
+        self.confirmed_at.borrow().elapsed() < self.third
+    }
+
+    /// Waits until a response may be sent. Returns false if the connection must close instead: the session has left
+    /// it, or another third of the timeout has passed, which leaves the client the last third to move.
+    pub(super) async fn wait_open(&mut self) -> bool {
+        let third = self.third;
+        self.is_open()
+            || matches!(
+                timeout(third, self.confirmed_at.wait_for(|at| at.elapsed() < third)).await,
+                Ok(Ok(_))
+            )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{advance, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn responses_wait_for_a_confirmation_that_is_itself_recent() {
+        let second = Duration::from_secs(1);
+        let (confirm, confirmed_at) = watch::channel(Instant::now());
+        let mut gate = ResponseGate::new(confirmed_at, 6 * second);
+        advance(second).await;
+        assert!(gate.wait_open().await);
+        advance(second).await;
+        assert!(!gate.is_open());
+        let confirm_after_a_second = |age| {
+            let confirm = &confirm;
+            async move {
+                sleep(second).await;
+                confirm.send_replace(Instant::now() - age);
+            }
+        };
+        assert!(!tokio::join!(gate.wait_open(), confirm_after_a_second(2 * second)).0);
+        assert!(tokio::join!(gate.wait_open(), confirm_after_a_second(second)).0);
+    }
+}
