@@ -37,6 +37,8 @@ class Member:
 
     def __init__(self, binaries: Path, data: Path, flags: list[str]) -> None:
         self.quorate = binaries / "quorate"
+        self.socket = data / "admin.sock"
+        self.admin = f"unix:{self.socket}"
         self.ports = free_ports(4)
         client, peer, web, self.spare = (f"127.0.0.1:{port}" for port in self.ports)
         self.log = data.parent / f"{data.name}.log"
@@ -65,7 +67,9 @@ class Member:
         """Starts a command that keeps its session until the member is gone, and waits for its node."""
         before = self.sessions()
         command = [self.quorate, *arguments]
-        holder = subprocess.Popen(command, env=self.environment, stdout=subprocess.DEVNULL, text=True)
+        holder = subprocess.Popen(
+            command, env=self.environment, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True
+        )
         self.holders.append(holder)
 
         def has_its_node() -> bool:
@@ -89,7 +93,8 @@ class Member:
         self.process.wait(PATIENCE_S)
         for holder in self.holders:
             holder.kill()
-            holder.wait()
+            holder.communicate()  # closes its input, which ends the command that it ran
+        self.socket.unlink(missing_ok=True)
 
 
 def free_ports(count: int) -> list[int]:
@@ -149,15 +154,22 @@ def store_nodes(member: Member) -> None:
     do("service", "register", "orders", "orders-1", *lasting.split())
     do("service", "register", "orders", "orders-2", "--port", "grpc=8081", "--lasting", "--priority", "1")
     do("service", "maintenance", "orders", "orders-2")
+    do("service", "export", "orders", "--to", "east")
+    do("config", "export", "app.timeouts", "--to", "east")
+    do("create", "/limited")
+    do("quota", "set", "/limited", "--nodes", "2", "--bytes", "1MiB", "--sessions", "5", "--watches", "50")
+    do("create", "/shop", "closed")
+    do("--endpoints", member.admin, "role", "grant", "shop", "digest:ann:secret")
+    do("--endpoints", member.admin, "role", "allow", "shop", "cdrw", "/shop")
 
 
 def open_sessions(member: Member) -> None:
     """Sessions that nobody closes, with all that can belong to one."""
     member.hold("create", "--ephemeral", "/nodes/ephemeral", "here")
     member.hold("create", "--ephemeral", "--sequential", "/nodes/ephemeral-", "here too")
-    member.hold("lock", "/locks", "--data", "holder", "--", "sleep", "3600")
-    member.hold("lock", "/locks", "--data", "waits", "--", "sleep", "3600")
-    member.hold("elect", "/election", "--data", "leads", "--", "sleep", "3600")
+    member.hold("lock", "/locks", "--data", "holder", "--", "cat")
+    member.hold("lock", "/locks", "--data", "waits", "--", "cat")
+    member.hold("elect", "/election", "--data", "leads", "--", "cat")
     member.hold("service", "register", "orders", "orders-3", "--port", "8083", "--ttl", "40s")
 
 
@@ -185,6 +197,9 @@ QUESTIONS = [
     ["config", "get", "app.timeouts"],
     ["config", "get", "app.timeouts", "--revision", "2"],
     ["config", "history", "app.timeouts"],
+    ["role", "list"],
+    ["quota", "list"],
+    ["link", "list"],
 ]
 
 # What is then written: the stored counters, versions, rights, limits and locks count.
@@ -198,6 +213,11 @@ CONTINUED = [
     ["--auth", "digest:alice:pw", "set", "/nodes/guarded", "by alice"],
     ["set", "/nodes/closed", "x"],
     ["create", "/nodes/bounded/larger", "123456"],
+    ["create", "/limited/one"],
+    ["create", "/limited/two"],
+    ["create", "/limited/three"],
+    ["set", "/shop", "x"],
+    ["--auth", "digest:ann:secret", "set", "/shop", "by ann"],
     ["lock", "/locks", "--wait", "0s", "--", "true"],
     ["config", "put", "app.timeouts", "read: 9s"],
     ["config", "history", "app.timeouts"],
@@ -271,6 +291,14 @@ FRESH: list[list[str] | tuple[list[str], str]] = [
     ["config", "list"],
     ["config", "history", "c"],
     ["config", "rollback", "c", "--to", "1"],
+    ["service", "export", "s", "--to", "east"],
+    ["link", "list"],
+    ["link", "show", "none"],
+    ["quota", "set", "/a", "--nodes", "10"],
+    ["quota", "list"],
+    ["quota", "delete", "/a"],
+    ["role", "grant", "shop", "digest:ann:secret"],
+    ["role", "list"],
     ["session", "list"],
     ["session", "close", "0x77"],
     ["snapshot", "save", "{folder}/saved"],
@@ -305,6 +333,7 @@ MEMBERS = [
 # Texts for people, and figures of the moment: only their type is promised.
 VOLATILE = {"message", "hint", "next", "settings", "cluster_id", "rules_version", "term", "connections", "watches"}
 VOLATILE |= {"checkpoint_index", "data_bytes", "change_log_bytes", "bytes", "records"}
+VOLATILE |= {"disk_free_bytes", "disk_reserve_bytes", "open_files", "open_files_max"}
 
 
 def documents(text: str) -> Any:

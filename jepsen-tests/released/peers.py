@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Records what members of a release say to each other, and the logs that they keep, for the tests of later builds.
 
-usage: peers.py FOLDER_OF_BINARIES OUT_FOLDER      (needs `hpack` from PyPI)
+usage: peers.py FOLDER_OF_BINARIES OUT_FOLDER
 
-Members call each other through proxies of this process, on loopback. It reads the HTTP/2 that passes, and keeps
+Members call each other through proxies of this process, on loopback. It reads the frames that pass, and keeps
 some examples of each kind of message: OUT/peers.jsonl. Their logs, with changes of members and an entry that a new
 leader took back, are OUT/logs.tar.gz.
 """
@@ -22,13 +22,13 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-import hpack
-
 from fill import free_ports, wait_for
 
-HEADERS, CONTINUATION, DATA = 1, 9, 0
-END_HEADERS, PADDED, PRIORITY = 4, 8, 32
-PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+# The first bytes of a connection, in both directions.
+OPENING_BYTES = 8
+METHODS = {b"quoratec": "Call", b"quoratea": "Append", b"quoratep": "Propose", b"quorates": "Snapshot"}
+# The kind of a frame that holds a message.
+MESSAGE = 0
 # So many examples are kept of a kind: the shortest.
 EXAMPLES = 3
 # The kind of the call by which a learner that lost its disk tells the leader.
@@ -42,72 +42,32 @@ class Recorder:
         self.seen: dict[tuple[str, str], set[bytes]] = defaultdict(set)
         self.lock = threading.Lock()
 
-    def add(self, method: str, way: str, parcel: bytes) -> None:
-        """Notes a message: a protobuf with one field of bytes."""
-        at, shift, length = 1, 0, 0
-        while True:
-            length |= (parcel[at] & 0x7F) << shift
-            at, shift = at + 1, shift + 7
-            if parcel[at - 1] < 0x80:
-                break
-        if parcel[:1] == b"\x0a" and len(parcel) == at + length:
-            with self.lock:
-                self.seen[method, way].add(parcel[at:])
-
-
-class Wire:
-    """One connection: which call each HTTP/2 stream is."""
-
-    def __init__(self, recorder: Recorder) -> None:
-        self.recorder = recorder
-        self.methods: dict[int, str] = {}
+    def add(self, method: str, way: str, message: bytes) -> None:
+        """Records a message."""
+        with self.lock:
+            self.seen[method, way].add(message)
 
 
 class Direction:
-    """One direction of a connection: bytes into frames into messages."""
+    """Splits one direction of a connection into frames (docs/formats.md), and records their messages."""
 
-    def __init__(self, wire: Wire, way: str) -> None:
-        self.wire, self.way = wire, way
-        self.decoder = hpack.Decoder()
+    def __init__(self, recorder: Recorder, way: str) -> None:
+        self.recorder, self.way = recorder, way
         self.bytes = b""
-        self.header = b""
-        self.messages: dict[int, bytes] = defaultdict(bytes)
-        self.begins = way == "request"
+        self.method = ""
 
     def feed(self, data: bytes) -> None:
-        """Takes what passed."""
+        """Parses the next bytes."""
         self.bytes += data
-        if self.begins:
-            if len(self.bytes) < len(PREFACE):
+        if not self.method:
+            if len(self.bytes) < OPENING_BYTES:
                 return
-            self.bytes, self.begins = self.bytes[len(PREFACE) :], False
-        while len(self.bytes) >= 9:
-            length = int.from_bytes(self.bytes[:3], "big")
-            if len(self.bytes) < 9 + length:
-                return
-            kind, flags = self.bytes[3], self.bytes[4]
-            stream = int.from_bytes(self.bytes[5:9], "big") & 0x7FFFFFFF
-            body, self.bytes = self.bytes[9 : 9 + length], self.bytes[9 + length :]
-            self.frame(kind, flags, stream, body)
-
-    def frame(self, kind: int, flags: int, stream: int, body: bytes) -> None:
-        """Takes a frame."""
-        if kind in (HEADERS, DATA) and flags & PADDED:
-            body = body[1 : len(body) - body[0]]
-        if kind in (HEADERS, CONTINUATION):
-            self.header += body[5:] if kind == HEADERS and flags & PRIORITY else body
-            if flags & END_HEADERS:
-                fields = dict(self.decoder.decode(self.header))
-                self.header = b""
-                if ":path" in fields:
-                    self.wire.methods[stream] = fields[":path"].rsplit("/", 1)[-1]
-        if kind == DATA:
-            gathered = self.messages[stream] + body
-            while len(gathered) >= 5 and len(gathered) >= 5 + int.from_bytes(gathered[1:5], "big"):
-                end = 5 + int.from_bytes(gathered[1:5], "big")
-                self.wire.recorder.add(self.wire.methods.get(stream, "?"), self.way, gathered[5:end])
-                gathered = gathered[end:]
-            self.messages[stream] = gathered
+            self.method, self.bytes = METHODS[self.bytes[:OPENING_BYTES].lower()], self.bytes[OPENING_BYTES:]
+        while len(self.bytes) >= (end := 4 + int.from_bytes(self.bytes[:4], "big")):
+            frame, self.bytes = self.bytes[4:end], self.bytes[end:]
+            # An empty message only accepts a stream.
+            if len(frame) > 1 and frame[0] == MESSAGE:
+                self.recorder.add(self.method, self.way, frame[1:])
 
 
 def forward(source: socket.socket, sink: socket.socket, direction: Direction) -> None:
@@ -133,10 +93,9 @@ def proxy(port: int, target: int, recorder: Recorder) -> None:
             except OSError:
                 inside.close()
                 continue
-            wire = Wire(recorder)
             for source, sink, way in ((inside, outside, "request"), (outside, inside, "answer")):
-                thread = threading.Thread(target=forward, args=(source, sink, Direction(wire, way)), daemon=True)
-                thread.start()
+                direction = Direction(recorder, way)
+                threading.Thread(target=forward, args=(source, sink, direction), daemon=True).start()
 
     threading.Thread(target=accept, daemon=True).start()
 
@@ -166,6 +125,8 @@ class Cluster:
         command += ["--data-dir", self.work / str(member), "--initial-cluster", founders]
         command += ["--client-listen", client, "--peer-listen", peer, "--http-listen", web, "--peer-advertise", front]
         command += ["--checkpoint-seconds", "1", "--join", str(member == 4).lower()]
+        # A leader that has lost its followers must still accept one write.
+        command += ["--election-min-ms", "1500", "--election-max-ms", "2000"]
         with (self.work / f"{member}.log").open("ab") as log:
             self.processes[member] = subprocess.Popen(command, stdout=log, stderr=log)
 
@@ -243,9 +204,14 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
 
     # A leader alone writes what its successor takes back.
     others = founders - {leader}
+    # The write is the end of an open session, because a new client needs a quorum before it writes.
+    command = [cluster.binaries / "quorate", "--endpoints", cluster.address(leader), "--timeout", "2s"]
+    closing = subprocess.Popen([*command, "create", "-e", "/closing", "x"], stdout=subprocess.DEVNULL)
+    wait_for("a session at the leader", lambda: cluster.run("get", "/closing", at=leader).returncode == 0)
     for member in others:
         cluster.end(member, signal.SIGKILL)
-    cluster.run("--timeout", "1s", "create", "/taken-back", at=leader)
+    closing.terminate()
+    closing.wait()
     cluster.end(leader, signal.SIGKILL)
     for member in others:
         cluster.start(member)
@@ -280,7 +246,7 @@ def examples(recorder: Recorder) -> list[dict[str, str]]:
         for message in messages:
             envelope, content = split(message)
             # Parts of a snapshot's file have no envelope.
-            if envelope == split(min(recorder.seen["Call", "request"]))[0]:
+            if envelope == split(min(recorder.seen["Append", "request"]))[0]:
                 kinds[method, way, kind_of(method, way, content)].append(message)
     return [
         {"method": method, "way": way, "bytes": message.hex()}

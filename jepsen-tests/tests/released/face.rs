@@ -182,7 +182,9 @@ fn judge_metrics(release: &str, page: &str) {
 /// A new cluster of one that has published where it is; the release's own configuration file is one that it takes.
 async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
     let file = released(release, "quorate.default.toml").display().to_string();
-    let cluster = Cluster::start(Options::members(1).flag("--config", file)).await?;
+    // The responses were recorded without a file, and the file of 0.2.0 restricts administration to roles.
+    let cluster =
+        Cluster::start(Options::members(1).flag("--config", file).flag("--admin-access", "anyone")).await?;
     let started = Instant::now();
     let ask = ["get".to_owned(), "/zookeeper/config".to_owned()];
     loop {

@@ -11,7 +11,7 @@ mod stored;
 use std::path::{Path, PathBuf};
 
 /// The releases whose promises are kept.
-const RELEASES: [&str; 1] = ["b77a135"];
+const RELEASES: [&str; 2] = ["b77a135", "1ebe57d"];
 
 /// A file that a release left.
 fn released(release: &str, file: &str) -> PathBuf {

@@ -11,7 +11,7 @@ use std::process::Command;
 
 use tempfile::TempDir;
 
-const RELEASES: [&str; 1] = ["b77a135"];
+const RELEASES: [&str; 2] = ["b77a135", "1ebe57d"];
 
 /// A file that a release left.
 fn released(release: &str, file: &str) -> PathBuf {

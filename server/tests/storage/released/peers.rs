@@ -92,7 +92,9 @@ fn write_down_what_messages_mean() {
     for release in RELEASES {
         let mut text = String::new();
         for mut message in messages(release) {
-            message.means = read(&message).0;
+            if message.means.is_empty() {
+                message.means = read(&message).0;
+            }
             let line = serde_json::to_string(&message).expect("plain data");
             writeln!(text, "{line}").expect("a string takes everything");
         }
