@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
+use crate::observation::{Impairment, Observation};
+
 /// Who asks: a client of the workload. One process has at most one operation under way.
 pub type Process = u32;
 
@@ -239,6 +241,10 @@ pub enum Operation {
         /// Whom it concerns.
         members: Vec<u64>,
     },
+    /// The effect of the fault that just began, if the harness knows it.
+    Impair(Impairment),
+    /// An observation of the `probes` workload.
+    Probe(Observation),
     /// The workers are told to stop: what is not answered behind this, nobody asked.
     Stop,
     /// The members' digests, recomputed from the records.
@@ -284,6 +290,8 @@ impl Operation {
             | Operation::Register { .. }
             | Operation::Deregister { .. }
             | Operation::Fault { .. }
+            | Operation::Impair(_)
+            | Operation::Probe(_)
             | Operation::Stop => {}
         }
         asked

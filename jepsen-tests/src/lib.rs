@@ -2,7 +2,7 @@
 //!
 //! - [`cluster`]: real `quorated` processes that can be killed, paused, wiped and restarted;
 //! - [`workloads`]: what clients do, one a file; [`nemesis`]: faults, one a file;
-//! - [`history`]: what every client asked and was told, as JSON lines;
+//! - [`history`]: what every client asked and was told, as JSON lines; [`observation`]: what probes add to it;
 //! - [`checkers`]: judge a history, one property a file;
 //! - [`run`]: all of it together; [`report`]: a run as a page;
 //! - [`series`]: many runs: the matrix and soaks; [`edn`]: histories for other checkers;
@@ -19,6 +19,7 @@ pub mod differential;
 pub mod edn;
 pub mod history;
 pub mod nemesis;
+pub mod observation;
 pub mod report;
 pub mod run;
 pub mod scenarios;

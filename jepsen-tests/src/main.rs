@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use jepsen_tests::checkers::{Finding, Verdict, judge};
-use jepsen_tests::cluster::{self, Released};
+use jepsen_tests::cluster::{self, Release, Released};
 use jepsen_tests::history::History;
-use jepsen_tests::run::{self, Outcome, Plan, RunError};
+use jepsen_tests::run::{self, LongFaults, Outcome, Plan, RunError};
 use jepsen_tests::scenarios::{self, Failure, Measured, many_services};
 use jepsen_tests::workloads::Door;
 use jepsen_tests::zookeeper::calibrate;
@@ -55,6 +55,12 @@ enum Command {
         /// The protocol of the clients: grpc or zookeeper.
         #[arg(long, default_value = "grpc", value_parser = parse_door)]
         door: Door,
+        /// The minimum duration of each long fault.
+        #[arg(long, default_value = "15s", value_parser = parse_duration)]
+        fault_time: Duration,
+        /// One bound for all checks during a fault. By default the product's targets apply.
+        #[arg(long, value_parser = parse_duration)]
+        bound: Option<Duration>,
         /// Where to keep the history, the report and the members' logs.
         #[arg(long)]
         folder: Option<PathBuf>,
@@ -74,7 +80,7 @@ enum Command {
         /// The folder.
         folder: PathBuf,
     },
-    /// Run every workload under every nemesis, and write the results into the README's table.
+    /// Run the workloads under the nemeses, pair by pair.
     Matrix(series::matrix::Arguments),
     /// Check the harness: it must find the stale reads and the locks without tokens of a real ZooKeeper.
     Calibrate {
@@ -139,7 +145,7 @@ enum Command {
         /// Which.
         name: Scenario,
         /// The size of the scenario: kills (failover, crash-recovery), idle connections (bad-input),
-        /// seconds (overload), instances (many-services), orders
+        /// seconds (overload, high-latency), instances (many-services), orders
         /// (rolling-upgrade), or cuts (linked).
         #[arg(long)]
         times: Option<u32>,
@@ -163,6 +169,8 @@ enum Scenario {
     LaggingMember,
     /// Far more writes than the members can do.
     Overload,
+    /// 100 ms between members: no election and no disconnect.
+    HighLatency,
     /// Malformed, oversized, too many and too deep requests.
     BadInput,
     /// Thousands of instances and followers, through a rolling restart.
@@ -184,10 +192,24 @@ fn main() -> ExitCode {
         Released::name_folder(folder);
     }
     let result = match command {
-        Command::Run { workload, nemesis, members, time, seed, workers, rate, door, folder } => {
+        Command::Run {
+            workload,
+            nemesis,
+            members,
+            time,
+            seed,
+            workers,
+            rate,
+            door,
+            fault_time,
+            bound,
+            folder,
+        } => {
             let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
             let time_ms = time.as_millis() as u64;
-            let plan = Plan { workload, nemesis, members, time_ms, seed, workers, rate, door };
+            let bound_ms = bound.map(|bound| bound.as_millis() as u64);
+            let long = LongFaults { fault_ms: fault_time.as_millis() as u64, bound_ms };
+            let plan = Plan { workload, nemesis, members, time_ms, seed, workers, rate, door, long };
             start(&plan, folder)
         }
         Command::List => {
@@ -272,7 +294,7 @@ fn show_finding(finding: &Finding) {
             ("INVALID", format!("{} anomalies: {}", anomalies.len(), first.join("; ")))
         }
     };
-    println!("  {:14} {word:8} {text}", finding.checker);
+    println!("  {:21} {word:8} {text}", finding.checker);
 }
 
 /// Judges a history of which only the workload is known.
@@ -298,17 +320,17 @@ fn again(path: &Path, with_report: bool) -> Result<bool, RunError> {
 fn list() {
     println!("Workloads:");
     for workload in workloads::all() {
-        println!("  {:14} {}", workload.name(), workload.about());
+        println!("  {:21} {}", workload.name(), workload.about());
     }
     println!("Nemeses:");
     for nemesis in nemesis::all() {
-        println!("  {:14} {}", nemesis.name(), nemesis.about());
+        println!("  {:21} {}", nemesis.name(), nemesis.about());
     }
     println!("Scenarios:");
     for scenario in Scenario::value_variants() {
         if let Some(value) = scenario.to_possible_value() {
             let help = value.get_help().map(ToString::to_string).unwrap_or_default();
-            println!("  {:14} {help}", value.get_name());
+            println!("  {:21} {help}", value.get_name());
         }
     }
 }
@@ -324,6 +346,9 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
         Scenario::Overload => {
             run_local(scenarios::overload::run(Duration::from_secs(times.unwrap_or(1_200).into())))
         }
+        Scenario::HighLatency => {
+            run_local(scenarios::stability::run(Duration::from_secs(times.unwrap_or(300).into())))
+        }
         Scenario::ManyServices => {
             let instances = times.unwrap_or(10_000) as usize;
             let (services, followers) = ((instances / 20).max(1), instances / 5);
@@ -338,7 +363,7 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
         }
         Scenario::RollingUpgrade => rolling_upgrades(times.unwrap_or(1), seed),
         Scenario::Linked => run_local(scenarios::linked::run(times.unwrap_or(50))),
-        Scenario::MixedSnapshots => run_local(scenarios::mixed_snapshots::run()),
+        Scenario::MixedSnapshots => run_local(scenarios::mixed_snapshots::run(Release::selected())),
         Scenario::BadInput => run_local(scenarios::bad_input::run(times.unwrap_or(10_000) as usize)),
     };
     match result {
@@ -358,7 +383,7 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
 fn rolling_upgrades(orders: u32, seed: u64) -> Result<Measured, Failure> {
     for seed in seed..seed + u64::from(orders) {
         println!("seed {seed}");
-        print!("{}", run_local(scenarios::rolling_upgrade::run(seed))?);
+        print!("{}", run_local(scenarios::rolling_upgrade::run(Release::selected(), seed))?);
     }
     Ok(Measured(vec![format!("{orders} orders")]))
 }

@@ -9,10 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::checkers::availability::Availability;
 use crate::checkers::digest::Digest;
+use crate::checkers::during_fault::{self, Bounds};
 use crate::checkers::{Checker, Finding, judge};
 use crate::cluster::{Cluster, ClusterError, Options, admin};
 use crate::history::{History, HistoryError, JUDGE, NEMESIS, Operation, Recorder};
 use crate::nemesis::{self, Nemesis, Schedule};
+use crate::workloads::probes::Topology;
 use crate::workloads::{self, Arena, Door, Workload};
 use crate::{edn, report};
 
@@ -45,6 +47,30 @@ pub struct Plan {
     /// The protocol of the clients.
     #[serde(default)]
     pub door: Door,
+    /// The timing of long faults.
+    #[serde(default)]
+    pub long: LongFaults,
+}
+
+/// How long the long faults last, and which bounds the checkers apply during them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LongFaults {
+    /// The minimum duration of each. It lasts longer while the cluster has not reacted and a bound is pending.
+    pub fault_ms: u64,
+    /// One bound for all checkers, instead of the product's targets.
+    pub bound_ms: Option<u64>,
+}
+
+impl Default for LongFaults {
+    fn default() -> LongFaults {
+        LongFaults { fault_ms: 15_000, bound_ms: None }
+    }
+}
+
+impl LongFaults {
+    fn bounds(self) -> Bounds {
+        self.bound_ms.map_or(Bounds::TARGETS, |bound| Bounds::uniform(Duration::from_millis(bound)))
+    }
 }
 
 impl Plan {
@@ -65,7 +91,11 @@ impl Plan {
             ("--rate", self.rate.to_string()),
             ("--door", self.door.name().to_owned()),
         ];
-        let values = values.into_iter().flat_map(|(name, value)| [name.to_owned(), value]);
+        let is_custom = self.long.fault_ms != LongFaults::default().fault_ms;
+        let long =
+            [("--fault-time", is_custom.then_some(self.long.fault_ms)), ("--bound", self.long.bound_ms)];
+        let long = long.into_iter().filter_map(|(name, value)| Some((name, format!("{}ms", value?))));
+        let values = values.into_iter().chain(long).flat_map(|(name, value)| [name.to_owned(), value]);
         ["run".to_owned()].into_iter().chain(values).collect()
     }
 }
@@ -154,11 +184,15 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     // Checkpoints often and logs short, so that faults meet both.
     let options = options.flag("--checkpoint-seconds", 2).flag("--checkpoint-log-mb", 1);
     let guest = workload.needs_guest();
-    let options = Options { zookeeper: plan.door == Door::Zookeeper, guest, ..options };
+    let zookeeper = plan.door == Door::Zookeeper || workload.checks_during_faults();
+    let options = Options { zookeeper, guest, ..options };
     let options = nemeses.iter().fold(options, |options, nemesis| nemesis.needs().add_to(options));
     let mut cluster = Cluster::start(options).await?;
     let recorder = Recorder::start(Some(&folder.join(HISTORY_FILE)))?;
+    let topology = Topology::default();
+    topology.update(&cluster);
     let arena = Arena {
+        topology,
         door: plan.door,
         endpoints: match plan.door {
             Door::Grpc => cluster.endpoints(),
@@ -181,7 +215,7 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
 
     let length = Duration::from_millis(plan.time_ms);
     let _progress = Progress::start(recorder.clone(), length);
-    let healed = hurt(&mut cluster, &recorder, &nemeses, plan, length).await?;
+    let healed = hurt(&mut cluster, &arena, workload.as_ref(), &nemeses, plan).await?;
     // However long the last fault's healing took, behind it there is time to judge.
     let end = healed.map_or(length, |healed| length.max(healed + Schedule::calm_end(length.max(healed))));
     if let Some(left) = end.checked_sub(recorder.elapsed()) {
@@ -247,17 +281,24 @@ impl Drop for Progress {
 /// Inflicts and heals what the seed says, until the time is nearly up; when the last was healed.
 async fn hurt(
     cluster: &mut Cluster,
-    recorder: &Recorder,
+    arena: &Arena,
+    workload: &dyn Workload,
     nemeses: &[Box<dyn Nemesis>],
     plan: &Plan,
-    length: Duration,
 ) -> Result<Option<Duration>, RunError> {
-    let faults = Schedule::draw(plan.seed, length, nemeses.len()).faults;
+    let (recorder, length) = (&arena.recorder, Duration::from_millis(plan.time_ms));
+    let mut faults = Schedule::draw(plan.seed, length, nemeses.len()).faults;
+    // However short the run is, long faults hit both the leader and a follower.
+    let required = if nemeses.iter().all(|nemesis| nemesis.is_long()) { 2 * nemeses.len() } else { 0 };
+    let first = (0..required).map(|index| (Duration::ZERO, Duration::ZERO, index / 2));
+    faults.splice(..0, first);
     let mut last = None;
     for (index, (pause, lasts, which)) in faults.into_iter().enumerate() {
+        let nemesis = &nemeses[which];
+        let lasts = if nemesis.is_long() { Duration::from_millis(plan.long.fault_ms) } else { lasts };
         // Recovery takes its time too: what no longer fits is left out, but for a short run's only one.
         let calm_end = if index == 0 { Duration::ZERO } else { Schedule::calm_end(length) };
-        if recorder.elapsed() + pause + lasts + calm_end > length {
+        if index >= required && recorder.elapsed() + pause + lasts + calm_end > length {
             break;
         }
         tokio::time::sleep(pause).await;
@@ -265,24 +306,59 @@ async fn hurt(
         for id in cluster.notice_ends()? {
             cluster.restart(id).await?;
         }
-        let nemesis = &nemeses[which];
+        if nemesis.is_long() {
+            workload.settle().await?;
+        }
+        arena.topology.begin_fault();
         let mut random = Schedule::choices(plan.seed, index);
         // A victim is noted once it is hit: what succeeded before was not under the fault.
         let members = nemesis.inflict(cluster, &mut random).await?;
         if members.is_empty() {
+            arena.topology.update(cluster);
             continue;
         }
         let note =
             |healed| Operation::Fault { nemesis: nemesis.name().into(), healed, members: members.clone() };
         recorder.info(NEMESIS, note(false), None);
+        if let Some(impairment) = nemesis.impairment() {
+            recorder.info(NEMESIS, Operation::Impair(impairment), None);
+            tokio::time::sleep(Duration::from_millis(impairment.in_flight_ms)).await;
+        }
         tokio::time::sleep(lasts).await;
+        if nemesis.is_long() && workload.checks_during_faults() {
+            wait_for_reaction(recorder, lasts, plan.long.bounds()).await?;
+        }
         nemesis.heal(cluster, &members).await?;
         // Noted before anybody waits: how long the cluster takes from here is what is judged.
         recorder.info(NEMESIS, note(true), None);
         last = Some(recorder.elapsed());
         nemesis.settle(cluster, &members).await?;
+        arena.topology.update(cluster);
+        if nemesis.is_long() {
+            workload.settle().await?;
+        }
     }
     Ok(last)
+}
+
+/// Prolongs a fault until the cluster has reacted to it or all bounds have passed, so that healing hides nothing.
+///
+/// A reaction is complete once the checkers accept half of the fault's duration as their bound.
+async fn wait_for_reaction(
+    recorder: &Recorder,
+    mut lasted: Duration,
+    bounds: Bounds,
+) -> Result<(), RunError> {
+    const STEP: Duration = Duration::from_secs(1);
+    while lasted < 2 * bounds.failover.max(bounds.report) {
+        let findings = judge(&during_fault::bounded(Bounds::uniform(lasted / 2)), &recorder.finish()?);
+        if findings.iter().all(|finding| finding.verdict.is_valid()) {
+            break;
+        }
+        tokio::time::sleep(STEP).await;
+        lasted += STEP;
+    }
+    Ok(())
 }
 
 /// Asks until all members answer and agree, or patience ends; notes the last answer.
@@ -325,7 +401,7 @@ async fn ask_digests(cluster: &Cluster, recorder: &Recorder) {
 /// # Errors
 /// [`RunError::Unknown`].
 pub fn checkers(plan: &Plan) -> Result<Vec<Box<dyn Checker>>, RunError> {
-    let mut checkers = find_workload(&plan.workload)?.checkers();
+    let mut checkers = checkers_of(&plan.workload, plan.long.bounds())?;
     checkers.push(Box::new(Digest { members: plan.members as u32 }));
     checkers.push(Box::new(Availability { recovery_max: RECOVERY_MAX }));
     Ok(checkers)
@@ -336,7 +412,16 @@ pub fn checkers(plan: &Plan) -> Result<Vec<Box<dyn Checker>>, RunError> {
 /// # Errors
 /// [`RunError::Unknown`].
 pub fn judge_alone(workload: &str, history: &History) -> Result<Vec<Finding>, RunError> {
-    Ok(judge(&find_workload(workload)?.checkers(), history))
+    Ok(judge(&checkers_of(workload, Bounds::TARGETS)?, history))
+}
+
+fn checkers_of(workload: &str, bounds: Bounds) -> Result<Vec<Box<dyn Checker>>, RunError> {
+    let workload = find_workload(workload)?;
+    let mut checkers = workload.checkers();
+    if workload.checks_during_faults() {
+        checkers.extend(during_fault::bounded(bounds));
+    }
+    Ok(checkers)
 }
 
 /// Writes verdicts and report into a run's folder.

@@ -13,7 +13,8 @@
 //! - [`ephemeral`]: ephemeral nodes live as long as their sessions;
 //! - [`leadership`]: leaders follow each other; [`registry`]: followers agree;
 //! - [`digest`]: the members have equal contents at the end;
-//! - [`availability`]: the cluster works again after each fault.
+//! - [`availability`]: the cluster works again after each fault;
+//! - [`during_fault`]: locks, streams, writes and health reports while a fault lasts.
 //!
 //! A checker that has nothing to judge returns [`Verdict::Unknown`]. An operation of unknown outcome may have
 //! happened or not: a history is rejected only if neither explains it.
@@ -24,6 +25,7 @@ pub mod bank;
 pub mod counter;
 mod cycles;
 pub mod digest;
+pub mod during_fault;
 pub mod ephemeral;
 pub mod exactly_once;
 pub mod fencing;

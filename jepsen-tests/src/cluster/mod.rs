@@ -41,7 +41,7 @@ use network::Hosts;
 pub use network::{ConnectionKind, Network, Weather};
 pub use options::Options;
 pub use ports::PortBlock;
-pub use released::{Build, Released, VARIABLE as RELEASED};
+pub use released::{Build, Release, Released, VARIABLE as RELEASED};
 
 pub(crate) use guard::Guard;
 
@@ -108,8 +108,8 @@ impl Cluster {
     /// [`ClusterError`].
     pub fn prepare(options: Options) -> Result<Cluster, ClusterError> {
         let binaries = Binaries::find()?;
-        if options.build == Build::Released {
-            Released::find()?;
+        if let Build::Released(release) = options.build {
+            Released::find(release)?;
         }
         let ports = PortBlock::take()?;
         let kept = std::env::var_os(KEEP).map(|folder| {

@@ -42,8 +42,8 @@ impl Cluster {
         arguments.extend(self.flags.iter().cloned());
         let program = match member.build {
             Build::Today => self.binaries.quorated.clone(),
-            Build::Released => {
-                let released = Released::find()?;
+            Build::Released(release) => {
+                let released = Released::find(release)?;
                 arguments = released.understood(&arguments);
                 released.binaries.quorated.clone()
             }

@@ -16,8 +16,8 @@ use super::{Binaries, ClusterError};
 pub const VARIABLE: &str = "QUORATE_RELEASED";
 /// Where they are looked for if nobody names a folder, seen from this package.
 const BESIDE: &str = "../../shared/released";
-/// The commit of the last release.
-const LAST: &str = "b77a135";
+/// Names the release to upgrade from, such as 0.1.0. The default is the last one.
+const FROM: &str = "QUORATE_UPGRADE_FROM";
 /// Both programs, packed.
 const ARCHIVE: &str = "binaries-x86_64.tar.xz";
 
@@ -30,17 +30,36 @@ pub enum Build {
     /// This checkout's.
     #[default]
     Today,
-    /// The last release's.
-    Released,
+    /// A release's.
+    Released(Release),
 }
 
-impl Build {
-    /// The build that a member changes to from this one.
-    pub fn other(self) -> Build {
-        match self {
-            Build::Today => Build::Released,
-            Build::Released => Build::Today,
-        }
+/// A published release.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// Its version.
+    pub version: &'static str,
+    /// The commit that it was built from, which names its folder.
+    pub commit: &'static str,
+    /// The newest cluster version that it supports.
+    pub cluster_version: u32,
+}
+
+impl Release {
+    /// All releases, oldest first.
+    pub const ALL: [Release; 2] = [
+        Release { version: "0.1.0", commit: "b77a135", cluster_version: 1 },
+        Release { version: "0.2.0", commit: "1ebe57d", cluster_version: 2 },
+    ];
+
+    /// Returns the release that QUORATE_UPGRADE_FROM names, or the last one.
+    ///
+    /// # Panics
+    /// If the variable names no release.
+    pub fn selected() -> Release {
+        let Ok(version) = std::env::var(FROM) else { return Release::ALL[Release::ALL.len() - 1] };
+        let found = Release::ALL.into_iter().find(|release| release.version == version);
+        found.unwrap_or_else(|| panic!("{FROM}={version} names no release"))
     }
 }
 
@@ -49,8 +68,6 @@ impl Build {
 pub struct Released {
     /// Both programs.
     pub binaries: Binaries,
-    /// What `quorated --version` says, such as 0.1.0.
-    pub release: String,
     /// The flags of its `quorated serve`.
     flags: BTreeSet<String>,
 }
@@ -73,9 +90,12 @@ impl Released {
     ///
     /// # Errors
     /// [`ClusterError::NoReleased`]: they are not there, or do not run.
-    pub fn find() -> Result<&'static Released, ClusterError> {
-        static FOUND: OnceLock<Result<Released, String>> = OnceLock::new();
-        let found = FOUND.get_or_init(|| Released::look(&Released::folder()));
+    pub fn find(release: Release) -> Result<&'static Released, ClusterError> {
+        const COUNT: usize = Release::ALL.len();
+        static FOUND: [OnceLock<Result<Released, String>>; COUNT] = [const { OnceLock::new() }; COUNT];
+        let index = Release::ALL.iter().position(|known| *known == release);
+        let index = index.ok_or_else(|| ClusterError::NoReleased(format!("{release:?} is unknown")))?;
+        let found = FOUND[index].get_or_init(|| Released::look(&Released::folder(), release));
         found.as_ref().map_err(|reason| ClusterError::NoReleased(reason.clone()))
     }
 
@@ -84,8 +104,8 @@ impl Released {
     ///
     /// # Errors
     /// [`ClusterError::NoReleased`]: a folder was named, and they are not there.
-    pub fn find_or_say(what: &str) -> Result<Option<&'static Released>, ClusterError> {
-        match Released::find() {
+    pub fn find_or_say(release: Release, what: &str) -> Result<Option<&'static Released>, ClusterError> {
+        match Released::find(release) {
             Ok(released) => Ok(Some(released)),
             Err(error) if NAMED.get().is_some() || std::env::var_os(VARIABLE).is_some() => Err(error),
             Err(error) => {
@@ -95,10 +115,10 @@ impl Released {
         }
     }
 
-    fn look(folder: &Path) -> Result<Released, String> {
+    fn look(folder: &Path, release: Release) -> Result<Released, String> {
         // The folder may hold all releases, each by the name of its commit.
-        let of_last = folder.join(LAST);
-        let folder = if of_last.is_dir() { &of_last } else { folder };
+        let by_commit = folder.join(release.commit);
+        let folder = if by_commit.is_dir() { &by_commit } else { folder };
         let archive = folder.join(ARCHIVE);
         let folder = match archive.is_file() {
             true => unpack(&archive)?,
@@ -109,10 +129,12 @@ impl Released {
             return Err(format!("{} holds neither quorated and quorate nor {ARCHIVE}", folder.display()));
         }
         let version = ask(&binaries.quorated, &["--version"])?;
-        let release = version.split_whitespace().nth(1).unwrap_or_default().to_owned();
+        if version.split_whitespace().nth(1) != Some(release.version) {
+            return Err(format!("{} holds {}, not {}", folder.display(), version.trim(), release.version));
+        }
         let help = ask(&binaries.quorated, &["serve", "--help"])?;
         let words = help.split_whitespace().filter(|word| word.starts_with("--"));
-        Ok(Released { binaries, release, flags: words.map(str::to_owned).collect() })
+        Ok(Released { binaries, flags: words.map(str::to_owned).collect() })
     }
 
     /// Leaves out flags, with their values, that this release does not know.
@@ -165,7 +187,6 @@ mod tests {
     fn an_older_release_is_not_told_flags_that_it_does_not_know() {
         let released = Released {
             binaries: Binaries { quorated: "quorated".into(), quorate: "quorate".into() },
-            release: "0.1.0".into(),
             flags: BTreeSet::from(["--join".to_owned()]),
         };
         let told = ["--newer", "1", "--join", "true"].map(str::to_owned);
@@ -175,7 +196,7 @@ mod tests {
     #[test]
     fn a_folder_without_programs_is_named() {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let reason = Released::look(folder.path()).expect_err("it is empty");
+        let reason = Released::look(folder.path(), Release::ALL[0]).expect_err("it is empty");
         assert!(reason.contains(&folder.path().display().to_string()), "{reason}");
     }
 }

@@ -21,6 +21,7 @@ pub mod loss;
 pub mod lost_disk;
 pub mod membership;
 pub mod none;
+mod partial;
 pub mod partition_bridge;
 pub mod partition_clients;
 pub mod partition_halves;
@@ -39,7 +40,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use crate::cluster::{Build, Cluster, ClusterError, Network, Options, Released, Weather};
+use crate::cluster::{Build, Cluster, ClusterError, Network, Options, Release, Released, Weather};
+use crate::observation::Impairment;
 
 /// What a nemesis needs of a cluster; the rest of a run's needs are its own.
 #[derive(Clone, Copy, Debug, Default)]
@@ -63,7 +65,7 @@ impl Needs {
         options.faults |= self.faults;
         options.guest |= self.guest;
         options.disk_mb = options.disk_mb.max(self.disk_mb);
-        if self.build == Build::Released {
+        if self.build != Build::Today {
             options.build = self.build;
         }
         options
@@ -79,6 +81,14 @@ pub trait Nemesis {
     /// What it needs of a cluster.
     fn needs(&self) -> Needs {
         Needs::default()
+    }
+    /// Returns whether its faults last longer than a session timeout, whatever the [`Schedule`] says.
+    fn is_long(&self) -> bool {
+        false
+    }
+    /// Returns the effect of its latest fault, if that is known.
+    fn impairment(&self) -> Option<Impairment> {
+        None
     }
     /// Does its worst; returns whom it hurt. Nobody: there is nothing to note or heal.
     fn inflict<'a>(
@@ -108,7 +118,7 @@ pub trait Nemesis {
 
 /// All nemeses.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
-    vec![
+    let mut all: Vec<Box<dyn Nemesis>> = vec![
         Box::new(none::Nothing),
         Box::new(kill_one::KillOne),
         Box::new(kill_leader::KillLeader),
@@ -138,7 +148,9 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
         Box::new(membership::Membership),
         Box::new(snapshot::Snapshot),
         Box::new(versions::Versions),
-    ]
+    ];
+    all.extend(partial::all());
+    all
 }
 
 /// The nemeses that this machine has the programs for; says which is left out.
@@ -147,7 +159,7 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 /// [`ClusterError::NoReleased`]: a folder was named, and the released programs are not there.
 pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
     let mut nemeses = all();
-    if Released::find_or_say("nemesis versions")?.is_none() {
+    if Released::find_or_say(Release::selected(), "nemesis versions")?.is_none() {
         nemeses.retain(|nemesis| nemesis.needs().build == Build::Today);
     }
     Ok(nemeses)

@@ -9,7 +9,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::rolling_restart::{STOP_PATIENCE, restart_in_turn};
 use super::{Needs, Nemesis};
-use crate::cluster::{Build, Cluster, ClusterError};
+use crate::cluster::{Build, Cluster, ClusterError, Release};
 
 /// See the file's comment.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ impl Nemesis for Versions {
     }
 
     fn needs(&self) -> Needs {
-        Needs { build: Build::Released, ..Needs::default() }
+        Needs { build: Build::Released(Release::selected()), ..Needs::default() }
     }
 
     fn inflict<'a>(
@@ -55,5 +55,9 @@ impl Nemesis for Versions {
 }
 
 fn change(cluster: &mut Cluster, id: u64) {
-    cluster.install(id, cluster.member(id).build.other());
+    let other = match cluster.member(id).build {
+        Build::Today => Build::Released(Release::selected()),
+        Build::Released(_) => Build::Today,
+    };
+    cluster.install(id, other);
 }

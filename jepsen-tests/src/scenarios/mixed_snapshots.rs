@@ -2,7 +2,7 @@
 //! build from the last release, then the last release from today's build.
 
 use super::{Failure, Measured, PATIENCE, ensure};
-use crate::cluster::{Build, Cluster, Options};
+use crate::cluster::{Build, Cluster, Options, Release};
 use crate::nemesis::snapshot::leave_behind;
 
 /// What a member logs when it has one.
@@ -12,8 +12,8 @@ const RECEIVED: &str = "received a snapshot from the leader";
 ///
 /// # Errors
 /// [`Failure`] says what broke.
-pub async fn run() -> Result<Measured, Failure> {
-    let options = Options::members(3).build(Build::Released);
+pub async fn run(release: Release) -> Result<Measured, Failure> {
+    let options = Options::members(3).build(Build::Released(release));
     let options = options.flag("--checkpoint-seconds", 1).flag("--checkpoint-log-mb", 1);
     let mut cluster = Cluster::start(options).await?;
     let mut measured = Measured::default();

@@ -5,7 +5,8 @@
 //! - [`lost_disk`]: a member with an empty disk must not come back under its old id;
 //! - [`crash_recovery`]: a member is killed at random moments while it writes;
 //! - [`lagging_member`]: a member installs a snapshot while clients wait for it;
-//! - [`overload`]: far more writes than the members can do, and no election;
+//! - [`overload`]: far more writes than the members can do, and no election or disconnect;
+//! - [`stability`]: high latency, and no election or disconnect;
 //! - [`bad_input`]: no input of a client stops a member;
 //! - [`many_services`]: thousands of instances and followers, through a rolling restart;
 //! - [`rolling_upgrade`]: from the last release to this build, back, and to its rules;
@@ -29,6 +30,7 @@ pub mod mixed_snapshots;
 pub mod overload;
 pub mod rolling_upgrade;
 pub mod session_move;
+pub mod stability;
 
 use std::time::Duration;
 

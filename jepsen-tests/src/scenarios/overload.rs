@@ -1,4 +1,4 @@
-//! Sends far more writes than the members can do, for a long time. There is no election, memory stays
+//! Sends far more writes than the members can do, for a long time. There is no election or disconnect, memory stays
 //! limited, no accepted write is lost, and the members recover afterwards.
 
 use std::cell::Cell;
@@ -9,8 +9,9 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate::Client;
 
+use super::stability::Monitor;
 use super::{Failure, Measured, ensure, in_time};
-use crate::cluster::{Cluster, Options, admin};
+use crate::cluster::{Cluster, Options};
 
 /// Clients at work.
 const CLIENTS: u64 = 24;
@@ -28,8 +29,8 @@ const STALL: Duration = Duration::from_secs(5);
 /// # Errors
 /// [`Failure`] says what broke.
 pub async fn run(time: Duration) -> Result<Measured, Failure> {
-    let cluster = Cluster::start(Options::members(3)).await?;
-    let before = terms(&cluster).await?;
+    let cluster = Cluster::start(Options::members(3).zookeeper()).await?;
+    let monitor = Monitor::start(&cluster).await?;
     let done = Rc::new(Cell::new(0_u64));
     let stop = Rc::new(Cell::new(false));
     let clients: Vec<_> = (1..=CLIENTS)
@@ -62,8 +63,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
         acknowledged.push(written);
     }
 
-    let after = terms(&cluster).await?;
-    ensure(before == after, || format!("terms {before:?} became {after:?}: somebody was elected"))?;
+    let stability = monitor.finish(&cluster).await?;
     let reader = Client::builder().endpoints(cluster.endpoints()).connect().await?;
     for (client, versions) in (1..=CLIENTS).zip(&acknowledged) {
         for (znode, version) in versions.iter().enumerate() {
@@ -82,7 +82,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
         done.get() as f64 / took,
         CLIENTS as usize * UNDER_WAY
     ));
-    measured.note(format!("no election: terms stayed {after:?}"));
+    measured.note(stability);
     let quarter = resident.len() / 4;
     let peak = |range: &[u64]| range.iter().max().copied().unwrap_or(0);
     measured.note(format!(
@@ -108,6 +108,8 @@ async fn write(
     stop: Rc<Cell<bool>>,
 ) -> Result<Vec<i32>, Failure> {
     let client = Client::builder().endpoints(endpoints).connect().await?;
+    let mut state = client.state();
+    state.mark_unchanged();
     client.ensure_path(&format!("/overload/{id}")).await?;
     for znode in 0..ZNODES {
         client.create(&path(id, znode), "").await?;
@@ -136,16 +138,7 @@ async fn write(
             next += 1;
         }
     }
+    ensure(matches!(state.has_changed(), Ok(false)), || format!("client {id} was disconnected"))?;
     client.clone().close().await?;
     Ok(versions)
-}
-
-/// Every member's term.
-async fn terms(cluster: &Cluster) -> Result<Vec<u64>, Failure> {
-    let mut terms = Vec::new();
-    for id in cluster.ids() {
-        let status = admin::status(&cluster.member(id).client).await.map_err(Failure::Broken)?;
-        terms.push(status.term);
-    }
-    Ok(terms)
 }

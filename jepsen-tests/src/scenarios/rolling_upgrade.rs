@@ -8,12 +8,13 @@ use std::time::Duration;
 
 use quorate::recipes::{Lock, LockGuard};
 use quorate::{Client, CreateMode, SessionId};
+use quorate_core::rules::NEWEST;
 
 use super::failover::wait_for_successes;
 use super::load::Load;
 use super::{Failure, Measured, PATIENCE, ensure, in_time, median_and_worst};
 use crate::checkers::availability;
-use crate::cluster::{Build, Cluster, Options, Released};
+use crate::cluster::{Build, Cluster, Options, Release};
 use crate::history::{NEMESIS, Operation, Recorder};
 
 const MEMBERS: u64 = 3;
@@ -25,31 +26,36 @@ const BETWEEN: u64 = 20;
 ///
 /// # Errors
 /// [`Failure`] says what broke.
-pub async fn run(seed: u64) -> Result<Measured, Failure> {
+pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
-    let options = Options::members(MEMBERS).build(Build::Released);
+    let options = Options::members(MEMBERS).build(Build::Released(release));
     let options = options.flag("--checkpoint-seconds", 2).flag("--checkpoint-log-mb", 1);
     let mut cluster = Cluster::start(options).await?;
     let recorder = Recorder::start(None)?;
     let load = Load::start(&cluster, &recorder, 4).await?;
     let holder = Holder::start(&cluster).await?;
 
+    // A release that has the newest cluster version leaves nothing to raise.
+    let is_raisable = release.cluster_version < NEWEST.0;
     let mut steps = Vec::new();
-    let ways = [Build::Today, Build::Released, Build::Today];
+    let ways = [Build::Today, Build::Released(release), Build::Today];
     for (way, build) in ways.into_iter().enumerate() {
         let mut order = cluster.ids();
         random.shuffle(&mut order);
         for (place, id) in order.into_iter().enumerate() {
             let is_last = place as u64 + 1 == MEMBERS;
-            if way == 0 && is_last {
-                check_dry_run(&cluster, id).await?;
+            if way == 0 && is_last && is_raisable {
+                check_dry_run(&cluster, release, id).await?;
             }
             steps.push(change(&mut cluster, &recorder, id, build, random.u8(..4) == 0).await?);
             holder.check().await?;
         }
     }
-    raise(&cluster).await?;
-    let refusal = check_refusal(&mut cluster, &recorder, random.u64(1..=MEMBERS)).await?;
+    let mut refusal = None;
+    if is_raisable {
+        raise(&cluster, release).await?;
+        refusal = Some(check_refusal(&mut cluster, &recorder, release, random.u64(1..=MEMBERS)).await?);
+    }
     wait_for_successes(&recorder, BETWEEN).await?;
     holder.end().await?;
 
@@ -67,7 +73,9 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
     }
     let [stopped, killed] = [stopped, killed].map(|pauses| median_and_worst(&pauses));
     measured.note(format!("longest pause of writes a step, stopped: {stopped}; killed: {killed}"));
-    measured.note(format!("after the raise the old build says: {refusal}"));
+    if let Some(refusal) = refusal {
+        measured.note(format!("after the raise the old build says: {refusal}"));
+    }
     cluster.wait_digests_agree(PATIENCE).await?;
     measured.note("the digests of all members agree");
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
@@ -108,12 +116,13 @@ async fn change(
 }
 
 /// With one old member left, the command names it, its release and the remedy, and changes nothing.
-async fn check_dry_run(cluster: &Cluster, old: u64) -> Result<(), Failure> {
-    let release = &Released::find()?.release;
+async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<(), Failure> {
+    let Release { version, cluster_version, .. } = release;
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;
     let said = text(&output);
-    let expected =
-        format!("member {old} runs release {release}, which follows rules up to 1: install release");
+    let expected = format!(
+        "member {old} runs release {version}, which follows rules up to {cluster_version}: install release"
+    );
     ensure(!output.status.success() && said.contains(&expected), || {
         format!("upgrade --dry-run does not say {expected:?}:\n{said}")
     })?;
@@ -122,18 +131,24 @@ async fn check_dry_run(cluster: &Cluster, old: u64) -> Result<(), Failure> {
     ensure(blamed.is_none(), || format!("upgrade --dry-run blames member {blamed:?}, too:\n{said}"))
 }
 
-async fn raise(cluster: &Cluster) -> Result<(), Failure> {
+async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
     let output = cluster.quorate(&["cluster", "upgrade"]).await?;
     let said = text(&output);
-    let is_raised = output.status.success() && said.contains("follows rules 2; before it was 1");
+    let expected = format!("follows rules {}; before it was {}", NEWEST.0, release.cluster_version);
+    let is_raised = output.status.success() && said.contains(&expected);
     ensure(is_raised, || format!("the rules are not raised:\n{said}"))
 }
 
 /// A member of the old build does not start any more, and says why; today's does. What it said.
-async fn check_refusal(cluster: &mut Cluster, recorder: &Recorder, id: u64) -> Result<String, Failure> {
+async fn check_refusal(
+    cluster: &mut Cluster,
+    recorder: &Recorder,
+    release: Release,
+    id: u64,
+) -> Result<String, Failure> {
     wait_for_successes(recorder, BETWEEN).await?;
     cluster.terminate(id, PATIENCE).await?;
-    cluster.install(id, Build::Released);
+    cluster.install(id, Build::Released(release));
     cluster.launch(id)?;
     let status = cluster.reap(id, PATIENCE).await?;
     let said = cluster.member(id).log_tail(1);

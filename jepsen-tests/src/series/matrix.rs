@@ -1,9 +1,8 @@
-//! The matrix: every workload under every nemesis.
+//! The matrix: the workloads under the nemeses, pair by pair.
 //!
-//! Each result is a line of matrix.jsonl, which is committed. A call runs the pairs that have no result for the
-//! present code, then writes the latest results into the README's table.
+//! Each result is a line of results.jsonl in the output folder. A call skips the pairs that already have a
+//! valid result there, so an interrupted matrix resumes. Use a new folder for a new build.
 
-use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -11,17 +10,15 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::server_code::{self, Programs, Stamp};
 use crate::cluster::Build;
 use crate::nemesis::Nemesis;
 use crate::run::{Plan, RunError, find_nemesis, find_workload};
 use crate::workloads::{Door, Workload};
 use crate::{nemesis, workloads};
 
-const BEGIN: &str = "<!-- matrix: made by `jepsen-tests matrix`, not by hand -->";
-/// Operations a second of a run; also of results that do not name a rate.
-const RATE: u32 = 300;
-const END: &str = "<!-- end of the matrix -->";
+const RESULTS_FILE: &str = "results.jsonl";
+/// The workload that checks the history of long faults for lost or repeated writes.
+const SAFETY_WORKLOAD: &str = "exactly-once";
 
 /// What to run.
 #[derive(clap::Args, Clone, Debug)]
@@ -36,7 +33,7 @@ pub struct Arguments {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// Most operations a second, all clients of a run together. Results with another rate count as missing.
-    #[arg(long, default_value_t = RATE, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Only these workloads.
     #[arg(long, value_delimiter = ',')]
@@ -44,16 +41,13 @@ pub struct Arguments {
     /// Only these nemeses.
     #[arg(long, value_delimiter = ',')]
     nemesis: Vec<String>,
-    /// Most runs. 0 only writes the table.
+    /// The maximum number of runs.
     #[arg(long)]
     runs: Option<usize>,
     /// How many run at once, each with its own cluster.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// The file for results. Default: jepsen-tests/matrix.jsonl.
-    #[arg(long)]
-    results: Option<PathBuf>,
-    /// The folder for failed runs.
+    /// The folder for results and failed runs. Name an earlier one to resume. By default a new one.
     #[arg(long)]
     folder: Option<PathBuf>,
 }
@@ -67,17 +61,9 @@ struct Row {
     seed: u64,
     time_ms: u64,
     /// Operations a second, at most.
-    #[serde(default = "rate_of_old")]
     rate: u32,
-    /// The kind of network. Empty in old results.
-    #[serde(default)]
+    /// The kind of network.
     wires: String,
-    /// The stamp of the code under test.
-    code: String,
-    /// A hash of the programs. Empty in old results.
-    #[serde(default)]
-    programs: String,
-    commit: String,
     /// Seconds since 1970.
     at: u64,
     operations: u64,
@@ -86,42 +72,24 @@ struct Row {
     verdict: String,
 }
 
-fn rate_of_old() -> u32 {
-    RATE
-}
-
-/// Runs what is missing and writes the table; whether all that was run is valid.
+/// Runs the pairs without a valid result. Returns whether all of them were valid.
 ///
 /// # Errors
-/// Says what is in the way: no stamp, programs that are old or change meanwhile, an unreadable file.
+/// A name is unknown, or the results cannot be read or written.
 pub fn run(arguments: Arguments) -> Result<bool, String> {
-    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     // A name that fits nothing would run nothing, and pass.
     let workloads = arguments.workload.iter().map(|name| find_workload(name).map(drop));
     let nemeses = arguments.nemesis.iter().map(|name| find_nemesis(name).map(drop));
     workloads.chain(nemeses).collect::<Result<(), RunError>>().map_err(|error| error.to_string())?;
-    let results = arguments.results.clone().unwrap_or_else(|| package.join("matrix.jsonl"));
-    let readme = package.join("README.md");
-    if arguments.runs == Some(0) {
-        write_table(&readme, &read(&results)?)?;
-        return Ok(true);
-    }
+    let folder = super::runs_folder(arguments.folder.clone(), &format!("matrix-{}", now()));
+    std::fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    let results = folder.join(RESULTS_FILE);
+    println!("results: {}", results.display());
     let available = nemesis::available().map_err(|error| error.to_string())?;
     let available = available.iter().map(|nemesis| nemesis.name()).collect();
-    let stamp = server_code::stamp()?;
-    let programs = Programs::find()?;
     let progress =
-        Progress { left: arguments.runs.unwrap_or(usize::MAX), under_way: Vec::new(), all_valid: true };
-    let matrix = Matrix {
-        available,
-        results,
-        readme,
-        folder: super::runs_folder(arguments.folder.clone(), "matrix"),
-        arguments,
-        stamp,
-        programs,
-        progress: Mutex::new(progress),
-    };
+        Progress { left: arguments.runs.unwrap_or(usize::MAX), started: Vec::new(), all_valid: true };
+    let matrix = Matrix { available, results, folder, arguments, progress: Mutex::new(progress) };
     std::thread::scope(|scope| {
         let workers: Vec<_> =
             (0..matrix.arguments.jobs.max(1)).map(|_| scope.spawn(|| matrix.work())).collect();
@@ -129,7 +97,8 @@ pub fn run(arguments: Arguments) -> Result<bool, String> {
             .into_iter()
             .try_for_each(|worker| worker.join().unwrap_or_else(|_| Err("a worker panicked".into())))
     })?;
-    write_table(&matrix.readme, &read(&matrix.results)?)?;
+    let left = missing(&read(&matrix.results)?, &matrix.arguments).len();
+    println!("{left} pairs have no valid result");
     Ok(matrix.progress().all_valid)
 }
 
@@ -138,10 +107,7 @@ struct Matrix {
     arguments: Arguments,
     /// The nemeses that this machine has the programs for.
     available: Vec<&'static str>,
-    stamp: Stamp,
-    programs: Programs,
     results: PathBuf,
-    readme: PathBuf,
     folder: PathBuf,
     /// Held while the files are read or written, too.
     progress: Mutex<Progress>,
@@ -150,7 +116,8 @@ struct Matrix {
 struct Progress {
     /// So many runs may yet begin.
     left: usize,
-    under_way: Vec<(String, String)>,
+    /// The pairs that this call has started.
+    started: Vec<(String, String)>,
     all_valid: bool,
 }
 
@@ -162,18 +129,13 @@ impl Matrix {
     /// Runs what is missing, one after the other.
     fn work(&self) -> Result<(), String> {
         while let Some((workload, nemesis)) = self.take()? {
-            self.programs.are_unchanged()?;
-            let row = self.one(workload, nemesis);
-            // Whose result it is would not be known.
-            self.programs.are_unchanged()?;
-            self.put(&row)?;
+            self.put(&self.one(workload, nemesis))?;
         }
         Ok(())
     }
 
     fn one(&self, workload: String, nemesis: String) -> Row {
-        let Matrix { arguments, stamp, .. } = self;
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
+        let (arguments, at) = (&self.arguments, now());
         let plan = Plan {
             workload,
             nemesis: vec![nemesis],
@@ -183,6 +145,7 @@ impl Matrix {
             workers: 6,
             rate: arguments.rate,
             door: Door::Grpc,
+            long: Default::default(),
         };
         let folder = self.folder.join(format!("{}-{}-{}-{at}", plan.workload, plan.nemesis[0], plan.seed));
         let outcome = super::run_apart(&plan, &folder);
@@ -202,9 +165,6 @@ impl Matrix {
             time_ms: plan.time_ms,
             rate: plan.rate,
             wires,
-            code: stamp.code.clone(),
-            programs: self.programs.hash().to_owned(),
-            commit: stamp.commit.clone(),
             at,
             operations,
             faults,
@@ -216,15 +176,14 @@ impl Matrix {
         let mut progress = self.progress();
         // Read again each time: another call may share the work.
         let rows = read(&self.results)?;
-        let mut missing = missing(&rows, &self.arguments, &self.stamp);
-        missing
-            .retain(|pair| self.available.contains(&pair.1.as_str()) && !progress.under_way.contains(pair));
+        let mut missing = missing(&rows, &self.arguments);
+        missing.retain(|pair| self.available.contains(&pair.1.as_str()) && !progress.started.contains(pair));
         if progress.left == 0 || missing.is_empty() {
             return Ok(None);
         }
         progress.left -= 1;
         let pair = missing.remove(0);
-        progress.under_way.push(pair.clone());
+        progress.started.push(pair.clone());
         Ok(Some(pair))
     }
 
@@ -235,24 +194,32 @@ impl Matrix {
             row.workload, row.nemesis, row.operations, row.faults, row.verdict
         );
         progress.all_valid &= row.verdict == "valid";
-        append(&self.results, row)?;
-        progress.under_way.retain(|(workload, nemesis)| (workload, nemesis) != (&row.workload, &row.nemesis));
-        write_table(&self.readme, &read(&self.results)?)
+        append(&self.results, row)
     }
 }
 
-/// Whether a workload can run under a nemesis: the last release knows no links.
-fn is_possible(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
+fn now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+}
+
+/// Returns whether the matrix has this pair. Probes run under the long faults, which only one other workload
+/// repeats. Release 0.1.0 has no links.
+fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
+    if workload.checks_during_faults() {
+        return nemesis.is_long() || nemesis.name() == "none";
+    }
+    if nemesis.is_long() {
+        return workload.name() == SAFETY_WORKLOAD;
+    }
     !workload.needs_guest() || nemesis.needs().build == Build::Today
 }
 
-/// Returns the pairs without a result for the present code, those without any result first.
-fn missing(rows: &[Row], arguments: &Arguments, stamp: &Stamp) -> Vec<(String, String)> {
+/// Returns the pairs without a valid result, those without any result first.
+fn missing(rows: &[Row], arguments: &Arguments) -> Vec<(String, String)> {
     let is_wanted = |wanted: &[String], name: &str| wanted.is_empty() || wanted.iter().any(|one| one == name);
     let mut missing: Vec<(usize, String, String)> = Vec::new();
     for nemesis in nemesis::all().iter().filter(|one| is_wanted(&arguments.nemesis, one.name())) {
-        let workloads =
-            workloads::all().into_iter().filter(|one| is_possible(one.as_ref(), nemesis.as_ref()));
+        let workloads = workloads::all().into_iter().filter(|one| is_paired(one.as_ref(), nemesis.as_ref()));
         for workload in workloads.filter(|one| is_wanted(&arguments.workload, one.name())) {
             let here = || {
                 rows.iter().filter(|row| {
@@ -262,10 +229,9 @@ fn missing(rows: &[Row], arguments: &Arguments, stamp: &Stamp) -> Vec<(String, S
                 })
             };
             let is_done = |row: &Row| {
-                row.code == stamp.code
+                row.verdict == "valid"
                     && row.time_ms >= arguments.time.as_millis() as u64
                     && row.rate == arguments.rate
-                    // A failure is not run again and again: the fix changes the stamp.
                     && row.seed == arguments.seed
             };
             if !here().any(is_done) {
@@ -293,96 +259,4 @@ fn append(path: &Path, row: &Row) -> Result<(), String> {
     let opened = std::fs::File::options().create(true).append(true).open(path);
     let written = opened.and_then(|mut file| file.write_all(format!("{line}\n").as_bytes()));
     written.map_err(|error| format!("{}: {error}", path.display()))
-}
-
-/// Writes the table between its marks in the README.
-fn write_table(readme: &Path, rows: &[Row]) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", readme.display());
-    let text = std::fs::read_to_string(readme).map_err(failed)?;
-    let (Some(begin), Some(end)) = (text.find(BEGIN), text.find(END)) else {
-        return Err(format!("{}: the marks of the matrix are missing", readme.display()));
-    };
-    let new = format!("{}{BEGIN}\n{}{}", &text[..begin], table(rows), &text[end..]);
-    if new == text {
-        return Ok(());
-    }
-    // At once, for another call may be about to read it.
-    let beside = readme.with_extension("md.new");
-    std::fs::write(&beside, new).and_then(|()| std::fs::rename(&beside, readme)).map_err(failed)
-}
-
-/// The results of the code that ran last, on three members: the longest run of each pair.
-fn table(rows: &[Row]) -> String {
-    let on_three = || rows.iter().filter(|row| row.members == 3);
-    let Some(last) = on_three().max_by_key(|row| row.at) else { return String::new() };
-    let mut cells: BTreeMap<(&str, &str), &Row> = BTreeMap::new();
-    for row in on_three().filter(|row| row.code == last.code) {
-        let cell = cells.entry((&row.nemesis, &row.workload)).or_insert(row);
-        if (row.time_ms, row.at) >= (cell.time_ms, cell.at) {
-            *cell = row;
-        }
-    }
-    let (workloads, nemeses) = (workloads::all(), nemesis::all());
-    let names: Vec<&str> = workloads.iter().map(|workload| workload.name()).collect();
-    let valid = cells.values().filter(|row| row.verdict == "valid").count();
-    let is_wanted = |nemesis: &dyn Nemesis| {
-        workloads.iter().filter(|workload| is_possible(workload.as_ref(), nemesis)).count()
-    };
-    let wanted: usize = nemeses.iter().map(|nemesis| is_wanted(nemesis.as_ref())).sum();
-    let seconds = cells.values().map(|row| row.time_ms / 1000).min().unwrap_or(0);
-    let mut text = format!(
-        "Latest run, commit {}, three members, {seconds} s each: {valid} of {wanted} valid. Cells show operations / \
-         faults; **bold** is not valid.\n\n| |",
-        last.commit,
-    );
-    names.iter().for_each(|name| text.push_str(&format!(" {name} |")));
-    text.push_str(&format!("\n|---|{}\n", "---|".repeat(names.len())));
-    for nemesis in &nemeses {
-        text.push_str(&format!("| {} |", nemesis.name()));
-        for name in &names {
-            let cell = cells.get(&(nemesis.name(), *name)).map_or_else(String::new, |row| {
-                let figures = format!("{} / {}", row.operations, row.faults);
-                if row.verdict == "valid" { figures } else { format!("**{figures}**") }
-            });
-            text.push_str(&format!(" {cell} |"));
-        }
-        text.push('\n');
-    }
-    text
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_row_of_before_rates_and_networks_were_noted_is_read() {
-        let old = r#"{"workload":"set","nemesis":"none","members":3,"seed":1,"time_ms":60000,"code":"608a2244c607",
-            "commit":"75b61c5","at":1795303627,"operations":6967,"faults":0,"verdict":"valid"}"#;
-        let row: Row = serde_json::from_str(old).expect("a row");
-        assert_eq!((row.rate, row.wires.as_str(), row.programs.as_str()), (300, "", ""));
-    }
-
-    #[test]
-    fn the_table_shows_the_latest_code_only() {
-        let row = |code: &str, at, operations| Row {
-            workload: "set".into(),
-            nemesis: "none".into(),
-            members: 3,
-            seed: 1,
-            time_ms: 60_000,
-            rate: RATE,
-            wires: String::new(),
-            code: code.into(),
-            programs: String::new(),
-            commit: format!("commit-{code}"),
-            at,
-            operations,
-            faults: 0,
-            verdict: "valid".into(),
-        };
-        let text = table(&[row("old", 1, 111), row("new", 2, 222)]);
-        assert!(text.contains("commit-new") && text.contains("222 / 0"), "{text}");
-        assert!(!text.contains("commit-old") && !text.contains("111"), "{text}");
-    }
 }

@@ -1,11 +1,9 @@
 //! Many runs, one after the other, each in a process of its own: the matrix, and soaks.
 //!
-//! - [`matrix`]: every workload under every nemesis, resumable, as a table in the README;
-//! - [`soak`]: workloads and faults drawn from seeds, for hours;
-//! - [`server_code`]: which code a result is about, and the programs made of it.
+//! - [`matrix`]: the workloads under the nemeses, resumable;
+//! - [`soak`]: workloads and faults drawn from seeds, for hours.
 
 pub mod matrix;
-pub mod server_code;
 pub mod soak;
 
 use std::path::{Path, PathBuf};
@@ -76,6 +74,7 @@ mod tests {
             workers: 1,
             rate: 1,
             door: Door::Grpc,
+            long: Default::default(),
         };
         let panics = panics.iter().map(|line| (*line).to_owned()).collect();
         let wires = String::new();

@@ -69,7 +69,9 @@ pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
 /// A seed's run, under some of these nemeses.
 fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) -> Plan {
     let mut random = fastrand::Rng::with_seed(seed ^ 0x736f_616b);
-    let workloads = workloads::all();
+    let mut workloads = workloads::all();
+    // The probes' bounds hold only with one faulty member, which most nemeses do not guarantee.
+    workloads.retain(|workload| !workload.checks_during_faults());
     random.shuffle(&mut nemeses);
     nemeses.truncate(random.usize(1..5));
     // No faults, by chance in every turn, would say nothing about the others.
@@ -85,5 +87,6 @@ fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) ->
         workers: 6,
         rate,
         door: Door::Grpc,
+        long: Default::default(),
     }
 }

@@ -14,6 +14,7 @@ pub mod exactly_once;
 pub mod fifo;
 pub mod linked;
 pub mod lock;
+pub mod probes;
 pub mod register;
 pub mod registry;
 pub mod sequence;
@@ -48,6 +49,8 @@ pub struct Arena {
     pub endpoints: Vec<String>,
     /// The other cluster's address, if there is one.
     pub guest: Option<String>,
+    /// The current members.
+    pub topology: probes::Topology,
     /// The history.
     pub recorder: Recorder,
     /// How many workers run.
@@ -71,6 +74,14 @@ pub trait Workload {
     /// Whether another cluster must run beside the one under test.
     fn needs_guest(&self) -> bool {
         false
+    }
+    /// Returns whether [`crate::checkers::during_fault`] applies to its history.
+    fn checks_during_faults(&self) -> bool {
+        false
+    }
+    /// Waits until its clients are in their steady state. Called before and after each long fault.
+    fn settle(&self) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        Box::pin(async { Ok(()) })
     }
     /// Makes the nodes that the workers need.
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>>;
@@ -99,6 +110,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
         Box::new(watch::Watch::default()),
         Box::new(registry::Registry::default()),
         Box::new(linked::Linked),
+        Box::new(probes::Probes::default()),
     ]
 }
 
@@ -255,6 +267,7 @@ mod tests {
                 door: Door::Grpc,
                 endpoints: Vec::new(),
                 guest: None,
+                topology: Default::default(),
                 recorder: recorder.clone(),
                 workers: 1,
                 rate: 1.0,

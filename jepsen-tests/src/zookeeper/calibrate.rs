@@ -65,6 +65,7 @@ async fn work(
         door: Door::Zookeeper,
         endpoints: ensemble.endpoints(),
         guest: None,
+        topology: Default::default(),
         recorder: recorder.clone(),
         workers: WORKERS,
         rate: 100.0,

@@ -27,7 +27,7 @@ const SYNC: i32 = 9;
 const CHECK: i32 = 13;
 const MULTI: i32 = 14;
 const CLOSE: i32 = -11;
-/// The xid of a watch's event: nobody here watches.
+/// The xid of a watch's event.
 const EVENT: i32 = -1;
 
 /// A session. Cheap to clone; requests take turns.
@@ -41,6 +41,8 @@ struct Connection {
     /// Gone after the first failure: what was under way is unknown, what follows was never sent.
     stream: Option<TcpStream>,
     xid: i32,
+    /// How many watch events have arrived.
+    events: u64,
 }
 
 impl Client {
@@ -52,7 +54,7 @@ impl Client {
         for endpoint in endpoints.iter().cycle().skip(first) {
             match timeout(ATTEMPT, greet(endpoint, session)).await {
                 Ok(Ok(stream)) => {
-                    let connection = Connection { stream: Some(stream), xid: 0 };
+                    let connection = Connection { stream: Some(stream), xid: 0, events: 0 };
                     return Ok(Client { connection: Arc::new(Mutex::new(connection)) });
                 }
                 Ok(Err(error)) => last = format!("{endpoint}: {error}"),
@@ -68,8 +70,22 @@ impl Client {
 
     /// Reads a node as the member has it.
     pub async fn get(&self, path: &str) -> Result<Seen> {
+        self.get_data(path, false).await
+    }
+
+    /// Reads a node and sets a one-shot watch on it.
+    pub async fn get_and_watch(&self, path: &str) -> Result<Seen> {
+        self.get_data(path, true).await
+    }
+
+    /// Returns how many watch events have arrived before the latest response.
+    pub async fn events(&self) -> u64 {
+        self.connection.lock().await.events
+    }
+
+    async fn get_data(&self, path: &str, watch: bool) -> Result<Seen> {
         let mut body = text(path);
-        body.put_u8(0);
+        body.put_u8(watch.into());
         let (zxid, mut reply) = self.ask(GET, body).await?;
         let data = buffer(&mut reply)?;
         Ok(Seen { data, version: Stat::read(&mut reply)?.version, zxid })
@@ -200,6 +216,7 @@ impl Client {
                 if answers != EVENT {
                     return Err(std::io::ErrorKind::InvalidData.into());
                 }
+                connection.events += 1;
             }
         };
         let (zxid, code, reply) = exchange.await.map_err(|_: std::io::Error| Error::OutcomeUnknown)?;
@@ -361,6 +378,7 @@ mod tests {
                 door: Door::Zookeeper,
                 endpoints: vec![listener.local_addr()?.to_string()],
                 guest: None,
+                topology: Default::default(),
                 recorder,
                 workers: 1,
                 rate: 1.0,

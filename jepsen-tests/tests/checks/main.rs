@@ -1,5 +1,6 @@
 //! What judges a history, and the report that it writes.
 
+mod during_fault;
 mod report;
 mod single;
 mod story;

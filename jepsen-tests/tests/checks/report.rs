@@ -31,6 +31,7 @@ fn page(history: &History) -> String {
         workers: 2,
         rate: 10,
         door: Door::Grpc,
+        long: Default::default(),
     };
     let outcome =
         Outcome { plan, wires: "loopback".into(), findings, panics: Vec::new(), operations: 2, faults: 1 };

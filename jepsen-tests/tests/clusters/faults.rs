@@ -16,6 +16,7 @@ fn is_valid(workload: &str, nemesis: &str) -> Result<(), RunError> {
         workers: 4,
         rate: 150,
         door: Door::Grpc,
+        long: Default::default(),
     };
     let outcome = run_local(run(&plan, &folder.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults > 0, "{}: {outcome:#?}", plan.command());

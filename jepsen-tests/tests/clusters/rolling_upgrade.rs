@@ -1,7 +1,7 @@
-//! From the last release to this build under load, back, and to the new rules: nothing is lost. Without the released
+//! From each release to this build under load, back, and to the new rules: nothing is lost. Without the released
 //! programs there is nothing to upgrade from, and the tests say so.
 
-use jepsen_tests::cluster::Released;
+use jepsen_tests::cluster::{Release, Released};
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
@@ -9,23 +9,27 @@ use jepsen_tests::workloads::Door;
 
 #[test]
 fn an_upgrade_loses_nothing_and_has_a_way_back_until_the_rules_are_raised() -> Result<(), Failure> {
-    if Released::find_or_say("rolling upgrade")?.is_some() {
-        println!("{}", run_local(rolling_upgrade::run(1))?);
+    for release in Release::ALL {
+        if Released::find_or_say(release, "rolling upgrade")?.is_some() {
+            println!("{}", run_local(rolling_upgrade::run(release, 1))?);
+        }
     }
     Ok(())
 }
 
 #[test]
 fn snapshots_go_from_either_release_to_the_other() -> Result<(), Failure> {
-    if Released::find_or_say("mixed snapshots")?.is_some() {
-        println!("{}", run_local(mixed_snapshots::run())?);
+    for release in Release::ALL {
+        if Released::find_or_say(release, "mixed snapshots")?.is_some() {
+            println!("{}", run_local(mixed_snapshots::run(release))?);
+        }
     }
     Ok(())
 }
 
 #[test]
 fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
-    if Released::find_or_say("nemesis versions")?.is_none() {
+    if Released::find_or_say(Release::selected(), "nemesis versions")?.is_none() {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
@@ -38,6 +42,7 @@ fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
         workers: 4,
         rate: 150,
         door: Door::Grpc,
+        long: Default::default(),
     };
     let outcome = run_local(run(&plan, &folder.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults > 0, "{}: {outcome:#?}", plan.command());

@@ -21,6 +21,7 @@ fn a_short_run_under_kills_is_judged_valid_and_kept() -> Result<(), RunError> {
         workers: 4,
         rate: 200,
         door: Door::Grpc,
+        long: Default::default(),
     };
     let outcome = run_local(run(&plan, &folder))?;
     assert!(outcome.is_valid(), "{outcome:#?}");
@@ -47,6 +48,7 @@ fn an_unknown_name_is_refused_by_name() {
         workers: 1,
         rate: 1,
         door: Door::Grpc,
+        long: Default::default(),
     };
     let error = run_local(run(&plan, std::path::Path::new("nowhere"))).expect_err("no such workload");
     assert!(error.to_string().contains("regster"), "{error}");

@@ -1,0 +1,178 @@
+//! Checks health reports against the fault that the harness injected.
+//!
+//! Each expectation must become true within its bound and stay true until the fault is healed.
+
+use std::time::Duration;
+
+use super::{Bounds, Window, observations};
+use crate::checkers::{Anomaly, Checker, Verdict};
+use crate::history::History;
+use crate::observation::{Impact, Impairment, Observation};
+
+/// The cause that `cluster check` must report under each nemesis that disables a member.
+const CAUSES: [(&str, &str); 4] = [
+    ("cut-off", "partitioned"),
+    ("drop-large-packets", "large_packets_dropped"),
+    ("hung-fsync", "disk_stalled"),
+    ("power-loss", "unreachable"),
+];
+
+/// Checks `cluster check`, /readyz, `quorate_is_leader` and `srvr`.
+#[derive(Clone, Copy, Debug)]
+pub struct Health {
+    /// How long reports may be wrong after a fault begins.
+    pub bounds: Bounds,
+}
+
+/// What a report must say during a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Expectation {
+    VictimNamed,
+    HealthyNotNamed,
+    VictimUnready,
+    VictimNotLeader,
+    VictimReady,
+    HealthyReady,
+}
+
+impl Expectation {
+    fn of(impact: Impact) -> &'static [Expectation] {
+        use Expectation::*;
+        match impact {
+            Impact::Disabled => &[VictimNamed, HealthyNotNamed, VictimUnready, VictimNotLeader, HealthyReady],
+            Impact::Removed => &[VictimUnready, VictimNotLeader, HealthyReady],
+            Impact::Recoverable => &[HealthyNotNamed, VictimReady, HealthyReady],
+        }
+    }
+
+    fn describe(self) -> &'static str {
+        match self {
+            Expectation::VictimNamed => "cluster check names it and the cause",
+            Expectation::HealthyNotNamed => "cluster check names no healthy member",
+            Expectation::VictimUnready => "it is unready",
+            Expectation::VictimNotLeader => "it does not claim to lead",
+            Expectation::VictimReady => "it is ready",
+            Expectation::HealthyReady => "the others are ready",
+        }
+    }
+
+    fn bound(self, bounds: Bounds, impairment: Impairment) -> Duration {
+        match self {
+            Expectation::VictimNamed | Expectation::HealthyNotNamed => bounds.report,
+            Expectation::HealthyReady if !impairment.was_leader => bounds.unready,
+            _ => bounds.failover,
+        }
+    }
+
+    /// Returns when a report was requested and whether it meets the expectation, if it is relevant.
+    fn test(self, window: &Window, observation: &Observation) -> Option<(u64, bool)> {
+        let victim = window.impairment.member;
+        match observation {
+            Observation::Check { from_us, succeeded, findings, .. } => match self {
+                Expectation::VictimNamed => {
+                    let expected = CAUSES.iter().find(|(nemesis, _)| *nemesis == window.nemesis);
+                    let is_correct = |(member, cause): &(u64, String)| {
+                        *member == victim && expected.is_none_or(|(_, expected)| cause == expected)
+                    };
+                    Some((*from_us, !succeeded && findings.iter().any(is_correct)))
+                }
+                Expectation::HealthyNotNamed => {
+                    Some((*from_us, findings.iter().all(|(member, _)| *member == victim)))
+                }
+                _ => None,
+            },
+            &Observation::Member { member, from_us, is_ready, leads_in_metrics, leads_in_srvr } => {
+                match (self, member == victim) {
+                    (Expectation::VictimUnready, true) => Some((from_us, !is_ready)),
+                    (Expectation::VictimNotLeader, true) => {
+                        Some((from_us, !leads_in_metrics && !leads_in_srvr))
+                    }
+                    (Expectation::VictimReady, true) | (Expectation::HealthyReady, false) => {
+                        Some((from_us, is_ready))
+                    }
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the time from the start of the fault to the first correct report after the last wrong one.
+    fn met_after_us(self, history: &History, window: &Window) -> Option<u64> {
+        // What was already true before the fault needs no time, unless a report contradicts it.
+        let held_before = matches!(
+            self,
+            Expectation::HealthyNotNamed | Expectation::VictimReady | Expectation::HealthyReady
+        );
+        let mut met = held_before.then_some(0);
+        for (_, entry, observation) in observations(history) {
+            let Some((from_us, is_met)) = self.test(window, observation) else { continue };
+            if window.contains(from_us) && window.contains(entry.time_us) {
+                met = is_met.then(|| met.unwrap_or(entry.time_us - window.begin_us));
+            }
+        }
+        met
+    }
+}
+
+impl Checker for Health {
+    fn name(&self) -> &'static str {
+        "health"
+    }
+
+    fn check(&self, history: &History) -> Verdict {
+        let (mut anomalies, mut checks) = (Vec::new(), 0);
+        for (index, _, observation) in observations(history) {
+            if let Observation::Check { succeeded, is_healthy, .. } = observation {
+                checks += 1;
+                if *succeeded != is_healthy.unwrap_or(false) {
+                    anomalies
+                        .push(Anomaly::new("the exit code of cluster check contradicts its JSON", [index]));
+                }
+            }
+        }
+        if checks == 0 {
+            return Verdict::Unknown { reason: "cluster check never ran".into() };
+        }
+        let mut unknown = None;
+        let mut summary = format!("{checks} checks");
+        for window in Window::all(history) {
+            let mut figures = Vec::new();
+            for expectation in Expectation::of(window.impairment.impact) {
+                let limit = window.limit_us(expectation.bound(self.bounds, window.impairment));
+                let (name, what) = (&window.name, expectation.describe());
+                let met = expectation.met_after_us(history, &window);
+                let took = met.unwrap_or(window.end_us - window.begin_us);
+                if took > limit {
+                    let how = if met.is_some() { "true only" } else { "still false" };
+                    let what = format!("{name}: \"{what}\" was {how} after {} ms", took / 1000);
+                    anomalies.push(Anomaly::new(what, [window.index]));
+                } else if met.is_none() {
+                    unknown = Some(format!("{name} was healed before \"{what}\" was true or overdue"));
+                } else if took > 0 {
+                    figures.push(format!("{what} after {} ms", took / 1000));
+                }
+            }
+            figures.extend(last_finding(history, &window).map(|text| format!("cause {text:?}")));
+            if !figures.is_empty() {
+                summary.push_str(&format!("; {}: {}", window.name, figures.join(", ")));
+            }
+        }
+        match unknown {
+            Some(reason) if anomalies.is_empty() => Verdict::Unknown { reason },
+            _ => Verdict::of(anomalies, summary),
+        }
+    }
+}
+
+/// Returns what `cluster check` last reported about the faulty member during the fault.
+fn last_finding<'a>(history: &'a History, window: &Window) -> Option<&'a str> {
+    let during = observations(history).filter(|(_, entry, _)| window.contains(entry.time_us));
+    let texts = during.filter_map(|(_, _, observation)| match observation {
+        Observation::Check { findings, .. } => {
+            findings.iter().find(|(member, _)| *member == window.impairment.member)
+        }
+        _ => None,
+    });
+    texts.last().map(|(_, text)| text.as_str())
+}

@@ -1,0 +1,107 @@
+//! Checkers for what clients and operators see while a fault lasts.
+//!
+//! - [`MutualExclusion`]: no two clients believe at once that they hold a lock;
+//! - [`Staleness`]: every stream delivers an acknowledged change, or ends, within a bound;
+//! - [`MajorityAvailability`]: writes resume while a connected, working majority exists;
+//! - [`Health`]: health reports match what the harness did to the cluster.
+//!
+//! They read the [`Observation`]s of the `probes` workload, and report the figures that they measured.
+
+mod health;
+mod majority_availability;
+mod mutual_exclusion;
+mod staleness;
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+pub use health::Health;
+pub use majority_availability::MajorityAvailability;
+pub use mutual_exclusion::MutualExclusion;
+pub use staleness::Staleness;
+
+use super::Checker;
+use crate::history::{Entry, History, Operation};
+use crate::observation::{Impairment, Observation};
+
+/// How long the cluster may take to react to a fault.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bounds {
+    /// Until writes resume, streams deliver or end, and the faulty member stops reporting ready.
+    pub failover: Duration,
+    /// Until `cluster check` names the faulty member.
+    pub report: Duration,
+    /// For which healthy members may be unready after a follower fails.
+    pub unready: Duration,
+}
+
+impl Bounds {
+    /// The product's targets with default timing.
+    pub const TARGETS: Bounds =
+        Bounds { failover: Duration::from_secs(5), report: Duration::from_secs(10), unready: Duration::ZERO };
+
+    /// Returns the same bound for everything.
+    pub fn uniform(bound: Duration) -> Bounds {
+        Bounds { failover: bound, report: bound, unready: bound }
+    }
+}
+
+/// Returns the checkers that depend on bounds.
+pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
+    vec![
+        Box::new(Staleness { bound: bounds.failover }),
+        Box::new(MajorityAvailability { bound: bounds.failover }),
+        Box::new(Health { bounds }),
+    ]
+}
+
+/// A fault with a known [`Impairment`]. One that is not healed lasts to the end of the history.
+struct Window {
+    /// The index of its entry.
+    index: usize,
+    /// A description such as "cut-off of leader 1".
+    name: String,
+    nemesis: String,
+    impairment: Impairment,
+    begin_us: u64,
+    end_us: u64,
+}
+
+impl Window {
+    fn all(history: &History) -> Vec<Window> {
+        let faults = history.faults();
+        let window = |(index, entry): (usize, &Entry)| {
+            let Operation::Impair(impairment) = entry.operation else { return None };
+            let fault = faults.iter().rfind(|fault| fault.begin_us <= entry.time_us)?;
+            let role = if impairment.was_leader { "leader" } else { "follower" };
+            let name = format!("{} of {role} {}", fault.nemesis, impairment.member);
+            Some(Window {
+                index,
+                name,
+                nemesis: fault.nemesis.clone(),
+                impairment,
+                begin_us: fault.begin_us,
+                end_us: fault.end_us,
+            })
+        };
+        history.entries.iter().enumerate().filter_map(window).collect()
+    }
+
+    fn contains(&self, time_us: u64) -> bool {
+        (self.begin_us..=self.end_us).contains(&time_us)
+    }
+
+    /// Returns a bound plus the time that data in flight needs, in microseconds.
+    fn limit_us(&self, bound: Duration) -> u64 {
+        bound.as_micros() as u64 + self.impairment.in_flight_ms * 1000
+    }
+}
+
+/// Returns all observations with their entries and indexes.
+fn observations(history: &History) -> impl Iterator<Item = (usize, &Entry, &Observation)> {
+    history.entries.iter().enumerate().filter_map(|(index, entry)| match &entry.operation {
+        Operation::Probe(observation) => Some((index, entry, observation)),
+        _ => None,
+    })
+}

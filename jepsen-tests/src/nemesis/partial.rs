@@ -1,0 +1,190 @@
+//! Partial failures of one member that last longer than a session timeout.
+//!
+//! Each nemesis alternates between the leader and a follower, starting with the leader.
+
+use std::cell::{Cell, RefCell};
+
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+use quorate::{Client, Committed, Pending};
+
+use super::{Needs, Nemesis};
+use crate::cluster::{Cluster, ClusterError, ConnectionKind};
+use crate::observation::{Impact, Impairment};
+
+/// The bandwidth of a member under [`Fault::LowBandwidth`].
+const BITS_PER_SECOND: u64 = 10_000_000;
+/// The large transaction writes this many values of [`VALUE_BYTES`].
+const VALUES: u64 = 4;
+const VALUE_BYTES: u64 = 1_000_000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    CutOff,
+    DropConnection,
+    DropLargePackets,
+    LowBandwidth,
+    HungFsync,
+    PowerLoss,
+    RemoveRunning,
+}
+
+/// A nemesis for one kind of partial failure.
+struct Partial {
+    fault: Fault,
+    /// How many faults it has injected.
+    turn: Cell<usize>,
+    last: Cell<Option<Impairment>>,
+    /// Keeps the large transaction and its session alive until the next one.
+    large_write: RefCell<Option<(Client, Pending<Committed>)>>,
+}
+
+/// Returns a nemesis for each kind of partial failure.
+pub(super) fn all() -> impl Iterator<Item = Box<dyn Nemesis>> {
+    use Fault::*;
+    [CutOff, DropConnection, DropLargePackets, LowBandwidth, HungFsync, PowerLoss, RemoveRunning]
+        .into_iter()
+        .map(|fault| -> Box<dyn Nemesis> {
+            Box::new(Partial {
+                fault,
+                turn: Cell::new(0),
+                last: Cell::new(None),
+                large_write: RefCell::new(None),
+            })
+        })
+}
+
+impl Partial {
+    async fn inject(
+        &self,
+        cluster: &mut Cluster,
+        random: &mut fastrand::Rng,
+    ) -> Result<Impairment, ClusterError> {
+        let turn = self.turn.replace(self.turn.get() + 1);
+        let leader = cluster.leader().await?;
+        let followers: Vec<u64> = cluster.running().into_iter().filter(|id| *id != leader).collect();
+        if followers.len() < 2 {
+            return Err(ClusterError::Impossible(format!("{} needs three members", self.name())));
+        }
+        let follower = followers[random.usize(..followers.len())];
+        // A dropped connection affects the follower, whichever side opened it.
+        let was_leader = turn.is_multiple_of(2) && self.fault != Fault::DropConnection;
+        let member = if was_leader { leader } else { follower };
+        let mut in_flight_ms = 0;
+        match self.fault {
+            Fault::CutOff => cluster.cut_off(member)?,
+            Fault::DropConnection => {
+                let (from, to, kind) = match turn % 3 {
+                    0 => (leader, follower, ConnectionKind::Append),
+                    1 => (follower, leader, ConnectionKind::Propose),
+                    _ => (follower, leader, ConnectionKind::Calls),
+                };
+                cluster.drop_connection(from, to, kind).await?;
+            }
+            Fault::DropLargePackets => cluster.drop_large_packets(member)?,
+            Fault::LowBandwidth => {
+                let connecting = Client::builder().endpoints([cluster.member(leader).client.clone()]);
+                let client = connecting.connect().await.map_err(|error| {
+                    ClusterError::Network(format!("cannot connect to leader {leader}: {error}"))
+                })?;
+                cluster.limit_bandwidth(&[member], BITS_PER_SECOND)?;
+                let pending = send_large_transaction(&client);
+                self.large_write.replace(Some((client, pending)));
+                let copies = if was_leader { followers.len() as u64 } else { 1 };
+                in_flight_ms = copies * VALUES * VALUE_BYTES * 8 * 1000 / BITS_PER_SECOND;
+            }
+            Fault::HungFsync => cluster.hang_fsync(member)?,
+            Fault::PowerLoss => cluster.power_off(member)?,
+            Fault::RemoveRunning => cluster.remove_running(member).await?,
+        }
+        let impact = match self.fault {
+            Fault::DropConnection | Fault::LowBandwidth => Impact::Recoverable,
+            Fault::RemoveRunning => Impact::Removed,
+            _ => Impact::Disabled,
+        };
+        Ok(Impairment { member, was_leader, impact, in_flight_ms })
+    }
+}
+
+/// Sends a transaction that is large in the log and leaves nothing in the tree.
+fn send_large_transaction(client: &Client) -> Pending<Committed> {
+    const PATH: &str = "/large-transaction";
+    let value = bytes::Bytes::from(vec![b'x'; VALUE_BYTES as usize]);
+    let created = client.transaction().create(PATH, value.clone());
+    (1..VALUES).fold(created, |transaction, _| transaction.set(PATH, value.clone())).delete(PATH).send()
+}
+
+impl Nemesis for Partial {
+    fn name(&self) -> &'static str {
+        match self.fault {
+            Fault::CutOff => "cut-off",
+            Fault::DropConnection => "drop-connection",
+            Fault::DropLargePackets => "drop-large-packets",
+            Fault::LowBandwidth => "low-bandwidth",
+            Fault::HungFsync => "hung-fsync",
+            Fault::PowerLoss => "power-loss",
+            Fault::RemoveRunning => "remove-running",
+        }
+    }
+
+    fn about(&self) -> &'static str {
+        match self.fault {
+            Fault::CutOff => "long: a member is cut off from its peers, and clients still reach it",
+            Fault::DropConnection => "long: one connection between members is silently dropped",
+            Fault::DropLargePackets => {
+                "long: packets above 1,400 bytes between a member and its peers are lost"
+            }
+            Fault::LowBandwidth => "long: a member has 10 Mbit/s, and a client sends a 4 MB transaction",
+            Fault::HungFsync => "long: every fsync of a member blocks",
+            Fault::PowerLoss => "long: a member dies without a TCP reset",
+            Fault::RemoveRunning => "long: a member is removed and keeps running; a new one joins afterwards",
+        }
+    }
+
+    fn needs(&self) -> Needs {
+        let faults = self.fault == Fault::HungFsync;
+        Needs { faults, network: !faults && self.fault != Fault::RemoveRunning, ..Needs::default() }
+    }
+
+    fn is_long(&self) -> bool {
+        true
+    }
+
+    fn impairment(&self) -> Option<Impairment> {
+        self.last.get()
+    }
+
+    fn inflict<'a>(
+        &'a self,
+        cluster: &'a mut Cluster,
+        random: &'a mut fastrand::Rng,
+    ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
+        async move {
+            let impairment = self.inject(cluster, random).await?;
+            self.last.set(Some(impairment));
+            Ok(vec![impairment.member])
+        }
+        .boxed_local()
+    }
+
+    fn settle<'a>(
+        &'a self,
+        cluster: &'a mut Cluster,
+        members: &'a [u64],
+    ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
+        async move {
+            for id in members {
+                match self.fault {
+                    Fault::PowerLoss => cluster.launch(*id)?,
+                    Fault::RemoveRunning => {
+                        cluster.retire(*id)?;
+                        cluster.join().await?;
+                    }
+                    _ => {}
+                }
+            }
+            cluster.wait_all_ready().await
+        }
+        .boxed_local()
+    }
+}

@@ -1,0 +1,95 @@
+//! Checks for false positives: a healthy cluster holds no election and disconnects no client.
+//!
+//! [`Monitor`] watches for both. [`run`] uses it on a cluster with high latency, and
+//! [`overload`](super::overload) under load.
+
+use std::time::Duration;
+
+use super::{Failure, Measured, ensure};
+use crate::cluster::{Cluster, Options, Weather, admin};
+use crate::history::{Operation, Recorder};
+use crate::observation::Observation;
+use crate::workloads::probes::{ProbeSet, Scope, Topology};
+
+/// The one-way delay between members.
+const LATENCY_MS: u64 = 100;
+/// The session timeout of the monitor's ZooKeeper clients. It is the SDK's default.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs a cluster with high latency and the timeouts documented for it.
+///
+/// # Errors
+/// [`Failure`] names the election or the disconnect.
+pub async fn run(time: Duration) -> Result<Measured, Failure> {
+    let options = Options { network: true, ..Options::members(3).zookeeper() };
+    let options =
+        options.flag("--heartbeat-ms", 200).flag("--election-min-ms", 600).flag("--election-max-ms", 1000);
+    let cluster = Cluster::start(options).await?;
+    let delayed = Weather { delay_ms: (LATENCY_MS, LATENCY_MS), ..Weather::default() };
+    for from in cluster.ids() {
+        for to in cluster.ids() {
+            cluster.network()?.set(from, to, delayed);
+        }
+    }
+    let monitor = Monitor::start(&cluster).await?;
+    tokio::time::sleep(time).await;
+    let summary = monitor.finish(&cluster).await?;
+    ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
+    Ok(Measured(vec![summary]))
+}
+
+/// Keeps gRPC sessions, streams and a ZooKeeper connection open on every member.
+pub(super) struct Monitor {
+    recorder: Recorder,
+    probes: ProbeSet,
+    terms: Vec<u64>,
+}
+
+impl Monitor {
+    /// Starts the clients. The cluster must serve the ZooKeeper protocol.
+    pub(super) async fn start(cluster: &Cluster) -> Result<Monitor, Failure> {
+        let (recorder, topology) = (Recorder::start(None)?, Topology::default());
+        topology.update(cluster);
+        let probes = ProbeSet::start(recorder.clone(), topology, Scope::Connections, SESSION_TIMEOUT).await?;
+        Ok(Monitor { recorder, probes, terms: terms(cluster).await? })
+    }
+
+    /// Fails if there was an election or a disconnect. Returns a summary otherwise.
+    pub(super) async fn finish(self, cluster: &Cluster) -> Result<String, Failure> {
+        self.probes.stop().await;
+        let (before, after) = (self.terms, terms(cluster).await?);
+        ensure(before == after, || format!("there was an election: terms {before:?} became {after:?}"))?;
+        let (mut streams, mut disconnects) = (0, Vec::new());
+        for entry in self.recorder.finish()?.entries {
+            let reason = match entry.operation {
+                Operation::Probe(Observation::Closed { reason: Some(reason) }) => reason,
+                Operation::Probe(Observation::Disconnected { member }) => {
+                    format!("session of member {member}")
+                }
+                Operation::Probe(Observation::Opened { .. }) => {
+                    streams += 1;
+                    continue;
+                }
+                _ => continue,
+            };
+            disconnects.push(format!("after {} ms, {reason}", entry.time_us / 1000));
+        }
+        ensure(disconnects.is_empty(), || {
+            format!(
+                "{} disconnects, first {:#?}",
+                disconnects.len(),
+                &disconnects[..disconnects.len().min(5)]
+            )
+        })?;
+        let writes = self.recorder.completed();
+        Ok(format!("no election (terms {after:?}) and no disconnect: {streams} streams, {writes} changes"))
+    }
+}
+
+async fn terms(cluster: &Cluster) -> Result<Vec<u64>, Failure> {
+    let mut terms = Vec::new();
+    for id in cluster.ids() {
+        terms.push(admin::status(&cluster.member(id).client).await.map_err(Failure::Broken)?.term);
+    }
+    Ok(terms)
+}

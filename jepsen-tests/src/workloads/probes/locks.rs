@@ -1,0 +1,175 @@
+//! Records the intervals in which clients believe that they hold a lock.
+//!
+//! Each member has one lock for each protocol. The holder is pinned to the member and never releases the lock.
+//! The contender uses the other members, and holds the lock briefly whenever it gets it. An interval covers only
+//! times at which the belief was confirmed, so a slow harness shortens it.
+
+use std::process::Stdio;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use quorate::recipes::Lock;
+use quorate::{Client, CreateMode, ErrorKind};
+use rustix::time::{ClockId, clock_gettime};
+use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::{Context, LOCKS, POLL, Probe, Target, cli};
+use crate::observation::Observation;
+use crate::zookeeper::Client as ZooKeeper;
+
+/// How long a contender holds the lock.
+const CONTENDER_HOLD_US: u64 = 200_000;
+/// How often an SDK client confirms its belief.
+const CONFIRM: Duration = Duration::from_millis(20);
+/// The resolution of /proc/uptime, which the CLI's command reads.
+const UPTIME_RESOLUTION_US: u64 = 10_000;
+/// Prints the uptime until its output is closed. It ignores SIGTERM, like a command with a slow shutdown.
+const COMMAND: &str = "trap '' TERM; while read -r now _ </proc/uptime && echo $now; do sleep 0.1; done";
+
+pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Target) {
+    for protocol in ["sdk", "cli", "zookeeper"] {
+        for is_holder in [true, false] {
+            let probe = Probe::new(context, target, &format!("{protocol} lock"));
+            probe.set_settled(!is_holder);
+            let client = LockClient { lock: format!("{LOCKS}/{protocol}-{}", target.id), probe, is_holder };
+            tasks.spawn_local(async move {
+                loop {
+                    // A failed attempt is retried with a new session; only beliefs matter here.
+                    let _: Option<()> = match protocol {
+                        "sdk" => client.sdk().await,
+                        "cli" => client.cli().await,
+                        _ => client.zookeeper().await,
+                    };
+                    sleep(POLL).await;
+                }
+            });
+        }
+    }
+}
+
+struct LockClient {
+    probe: Probe,
+    lock: String,
+    is_holder: bool,
+}
+
+/// An interval of belief. It is recorded when it is dropped.
+struct Belief<'a> {
+    client: &'a LockClient,
+    from_us: u64,
+    until_us: u64,
+}
+
+impl Belief<'_> {
+    /// Extends the interval. Returns whether the client wants to keep the lock.
+    fn extend(&mut self, until_us: u64) -> bool {
+        self.until_us = self.until_us.max(until_us);
+        self.client.is_holder || self.until_us - self.from_us < CONTENDER_HOLD_US
+    }
+}
+
+impl Drop for Belief<'_> {
+    fn drop(&mut self) {
+        let LockClient { probe, lock, is_holder } = self.client;
+        probe.record(Observation::Held {
+            lock: lock.clone(),
+            from_us: self.from_us,
+            until_us: self.until_us,
+        });
+        probe.set_settled(!is_holder);
+    }
+}
+
+impl LockClient {
+    fn believe(&self, from_us: u64) -> Belief<'_> {
+        self.probe.set_settled(true);
+        Belief { client: self, from_us, until_us: from_us }
+    }
+
+    fn targets(&self) -> Vec<Target> {
+        if self.is_holder { vec![self.probe.target.clone()] } else { self.probe.others() }
+    }
+
+    /// Believes from `acquire` until `lost` returns.
+    async fn sdk(&self) -> Option<()> {
+        let builder = Client::builder().endpoints(self.targets().into_iter().map(|target| target.client));
+        let client = builder.session_timeout(self.probe.context.session_timeout).connect().await.ok()?;
+        let guard = Lock::new(&client, &self.lock).acquire().await.ok()?;
+        let mut belief = self.believe(self.probe.now_us());
+        let mut lost = Box::pin(guard.lost());
+        loop {
+            let now_us = self.probe.now_us();
+            if (&mut lost).now_or_never().is_some() || !belief.extend(now_us) {
+                break;
+            }
+            sleep(CONFIRM).await;
+        }
+        drop((belief, lost));
+        client.close().await.ok()
+    }
+
+    /// Believes for as long as the command under `quorate lock` runs, by the command's own timestamps.
+    async fn cli(&self) -> Option<()> {
+        let session_timeout = format!("{}ms", self.probe.context.session_timeout.as_millis());
+        let mut command = cli(&self.targets());
+        command.args(["lock", &self.lock, "--session-timeout", &session_timeout, "--", "sh", "-c", COMMAND]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("the CLI starts");
+        let mut lines = BufReader::new(child.stdout.take()?).lines();
+        let boot = clock_gettime(ClockId::Boottime);
+        let history_start_us =
+            boot.tv_sec as u64 * 1_000_000 + boot.tv_nsec as u64 / 1000 - self.probe.now_us();
+        let mut belief = None;
+        while let Ok(Some(line)) = lines.next_line().await {
+            let uptime_us = (line.parse::<f64>().ok()? * 1e6) as u64;
+            let now_us = uptime_us.saturating_sub(history_start_us);
+            if !belief.get_or_insert_with(|| self.believe(now_us + UPTIME_RESOLUTION_US)).extend(now_us) {
+                break;
+            }
+        }
+        // The closed pipe ends the command, and the CLI then releases the lock.
+        drop((belief, lines));
+        child.wait().await.ok().map(drop)
+    }
+
+    /// Keeps reading and never pings. Believes until the connection closes, or until two thirds of the session
+    /// timeout pass without a response, as ZooKeeper's clients do.
+    async fn zookeeper(&self) -> Option<()> {
+        let session_timeout = self.probe.context.session_timeout;
+        let read_timeout = session_timeout * 2 / 3;
+        let endpoints: Vec<String> = self.targets().into_iter().map(|target| target.zookeeper).collect();
+        let client = ZooKeeper::connect(&endpoints, session_timeout, session_timeout).await.ok()?;
+        loop {
+            let is_free = match timeout(read_timeout, client.get(&self.lock)).await.ok()? {
+                Ok(_) => false,
+                Err(error) => (error.kind() == ErrorKind::NoNode).then_some(true)?,
+            };
+            if is_free {
+                let create = client.create(&self.lock, String::new(), CreateMode::Ephemeral);
+                timeout(read_timeout, create).await.ok()?.ok()?;
+                break;
+            }
+            sleep(POLL).await;
+        }
+        let mut responded_us = self.probe.now_us();
+        let mut belief = self.believe(responded_us);
+        loop {
+            let read = async {
+                sleep(POLL).await;
+                client.get(LOCKS).await
+            };
+            let Ok(response) = timeout(read_timeout, read).await else {
+                belief.extend(responded_us + read_timeout.as_micros() as u64);
+                return None;
+            };
+            response.ok()?;
+            responded_us = self.probe.now_us();
+            if !belief.extend(responded_us) {
+                drop(belief);
+                return timeout(read_timeout, client.close()).await.ok()?.ok();
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! SDK clients that write the numbered changes.
+//!
+//! One client is pinned to each member. Another starts there, knows all members, and also has a watch and a
+//! service follower, which the SDK must move along with the session. It returns to its member between faults.
+
+use std::net::Ipv4Addr;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate::registry::Instance;
+use quorate::{Client, Value, WatchEvent};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::streams::OpenStream;
+use super::{CHANGES, Context, POLL, Probe, SERVICE, Target};
+use crate::history::Operation;
+use crate::observation::Observation;
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(400);
+/// Each change also writes more than one packet to this znode, so that a wrong MTU affects it. Events do not carry
+/// values of that size.
+const PADDED: &str = "/probes";
+const PADDING: &[u8] = &[b' '; 2000];
+/// Precedes the number in a change's data.
+const MARKER: &str = "probe-change-";
+/// An instance's address is this plus the change's number.
+const ADDRESS_BASE: u32 = 10 << 24;
+
+pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Target) {
+    tasks.spawn_local(pinned(Probe::new(context, target, "pinned session")));
+    tasks.spawn_local(roaming(
+        ["session", "SDK watch", "service follower"].map(|kind| Probe::new(context, target, kind)),
+    ));
+}
+
+/// Returns an instance whose address encodes a change's number.
+pub(super) fn instance(id: &str, number: u64) -> Instance {
+    Instance::new(id, Ipv4Addr::from(ADDRESS_BASE + number as u32).to_string(), 80)
+}
+
+/// Returns the number of the change that set an instance's address.
+pub(super) fn number_in_address(address: &str) -> Option<u64> {
+    u32::from(address.parse::<Ipv4Addr>().ok()?).checked_sub(ADDRESS_BASE).map(u64::from)
+}
+
+/// Returns the highest change number in a znode's data or in a log entry.
+pub(super) fn number_in_data(data: &[u8]) -> Option<u64> {
+    let text = String::from_utf8_lossy(data);
+    text.split(MARKER).skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).max()
+}
+
+async fn pinned(probe: Probe) {
+    loop {
+        if let Ok(client) = Client::builder().endpoints([probe.target.client.clone()]).connect().await {
+            tokio::select! {
+                () = write(&probe, &client, true) => {}
+                () = record_disconnects(&probe, &client) => {}
+            }
+        }
+        probe.set_settled(false);
+        sleep(POLL).await;
+    }
+}
+
+async fn roaming([probe, watcher, follower]: [Probe; 3]) {
+    let is_away =
+        |client: &Client| !probe.context.topology.is_faulty.get() && client.member_id().0 != probe.target.id;
+    loop {
+        probe.set_settled(false);
+        let targets = [probe.target.clone()].into_iter().chain(probe.others());
+        let Ok(client) = Client::builder().endpoints(targets.map(|target| target.client)).connect().await
+        else {
+            sleep(POLL).await;
+            continue;
+        };
+        if !is_away(&client) {
+            let moved = async {
+                while !is_away(&client) {
+                    sleep(POLL / 2).await;
+                }
+            };
+            tokio::select! {
+                () = write(&probe, &client, false) => {}
+                () = record_disconnects(&probe, &client) => {}
+                _ = watch(&watcher, &client) => {}
+                _ = follow(&follower, &client) => {}
+                () = moved => {}
+            }
+        }
+        // The request is sent without being awaited.
+        drop(client.close());
+    }
+}
+
+async fn record_disconnects(probe: &Probe, client: &Client) {
+    let mut state = client.state();
+    state.mark_unchanged();
+    // Every change from the connected state, or back to it, is part of a disconnect.
+    while state.changed().await.is_ok() {
+        probe.record(Observation::Disconnected { member: probe.target.id });
+    }
+}
+
+/// A write in flight. Its outcome is unknown if it is dropped before it is acknowledged.
+struct InFlight<'a> {
+    probe: &'a Probe,
+    write: Operation,
+    is_acknowledged: bool,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        let (recorder, process) = (&self.probe.context.recorder, self.probe.process);
+        match self.is_acknowledged {
+            true => recorder.ok(process, self.write.clone(), None),
+            false => recorder.info(process, self.write.clone(), None),
+        }
+    }
+}
+
+/// Writes changes until the session ends.
+async fn write(probe: &Probe, client: &Client, is_pinned: bool) {
+    let context = &probe.context;
+    while !client.state().borrow().is_over() {
+        let number = context.last_change.get() + 1;
+        context.last_change.set(number);
+        let write = Operation::Probe(Observation::Write { member: probe.target.id, is_pinned, number });
+        context.recorder.invoke(probe.process, write.clone());
+        let mut in_flight = InFlight { probe, write, is_acknowledged: false };
+        let instance = instance(&format!("writer-{}", probe.process), number);
+        let data = format!("{MARKER}{number} ");
+        in_flight.is_acknowledged = client.registry().register_lasting(SERVICE, instance).await.is_ok()
+            && client.transaction().set(CHANGES, data).set(PADDED, PADDING).send().await.is_ok();
+        probe.set_settled(in_flight.is_acknowledged);
+        drop(in_flight);
+        sleep(WRITE_INTERVAL).await;
+    }
+}
+
+async fn watch(probe: &Probe, client: &Client) -> Option<()> {
+    let mut watch = client.watch(CHANGES).with_value().await.ok()?;
+    let mut stream = OpenStream::new(probe);
+    loop {
+        let data = match stream.check(watch.next().await.transpose())? {
+            WatchEvent::Node(quorate::NodeEvent { value: Some(Value::Kept(data)), .. }) => data,
+            _ => stream.check(client.get(CHANGES).await.map(Some))?.data,
+        };
+        stream.deliver(number_in_data(&data.unwrap_or_default()));
+    }
+}
+
+async fn follow(probe: &Probe, client: &Client) -> Option<()> {
+    let mut follower = client.registry().follow(SERVICE).await.ok()?;
+    let mut stream = OpenStream::new(probe);
+    let mut service = follower.current();
+    loop {
+        stream
+            .deliver(service.entries().iter().filter_map(|entry| number_in_address(&entry.instance.address)));
+        service = stream.check(follower.changed().await.map(Some))?;
+    }
+}
