@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use super::clock::Clock;
 use super::host::{Host, Setup, Shared};
 use super::life::Node;
+use super::linked_cluster;
 use super::network::{Network, Weather};
 use super::verdicts::Diary;
 use super::workload::{probe, read_through};
@@ -231,7 +232,7 @@ impl Chaos {
     }
 
     fn inflict(&mut self) {
-        match self.random.u32(..100) {
+        match self.random.u32(..110) {
             0..12 => {
                 let one = self.someone();
                 self.noted("crash");
@@ -272,6 +273,8 @@ impl Chaos {
                 self.hosts[one].clock.set_ahead(ahead);
             }
             92..96 => self.hold_answers_up(),
+            96..104 => self.drop_connection(),
+            104..106 => self.cut_off_linked_cluster(),
             _ => {
                 self.noted("heal");
                 self.network.heal();
@@ -504,6 +507,23 @@ impl Chaos {
         self.agenda.retain(|_, later| !matches!(later, Later::Heal));
         self.undisturbed = self.pause(6_000, 14_000);
         self.later(self.undisturbed, Later::Heal);
+    }
+
+    /// Silently drops one connection between two members. This is never healed: the members must notice it.
+    pub fn drop_connection(&mut self) {
+        if let Some(connection) = self.network.connections.drop_one(&mut self.random) {
+            self.noted("dropped connection");
+            self.network.trace.note(format_args!("dropped {connection}"));
+        }
+    }
+
+    fn cut_off_linked_cluster(&mut self) {
+        self.noted("linked cluster cut off");
+        for host in &self.hosts {
+            self.network.cut(linked_cluster::NODE, host.node);
+        }
+        let pause = self.pause(2000, 15_000);
+        self.later(pause, Later::Heal);
     }
 
     fn storm(&mut self) {

@@ -9,16 +9,21 @@ use quorate_server::config::{Config, Settings};
 use quorate_server::environment::Environment;
 use quorate_server::metrics::Metrics;
 use quorate_server::replica::founding::FoundingError;
+use quorate_server::replica::frames::calling::FrameTransport;
 use quorate_server::replica::peer_listener::PeerSwitch;
+use quorate_server::replica::peers::PeerTransport;
 use quorate_server::replica::storage::SegmentSizes;
 use quorate_server::server::{Ground, Rooms, ServerError, found, open_rooms};
+use quorate_server::tasks::TaskGuard;
 use tokio::sync::Notify;
 
 use super::clock::Clock;
 use super::disk::{Platter, Tripwire, data_dir};
 use super::invariants::Inspector;
 use super::life::{Life, Node};
+use super::linked_cluster::LinkedCluster;
 use super::network::{Network, Reachable};
+use super::socket::Sockets;
 use super::transport::{Transport, address};
 use super::verdicts::Verdicts;
 
@@ -148,10 +153,15 @@ impl Host {
         let wire = Arc::new(Tripwire::new(life.clone(), self.tripped.clone()));
         let rooms = Arc::new(Mutex::new(None));
         let is_released = self.crashes < self.upgraded_after;
-        let transport = Transport { network: self.shared.network.clone(), life: life.clone(), is_released };
+        let network = self.shared.network.clone();
+        let grpc = Arc::new(Transport { network: network.clone(), life: life.clone(), is_released });
+        let transport: Arc<dyn PeerTransport> = match is_released {
+            true => grpc,
+            false => Arc::new(FrameTransport::over(Arc::new(Sockets { network, life: life.clone() }), grpc)),
+        };
         let ground = Ground {
             environment: Environment::new(self.clock.clone()),
-            transport: Arc::new(transport),
+            transport,
             switch: PeerSwitch::default(),
             disk: self.platter.mount(&wire, self.segments, self.disk_slowest, self.random.fork()),
             observer: Some(self.shared.inspector.observer(life.clone())),
@@ -281,7 +291,7 @@ impl Boot {
             let founded = found(&config, &ground).await?;
             open_rooms(&config, &ground, founded, Metrics::new()).await
         };
-        let rooms = match opened.await {
+        let mut rooms = match opened.await {
             _ if !life.is_alive() => return,
             Ok(rooms) => rooms,
             Err(ServerError::Founding(FoundingError::DiskLost { .. })) if is_lost => {
@@ -300,6 +310,8 @@ impl Boot {
                 .verdicts
                 .violated("lost disk", format_args!("member {node} takes part although its disk was lost"));
         }
+        let linked = LinkedCluster { network: shared.network.clone(), member: node };
+        rooms.tasks.push(TaskGuard::spawn("links", rooms.coordinator.clone().run_links(linked)));
         let replica = rooms.replica.clone();
         shared.network.listen(Reachable {
             life: life.clone(),

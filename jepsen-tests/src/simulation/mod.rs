@@ -5,15 +5,15 @@
 //!   seed ─▶ setup, clients, faults, delays, hash maps, elections: everything that is chosen
 //!
 //!   clients ─ link ─▶ coordinator ─▶ replica ─▶ local_state ─▶ core      the server's own code
-//!                          ▲            │ transport  │ disk
+//!                          ▲            │ frames     │ disk
 //!                          └─ network ──┘            └ files and checkpoints that crash
 //!
 //!   inspector (every apply), clients (every answer) ─▶ invariants;  history ─▶ checkers;  trace ─▶ hash
 //! ```
 //!
 //! - [`runner`]: many seeds, each in a process of its own; [`one`]: one seed, in this process;
-//! - [`life`], [`host`], [`disk`], [`clock`]: machines; [`network`], [`transport`], [`link`]: connections;
-//! - [`client`], [`watcher`], [`workload`]: traffic; [`chaos`]: faults;
+//! - [`life`], [`host`], [`disk`], [`clock`]: machines; [`network`], [`socket`], [`transport`], [`link`]: connections;
+//! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
 //! - [`invariants`], [`verdicts`]: rules that must hold; [`trace`]: everything that happened, as one hash;
 //! - [`breaks`]: bugs on purpose, to check the simulation itself.
 //!
@@ -30,10 +30,12 @@ pub mod host;
 pub mod invariants;
 pub mod life;
 pub mod link;
+pub mod linked_cluster;
 pub mod main;
 pub mod network;
 pub mod one;
 pub mod runner;
+pub mod socket;
 pub mod trace;
 pub mod transport;
 pub mod verdicts;

@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 use super::life::{Life, Node};
+use super::socket::Connections;
 use super::trace::Trace;
 
 /// How long a connection waits for an answer from beyond a cut before it is given up: keep-alives
@@ -73,6 +74,8 @@ pub struct Network {
     wire: Life,
     /// What happens.
     pub trace: Trace,
+    /// The TCP connections between members.
+    pub connections: Connections,
 }
 
 struct Inner {
@@ -104,6 +107,7 @@ impl Network {
             cuts: watch::Sender::new(0),
             wire: Life::begin(0),
             trace,
+            connections: Connections::default(),
         }
     }
 

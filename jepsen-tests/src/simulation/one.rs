@@ -9,7 +9,7 @@ use quorate_server::replica::storage::SegmentSizes;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::chaos::{Chaos, Faults, Spare};
 use super::client::{Asker, Client};
@@ -17,6 +17,7 @@ use super::clock::Clock;
 use super::host::{Host, Setup, Shared};
 use super::invariants::Inspector;
 use super::life::Node;
+use super::linked_cluster::{create_link, current_version};
 use super::network::Network;
 use super::trace::Trace;
 use super::verdicts::{Diary, Verdicts};
@@ -104,7 +105,7 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
     let spare = Spare { setup: setup.clone(), shared: shared.clone(), started };
     let mut chaos = Chaos::new(hosts, spare, traffic.nodes.clone(), tripped, random.fork(), diary.clone());
     let story = async {
-        tell(&mut chaos, &mut traffic, &shared, faults_for).await;
+        tell(&mut chaos, &mut traffic, &shared, &setup, faults_for).await;
     };
     tokio::select! {
         biased;
@@ -229,7 +230,13 @@ impl Traffic {
 }
 
 /// The whole story: founded, worked on under faults, mended, judged.
-async fn tell(chaos: &mut Chaos, traffic: &mut Traffic, shared: &Shared, faults_for: Duration) {
+async fn tell(
+    chaos: &mut Chaos,
+    traffic: &mut Traffic,
+    shared: &Shared,
+    setup: &Setup,
+    faults_for: Duration,
+) {
     let verdicts = &shared.verdicts;
     chaos.start_all_soon(Duration::from_secs(3));
     let judge = traffic.judges.pop().expect("the last client judges");
@@ -247,12 +254,22 @@ async fn tell(chaos: &mut Chaos, traffic: &mut Traffic, shared: &Shared, faults_
     if !each_member_serves(chaos, verdicts).await {
         return;
     }
+    // Members of release 0.1.0 do not support links.
+    let importer = chaos.hosts[0].with_rooms(|rooms| rooms.coordinator.clone()).filter(|_| !setup.is_mixed);
+    let is_linked = importer.is_some();
+    if let Some(importer) = importer
+        && !within(chaos, create_link(importer)).await
+    {
+        verdicts.violated("imports", "the link cannot be created");
+        return;
+    }
     let mut working = JoinSet::new();
     for slot in traffic.slots.drain(..) {
         working.spawn(slot.run());
     }
     chaos.run(faults_for, true).await;
     chaos.mend();
+    let version_when_healed = current_version(&shared.network);
     traffic.stop.send_replace(true);
     let stuck = "an operation is not answered although nothing goes wrong any more";
     if !within(chaos, async { while working.join_next().await.is_some() {} }).await {
@@ -293,6 +310,17 @@ async fn tell(chaos: &mut Chaos, traffic: &mut Traffic, shared: &Shared, faults_
         }
         chaos.run(Duration::from_millis(100), false).await;
     }
+    let imported = async {
+        while shared.inspector.imports().service.min(shared.inspector.imports().value) < version_when_healed {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    if is_linked && !within(chaos, imported).await {
+        verdicts.violated("healing", "imports from the linked cluster do not resume");
+        return;
+    }
+    // During the faults the next leader change replaces a dropped connection. Now only a timeout can.
+    chaos.drop_connection();
     if !each_member_serves(chaos, verdicts).await {
         return;
     }

@@ -1,4 +1,5 @@
-//! Connections between members over the simulated network, with the production messages.
+//! A model of the gRPC peer transport, which is used with members of release 0.1.0. It carries the production messages.
+//! Other members use [`super::socket`].
 //!
 //! A call whose caller has given up still arrives and takes effect. A stream keeps its order, and ends for
 //! both sides when either crashes or drops it, or when the network breaks it.
@@ -57,7 +58,8 @@ pub fn address(node: Node) -> String {
     format!("{node}:7401")
 }
 
-fn node_at(address: &str) -> Node {
+/// Returns the node that listens at an address.
+pub fn node_at(address: &str) -> Node {
     address.split(':').next().and_then(|node| node.parse().ok()).unwrap_or(0)
 }
 

@@ -13,6 +13,7 @@ use super::ephemerals;
 use super::exactly_once::ExactlyOnce;
 use super::expiry::Expiry;
 use super::freshness::Freshness;
+use super::imports::Imports;
 use crate::simulation::life::Life;
 use crate::simulation::verdicts::Verdicts;
 
@@ -33,6 +34,7 @@ struct Rules {
     exactly_once: ExactlyOnce,
     expiry: Expiry,
     freshness: Freshness,
+    imports: Imports,
     applies: u64,
 }
 
@@ -70,6 +72,11 @@ impl Inspector {
     /// How many log entries were applied, all members and lives together.
     pub fn applies(&self) -> u64 {
         self.rules().applies
+    }
+
+    /// Returns the newest versions that any member has imported.
+    pub fn imports(&self) -> Imports {
+        self.rules().imports
     }
 
     /// A client was told that its heartbeat was heard.
@@ -141,6 +148,9 @@ impl ApplyObserver for Observer {
         }
         let mut rules = inspector.rules();
         rules.applies += 1;
+        if index > rules.agreement.highest() {
+            inspector.verdicts.check("imports", rules.imports.advance(Imports::of(state)));
+        }
         let (zxid, digest) = (state.zxid(), state.digest());
         inspector.trace.note(format_args!("{member} applied {index} zxid {zxid} {:016x}", digest.0 as u64));
         inspector.verdicts.check("agreement", rules.agreement.applied(member, index, zxid, digest));

@@ -5,6 +5,7 @@
 //! - [`expiry`]: no session ends before the deadline that its client was promised;
 //! - [`ephemerals`]: ephemeral nodes end with their session;
 //! - [`freshness`]: no answer is older than what was acknowledged before;
+//! - [`imports`]: an import from the linked cluster never replaces a newer one;
 //! - [`session_view`]: a client's view never goes back, and events come before the replies that show them.
 //!
 //! [`Inspector`] sees every apply of every member, and clients report their answers. Each rule is a plain
@@ -19,6 +20,7 @@ pub mod ephemerals;
 pub mod exactly_once;
 pub mod expiry;
 pub mod freshness;
+pub mod imports;
 pub mod inspector;
 pub mod session_view;
 

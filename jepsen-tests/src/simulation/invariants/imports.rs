@@ -1,0 +1,49 @@
+//! What is imported from the linked cluster never goes back to an older version, and never disappears.
+
+use bytes::Bytes;
+use quorate_core::registry::{Import, ServiceName, configuration};
+use quorate_core::reply::ReadResult;
+use quorate_core::request::ReadRequest;
+use quorate_core::state::{Caller, State};
+
+use crate::simulation::linked_cluster::{EXPORTED, LINK};
+
+/// The versions imported so far; 0 is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Imports {
+    /// The version of the service.
+    pub service: u64,
+    /// The version of the configuration value.
+    pub value: u64,
+}
+
+impl Imports {
+    /// Reads the versions from a state.
+    pub fn of(state: &State) -> Imports {
+        let service = || {
+            let path = EXPORTED.parse::<ServiceName>().ok()?.import_path(LINK);
+            Some(Import::decode(&data(state, path)?).ok()?.version)
+        };
+        let value = || str::from_utf8(&data(state, configuration::path(EXPORTED).ok()?)?).ok()?.parse().ok();
+        Imports { service: service().unwrap_or(0), value: value().unwrap_or(0) }
+    }
+
+    /// Records the versions after the next log entry.
+    ///
+    /// # Errors
+    /// One of them is older than before.
+    pub fn advance(&mut self, next: Imports) -> Result<(), String> {
+        let previous = std::mem::replace(self, next);
+        match next.service >= previous.service && next.value >= previous.value {
+            true => Ok(()),
+            false => Err(format!("went back from {previous:?} to {next:?}")),
+        }
+    }
+}
+
+fn data(state: &State, path: String) -> Option<Bytes> {
+    match state.read(&ReadRequest::Get { path, watch: None }, &Caller { identities: &[], session: None }) {
+        Ok(ReadResult::Data { data, .. }) => data,
+        _ => None,
+    }
+}

@@ -1,0 +1,102 @@
+//! A model of a linked cluster, from which the leader imports with the server's own link code.
+//!
+//! It exports one service and one configuration value. Both carry the number of the second in which they changed,
+//! so [`super::invariants::imports`] can see an old import replace a newer one.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use quorate_core::registry::Instance;
+use quorate_proto::v1;
+use quorate_server::coordinator::Coordinator;
+use quorate_server::coordinator::links::conversation::{End, LinkConnector, Responses};
+use quorate_server::coordinator::links::record::Link;
+use tokio::time::sleep;
+
+use super::life::Node;
+use super::network::Network;
+
+/// The name of the link.
+pub const LINK: &str = "west";
+/// The name of the exported service, and of the exported value.
+pub const EXPORTED: &str = "linked";
+/// The linked cluster's address on the network.
+pub const NODE: Node = 200;
+/// The period of its changes and of its responses.
+const PERIOD: Duration = Duration::from_secs(1);
+
+/// The linked cluster, as one member reaches it.
+#[derive(Clone, Debug)]
+pub struct LinkedCluster {
+    /// The network.
+    pub network: Network,
+    /// The importing member.
+    pub member: Node,
+}
+
+/// Returns the version that the linked cluster has now.
+pub fn current_version(network: &Network) -> u64 {
+    1 + network.trace.now_us() / PERIOD.as_micros() as u64
+}
+
+/// Creates the link through one member, retrying until that succeeds.
+pub async fn create_link(coordinator: Coordinator) {
+    let endpoints = vec![format!("{NODE}:7400")];
+    let link = Link { name: LINK.into(), own_name: "east".into(), endpoints, ..Link::default() };
+    while coordinator.create_link(link.clone(), true).await.is_err() {
+        sleep(PERIOD).await;
+    }
+}
+
+impl LinkConnector for LinkedCluster {
+    fn follow<'a>(
+        &'a self,
+        _: &'a str,
+        _: &'a Link,
+        _: v1::FollowRequest,
+    ) -> BoxFuture<'a, Result<Responses, End>> {
+        Box::pin(async move {
+            self.transmit(self.member, NODE).await?;
+            let responses =
+                futures_util::stream::unfold((self.clone(), true), |(cluster, is_first)| async move {
+                    if !is_first {
+                        sleep(PERIOD).await;
+                    }
+                    let response = response(current_version(&cluster.network), is_first);
+                    let arrived = cluster.transmit(NODE, cluster.member).await;
+                    Some((arrived.map(|()| response), (cluster, false)))
+                });
+            Ok(responses.boxed())
+        })
+    }
+}
+
+impl LinkedCluster {
+    async fn transmit(&self, from: Node, to: Node) -> Result<(), End> {
+        let arrived = self.network.arrive(from, to, self.network.arrival()).await;
+        arrived.map_err(|_| End::Silent("the connection broke".into()))
+    }
+}
+
+fn response(version: u64, is_first: bool) -> v1::FollowResponse {
+    let instance = Instance::new(format!("instance-{version}"), "10.0.0.1", 80);
+    let service = v1::ExportedService {
+        service: Some(v1::ServiceVersion { namespace: "default".into(), service: EXPORTED.into(), version }),
+        unchanged: false,
+        instances: vec![instance.into()],
+    };
+    let value = v1::ExportedValue {
+        value: Some(v1::ValueVersion { name: EXPORTED.into(), version }),
+        unchanged: false,
+        revisions: vec![v1::ValueRevision { revision: version as u32, data: version.to_string().into() }],
+    };
+    v1::FollowResponse {
+        cluster_id: format!("{NODE:032x}"),
+        services: vec![service],
+        // Values are written first, so with one in every response no import of the service would ever be queued.
+        values: (is_first || version.is_multiple_of(4)).then_some(value).into_iter().collect(),
+        complete: is_first,
+        ..v1::FollowResponse::default()
+    }
+}

@@ -1,0 +1,170 @@
+//! TCP connections between members over the simulated network. The server's own frame transport runs on them.
+//!
+//! Each direction delivers its bytes in order, in segments with their own delays. A connection ends when either side
+//! closes it or crashes, or when the network breaks it. A *dropped* connection delivers nothing any more, not even its
+//! end, as when a firewall loses its state.
+
+use std::fmt;
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+
+use futures_util::future::BoxFuture;
+use quorate_server::replica::frames::ByteStream;
+use quorate_server::replica::frames::answering::answer;
+use quorate_server::replica::frames::calling::Connector;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, join};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::life::{Life, Node};
+use super::network::{Network, Reachable};
+use super::transport::node_at;
+
+/// The largest segment. Larger frames arrive in parts.
+const SEGMENT_BYTES: usize = 8 << 10;
+/// The segments in flight in one direction. Beyond this the sender blocks.
+const WINDOW_SEGMENTS: usize = 64;
+/// An empty SETTINGS frame, which an HTTP/2 server sends first.
+const HTTP2_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+/// The opening of a connection for calls (docs/formats.md).
+const CALLS: &[u8] = b"quoratec";
+
+/// All open connections. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Connections(Arc<Mutex<Vec<Weak<Connection>>>>);
+
+#[derive(Debug)]
+struct Connection {
+    from: Node,
+    to: Node,
+    /// The first segment, which says what the connection carries.
+    opening: OnceLock<Vec<u8>>,
+    is_dropped: AtomicBool,
+}
+
+impl Connections {
+    /// Silently drops one connection for good, and describes it. It prefers the streams, which are few and long-lived.
+    pub fn drop_one(&self, random: &mut fastrand::Rng) -> Option<String> {
+        let streams_only = random.u32(..4) > 0;
+        let is_candidate = |connection: &Arc<Connection>| {
+            !connection.is_dropped.load(Ordering::Relaxed)
+                && connection.opening.get().is_some_and(|opening| !streams_only || opening != CALLS)
+        };
+        let candidates: Vec<_> = self.lock().iter().filter_map(Weak::upgrade).filter(is_candidate).collect();
+        let connection = random.choice(candidates)?;
+        connection.is_dropped.store(true, Ordering::Relaxed);
+        Some(format!("{}>{} {}", connection.from, connection.to, connection.opening.get()?.escape_ascii()))
+    }
+
+    fn open(&self, from: Node, to: Node) -> Arc<Connection> {
+        let connection =
+            Arc::new(Connection { from, to, opening: OnceLock::new(), is_dropped: false.into() });
+        let mut all = self.lock();
+        all.retain(|connection| connection.strong_count() > 0);
+        all.push(Arc::downgrade(&connection));
+        connection
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Weak<Connection>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Opens the connections of one process.
+#[derive(Clone)]
+pub struct Sockets {
+    /// The network.
+    pub network: Network,
+    /// The process.
+    pub life: Life,
+}
+
+impl fmt::Debug for Sockets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sockets").field("node", &self.life.node()).finish_non_exhaustive()
+    }
+}
+
+impl Connector for Sockets {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        let (Sockets { network, life }, to) = (self.clone(), node_at(address));
+        Box::pin(async move {
+            let (from, reset) = (life.node(), |_| io::ErrorKind::ConnectionReset);
+            network.arrive(from, to, network.arrival()).await.map_err(reset)?;
+            let target = network.find(to);
+            network.arrive(to, from, network.arrival()).await.map_err(reset)?;
+            let target = target.filter(|_| life.is_alive()).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let connection = network.connections.open(from, to);
+            let (near_writer, far_reader) = direction(&network, &connection, &life, to);
+            let (far_writer, near_reader) = direction(&network, &connection, &target.life, from);
+            target.life.clone().spawn(accept(target, join(far_reader, far_writer)));
+            Ok(Box::new(join(near_reader, near_writer)) as Box<dyn ByteStream>)
+        })
+    }
+}
+
+async fn accept(target: Reachable, mut socket: impl ByteStream) {
+    if target.is_released {
+        // Release 0.1.0 serves only gRPC, so the dialing side falls back to `super::transport`.
+        let _ = socket.write_all(&HTTP2_SETTINGS).await;
+    } else {
+        answer(socket, &target.peers).await;
+    }
+}
+
+/// Starts one direction of a connection, and returns the sender's and the receiver's end.
+fn direction(
+    network: &Network,
+    connection: &Arc<Connection>,
+    sender: &Life,
+    to: Node,
+) -> (DuplexStream, DuplexStream) {
+    let ((writer, outgoing), (incoming, reader)) = (duplex(SEGMENT_BYTES), duplex(SEGMENT_BYTES));
+    let (segments, in_flight) = mpsc::channel(WINDOW_SEGMENTS);
+    // A crash ends this task, which closes the connection after the segments that are in flight.
+    sender.spawn(send(network.clone(), sender.clone(), outgoing, segments));
+    network.carry(deliver(network.clone(), connection.clone(), (sender.node(), to), in_flight, incoming));
+    (writer, reader)
+}
+
+async fn send(
+    network: Network,
+    life: Life,
+    mut outgoing: DuplexStream,
+    segments: mpsc::Sender<(Instant, Vec<u8>)>,
+) {
+    let mut buffer = vec![0; SEGMENT_BYTES];
+    while let Ok(length @ 1..) = outgoing.read(&mut buffer).await {
+        if !life.is_alive() || segments.send((network.arrival(), buffer[..length].to_vec())).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn deliver(
+    network: Network,
+    connection: Arc<Connection>,
+    (from, to): (Node, Node),
+    mut in_flight: mpsc::Receiver<(Instant, Vec<u8>)>,
+    mut incoming: DuplexStream,
+) {
+    loop {
+        let segment = in_flight.recv().await;
+        let at = segment.as_ref().map_or_else(|| network.arrival(), |(at, _)| *at);
+        let arrived = network.arrive(from, to, at).await;
+        if connection.is_dropped.load(Ordering::Relaxed) {
+            while in_flight.recv().await.is_some() {}
+            // This returns when the receiver closes its end.
+            let _ = incoming.read_u8().await;
+            return;
+        }
+        let (Some((_, bytes)), Ok(())) = (segment, arrived) else { return };
+        network.trace.note(format_args!("{from}>{to} {} {:016x}", bytes.len(), xxh3_64(&bytes)));
+        connection.opening.get_or_init(|| bytes.clone());
+        if incoming.write_all(&bytes).await.is_err() {
+            return;
+        }
+    }
+}
