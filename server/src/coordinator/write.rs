@@ -28,7 +28,7 @@ use crate::traces::TARGET;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long after a leader change calls without a request id may still be answered.
 const CALL_GRACE: Duration = Duration::from_secs(2);
-/// Unapplied writes are proposed again when nothing has applied for this long.
+/// Unapplied writes are proposed again when nothing has applied or been in flight for this long.
 const SILENCE: Duration = Duration::from_secs(2);
 /// How often the above is looked at, until nothing has applied for that long.
 const RESEND_TICK: Duration = Duration::from_millis(100);
@@ -201,10 +201,11 @@ impl Coordinator {
                 self.shared.local.fail_connects_before(ticket);
                 calls_lost.push_back((now + CALL_GRACE, ticket));
             }
-            if now.duration_since(silent_since) > SILENCE {
+            if self.shared.replica.has_commands_in_flight() {
+                // They are not lost, only slow. Proposing them again would add copies to a link that is busy already.
                 silent_since = now;
-                // Commands in the queue are not lost, and proposing them again would only add copies.
-                resend |= self.shared.replica.proposal_queue_depth() == 0;
+            } else if now.duration_since(silent_since) > SILENCE {
+                (silent_since, resend) = (now, true);
             }
             while let Some((when, ticket)) = calls_lost.front().copied()
                 && now >= when

@@ -28,6 +28,16 @@ impl Lease {
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
+    /// Ends it now.
+    pub(super) fn revoke(&self) {
+        *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+
+    /// Returns whether it has been renewed and has not ended.
+    pub(super) fn is_valid(&self) -> bool {
+        self.end().is_some_and(|end| end > Instant::now())
+    }
+
     /// When it ends if nothing renews it; `None` if nothing ever did.
     pub(super) fn end(&self) -> Option<Instant> {
         let renewed = *self.renewed.lock().unwrap_or_else(PoisonError::into_inner);

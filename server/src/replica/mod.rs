@@ -192,6 +192,9 @@ pub(in crate::replica) struct Inner {
     timeouts: Timeouts,
     serving: ServingState,
     suspension: Arc<Suspension>,
+    /// Valid while an incomplete append keeps arriving. On a slow link it delays the heartbeats, but proves as well
+    /// as they do that the leader is alive. So this member neither campaigns nor grants pre-votes meanwhile.
+    append_arriving: lease::Lease,
     /// For how long the write to the log that is in progress has not completed.
     disk_stall: watch::Sender<Duration>,
 }
@@ -304,6 +307,7 @@ impl Replica {
             timeouts: Timeouts::new(wiring.lease),
             serving: ServingState::default(),
             suspension: wiring.suspension,
+            append_arriving: lease::Lease::new(Timeouts::new(wiring.lease).stall),
             disk_stall: watch::Sender::default(),
         });
         let tasks = vec![
@@ -407,6 +411,17 @@ impl Replica {
     /// no longer so when its turn comes. `Overloaded` if there is no room.
     pub fn try_propose_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
         self.inner.queue.try_push_as_leader(term, command)
+    }
+
+    /// Returns whether commands are still queued, being forwarded or being replicated, as far as this member can see.
+    pub fn has_commands_in_flight(&self) -> bool {
+        let inner = &self.inner;
+        let leader = inner.leadership.borrow().leader;
+        let last = inner.raft.metrics().borrow_watched().last_log_index;
+        inner.queue.depth() > 0
+            || last > Some(inner.local.progress_now().index)
+            || inner.append_arriving.is_valid()
+            || leader.is_some_and(|leader| inner.stream_progress(leader.0, StreamKind::Propose).in_flight > 0)
     }
 
     /// Groups waiting to be proposed.

@@ -51,9 +51,9 @@ pub(super) async fn run(inner: Arc<Inner>) {
             }
             inner.beat.next(pacemaker.heartbeat)
         } else {
-            let may_elect = leader.is_none() || left.is_zero();
+            let may_elect = leader.is_none() || left.is_zero() && !inner.append_arriving.is_valid();
             inner.raft.runtime_config().tick(may_elect);
-            sleep(if may_elect { pacemaker.lease.length() } else { left })
+            sleep(if may_elect || left.is_zero() { pacemaker.lease.length() } else { left })
         };
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },

@@ -58,10 +58,8 @@ impl PeerHandler for PeerService {
     }
 
     fn message_arriving(&self, kind: StreamKind) {
-        // On a slow link a large append delays the heartbeats, but proves just as well that the leader is alive.
         if kind == StreamKind::Append {
-            self.inner.succession.heard();
-            self.inner.pacemaker.accepted();
+            self.inner.append_arriving.renew();
         }
     }
 }
@@ -114,6 +112,9 @@ impl PeerService {
             }
             PeerRequest::Vote(request) => {
                 inner.raft.vote(request).await.map(PeerResponse::Vote).map_err(refused)
+            }
+            PeerRequest::PreVote(_) if inner.append_arriving.is_valid() => {
+                Err(refused("entries from the leader are arriving"))
             }
             PeerRequest::PreVote(request) => {
                 inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(refused)
@@ -204,6 +205,7 @@ impl PeerService {
                         service.inner.may_hear(envelope.from).await?;
                     }
                     end.from = Some(envelope.from);
+                    service.inner.append_arriving.revoke();
                     service.inner.succession.heard();
                     if requests.send(request).await.is_err() {
                         break;
@@ -335,6 +337,7 @@ struct StreamEnd {
 
 impl Drop for StreamEnd {
     fn drop(&mut self) {
+        self.inner.append_arriving.revoke();
         if let Some(from) = self.from {
             self.inner.succession.stream_ended(from);
         }

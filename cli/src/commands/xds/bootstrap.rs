@@ -127,7 +127,7 @@ fn envoy(members: &[String], node: &Node, listen: SocketAddr, tls: &TlsArguments
     let http2 = json!({
         "@type": format!("{TYPE}.extensions.upstreams.http.v3.HttpProtocolOptions"),
         "explicit_http_config": {"http2_protocol_options": {
-            "connection_keepalive": {"interval": "10s", "timeout": "5s"},
+            "connection_keepalive": {"interval": "1s", "timeout": "3s"},
         }},
     });
     let mut server = json!({
