@@ -48,6 +48,12 @@ impl Drop for Namespace {
 
 /// Whether namespaces and cards can be had here; if not, why.
 pub fn are_possible() -> Result<(), String> {
+    // Once per process: the probe's names would collide between threads.
+    static RESULT: std::sync::OnceLock<Result<(), String>> = std::sync::OnceLock::new();
+    RESULT.get_or_init(probe).clone()
+}
+
+fn probe() -> Result<(), String> {
     let probe = format!("{PREFIX}probe-{}", std::process::id());
     let namespace = Namespace::create(probe).map_err(|error| error.to_string())?;
     drop(namespace);
