@@ -188,6 +188,9 @@ fn dns_marks_stale_responses_and_fails_after_the_configured_age() -> Result<(), 
         cluster.kill(2)?;
         eventually("Stale Answer", async || query().await == Some((0, Some(3)))).await;
         eventually("SERVFAIL with Not Ready", async || query().await == Some((2, Some(14)))).await;
+        cluster.kill(1)?;
+        cluster.launch(1)?;
+        eventually("SERVFAIL after a restart", async || query().await == Some((2, Some(14)))).await;
         Ok(())
     })
 }

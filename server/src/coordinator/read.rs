@@ -91,6 +91,10 @@ impl Coordinator {
     /// Waits until this member may answer a read of this consistency.
     pub async fn wait_fresh(&self, consistency: Consistency) -> Result<(), Error> {
         match consistency {
+            // A new member's empty tree is no state that the cluster ever had.
+            Consistency::Session if self.shared.local.progress_now().index == 0 => {
+                self.ensure_serving().await
+            }
             Consistency::Session => Ok(()),
             Consistency::Linearizable if is_broken(Break::StaleReads) => Ok(()),
             Consistency::Linearizable => {

@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Inner;
 use super::peers::PeerRequest;
+use super::watchdog::PROGRESS_BYTES_MIN;
 
 /// A member whose log does not advance for this long counts as unreachable.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -105,12 +106,19 @@ impl Inner {
             let matched = self.matched();
             // Entries after `index` are no progress towards it.
             let position = |member: &u64| matched.get(member).copied().flatten().map(|at| at.min(index));
-            let positions: Vec<_> = members.iter().map(position).collect();
+            // A large append on a slow link is progress before it completes.
+            let received = |member: &u64| {
+                (position(member) != Some(index))
+                    .then(|| self.bytes_acknowledged(*member) / PROGRESS_BYTES_MIN)
+            };
+            let positions: Vec<_> =
+                members.iter().map(|member| (position(member), received(member))).collect();
             let replicating = members.iter().copied().filter(|member| position(member) == Some(index));
             let Err(error) = check(&replicating.collect()) else { return Ok(()) };
             if positions != progress {
                 (progress, deadline) = (positions, Instant::now() + PROGRESS_TIMEOUT);
             }
+            // Arriving bytes do not change the metrics, so the deadline is followed by one more check.
             if Instant::now() >= deadline
                 || matches!(timeout_at(deadline, metrics.changed()).await, Ok(Err(_)))
             {

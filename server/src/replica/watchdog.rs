@@ -34,7 +34,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// A follower that has not responded to a heartbeat for this long may be at fault itself.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Fewer bytes are no progress: they may be the empty appends that pass a link which drops large packets.
-const PROGRESS_BYTES_MIN: u64 = 4 << 10;
+pub(super) const PROGRESS_BYTES_MIN: u64 = 4 << 10;
 /// A follower probes its leader when forwarded writes have not been acknowledged for this long.
 const FORWARDING_STALL: Duration = Duration::from_secs(1);
 /// The payload of a probe: larger than a jumbo frame.
@@ -125,7 +125,8 @@ fn diagnose(
         Some(StaleReason::DiskStalled)
     } else if lacks_quorum(&|follower| follower.matched.duration < timeout) {
         Some(StaleReason::CannotReplicate)
-    } else if lacks_quorum(&|follower| follower.since_request < timeout) {
+    } else if lacks_quorum(&|follower| follower.since_request + POLL < timeout) {
+        // One poll earlier than the rest: the followers complete no rounds meanwhile, and must not become stale.
         Some(StaleReason::Unreachable)
     } else {
         None

@@ -90,11 +90,6 @@ impl Answers {
         Answers { coordinator, settings, environment }
     }
 
-    /// Whose directory is read.
-    pub fn coordinator(&self) -> &Coordinator {
-        &self.coordinator
-    }
-
     /// The answer to a message; `None` for what is no question. Without a length, the message says how long it may be.
     pub fn answer(&self, message: &[u8], from: IpAddr, bytes_max: Option<usize>) -> Option<Vec<u8>> {
         // Answers are never answered: two servers would go on for ever.
@@ -142,8 +137,9 @@ impl Answers {
             return reply.build_bytes_vec().ok();
         };
         if self.coordinator.serving() != Serving::Current {
-            let age = self.coordinator.data_age().unwrap_or(Duration::MAX);
-            if self.settings.max_stale.is_some_and(|max| age > max) {
+            let age = self.coordinator.data_age();
+            // A member that has not been current since it started may lack services that have long existed.
+            if age.is_none_or(|age| self.settings.max_stale.is_some_and(|max| age > max)) {
                 add_extended_error(&mut reply, NOT_READY, age);
                 *reply.rcode_mut() = RCODE::ServerFailure;
                 return reply.build_bytes_vec().ok();
@@ -307,9 +303,10 @@ impl Answers {
 }
 
 /// Adds an extended error that states the data's age, if the query used EDNS.
-fn add_extended_error(reply: &mut Packet<'_>, code: u16, age: Duration) {
+fn add_extended_error(reply: &mut Packet<'_>, code: u16, age: Option<Duration>) {
     if let Some(options) = reply.opt_mut() {
-        let text = format!("data is {} s old", age.as_secs());
+        let text =
+            age.map_or("data is of unknown age".into(), |age| format!("data is {} s old", age.as_secs()));
         let data = [&code.to_be_bytes(), text.as_bytes()].concat();
         options.opt_codes.push(OPTCode { code: EXTENDED_ERROR, data: data.into() });
     }

@@ -14,7 +14,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::request::Consistency;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
@@ -51,11 +50,6 @@ pub async fn listen(address: &str) -> io::Result<Sockets> {
 
 /// Serves until the future is dropped.
 pub async fn serve(Sockets { udp, tcp }: Sockets, answers: Answers) {
-    // Before this member has caught up, it would say of services that they have nobody.
-    while let Err(error) = answers.coordinator().wait_directory(Consistency::Linearizable).await {
-        tracing::debug!(%error, "DNS waits for the cluster");
-        sleep(AGAIN).await;
-    }
     let answers = Arc::new(answers);
     let _connections = TaskGuard::spawn("dns over tcp", accept(tcp, answers.clone()));
     let mut question = vec![0; QUESTION_MAX];
