@@ -1,1 +1,47 @@
-//! Long partial failures, checked while they last.
+//! Short forms of the long faults. Each hits the leader, then a follower, and is checked while it lasts.
+//!
+//! The bounds are generous: the cluster must react before the fault is healed, however long that takes here.
+
+use jepsen_tests::run::{LongFaults, Plan, RunError, run};
+use jepsen_tests::run_local;
+use jepsen_tests::workloads::Door;
+
+fn check(nemesis: &str) -> Result<(), RunError> {
+    let folder = tempfile::tempdir()?;
+    let plan = Plan {
+        workload: "probes".into(),
+        nemesis: vec![nemesis.into()],
+        members: 3,
+        time_ms: 0,
+        seed: 1,
+        workers: 1,
+        rate: 1,
+        door: Door::Grpc,
+        // The probes' sessions time out after 4 s.
+        long: LongFaults { fault_ms: 6_000, bound_ms: Some(30_000) },
+    };
+    let outcome = run_local(run(&plan, &folder.path().join("run")))?;
+    assert!(outcome.is_valid() && outcome.faults == 2, "{}: {outcome:#?}", plan.command());
+    Ok(())
+}
+
+#[test]
+fn a_member_cut_off_from_its_peers_stops_serving() -> Result<(), RunError> {
+    check("cut-off")
+}
+
+#[test]
+fn a_dropped_connection_is_replaced() -> Result<(), RunError> {
+    check("drop-connection")
+}
+
+#[test]
+fn a_member_with_a_hung_fsync_is_named_and_writes_resume() -> Result<(), RunError> {
+    check("hung-fsync")
+}
+
+#[test]
+#[ignore = "takes two minutes"]
+fn the_other_long_faults_meet_the_same_checks() -> Result<(), RunError> {
+    ["drop-large-packets", "low-bandwidth", "power-loss", "remove-running"].into_iter().try_for_each(check)
+}
