@@ -17,11 +17,13 @@ use scenario::script::Script;
 use scenario::world::{Restarts, World};
 
 /// Headings of docs/semantics.md that need more than the core, each with a test that shows it.
-const SHOWN_ELSEWHERE: [(&str, &str); 4] = [
+const SHOWN_ELSEWHERE: [(&str, &str); 6] = [
     ("Durability", "jepsen-tests/tests/clusters/failover.rs"),
     ("Consistency of reads", "jepsen-tests/tests/clusters/run.rs"),
     ("Unknown outcomes", "client/tests/sdk/session.rs"),
     ("Identities", "server/tests/members/zookeeper_door.rs"),
+    ("ZooKeeper clients notice before their session expires", "jepsen-tests/tests/clusters/stale_member.rs"),
+    ("Slow and broken links between members", "jepsen-tests/tests/clusters/stalled_links.rs"),
 ];
 
 /// The rules of docs/semantics.md: its third-level headings.

@@ -22,6 +22,11 @@ const UPLOAD_RATE_MIN: u64 = 64 << 10;
 /// A member's flow control window for one stream. No more than this is in flight without a response.
 const IN_FLIGHT_MAX: u64 = 1 << 20;
 
+/// From this many bytes in flight on, a write is an upload.
+const UPLOAD_BYTES_MIN: u64 = 64 << 10;
+/// So many reads after the start of an upload may be acknowledgements of earlier pings or settings.
+const EARLIER_READS_MAX: u64 = 3;
+
 /// The life cycle of a socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -43,6 +48,8 @@ pub(super) struct Traffic {
     received: AtomicU64,
     /// An estimate of the written bytes that are still in buffers on their way to the member.
     in_flight: AtomicU64,
+    /// The number of coming reads that prove nothing about the current upload.
+    earlier_reads: AtomicU64,
 }
 
 impl Traffic {
@@ -60,12 +67,20 @@ impl Traffic {
         if self.received.fetch_add(bytes as u64, Relaxed) == 0 {
             self.phase.send_replace(Phase::Open);
         }
+        if self.earlier_reads.fetch_update(Relaxed, Relaxed, |reads| reads.checked_sub(1)).is_ok() {
+            return;
+        }
         // During an upload the member sends a window update when half of the window has arrived.
         self.in_flight.store(self.in_flight.load(Relaxed) / 2, Relaxed);
     }
 
     fn record_write(&self, bytes: usize) {
-        self.in_flight.store((self.in_flight.load(Relaxed) + bytes as u64).min(IN_FLIGHT_MAX), Relaxed);
+        let before = self.in_flight.load(Relaxed);
+        let after = (before + bytes as u64).min(IN_FLIGHT_MAX);
+        self.in_flight.store(after, Relaxed);
+        if before < UPLOAD_BYTES_MIN && after >= UPLOAD_BYTES_MIN {
+            self.earlier_reads.store(EARLIER_READS_MAX, Relaxed);
+        }
     }
 }
 

@@ -121,8 +121,11 @@ pub async fn run() -> Result<Measured, Failure> {
         }
     });
     let ended = ended.await?;
-    ensure(ended.contains("snapshot"), || format!("no snapshot was installed; the stream ended: {ended}"))?;
+    // The member may find that it is stale before the snapshot has arrived.
+    ensure(ended.starts_with("Unavailable"), || format!("the stream's end is not retryable: {ended}"))?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
+    let log = std::fs::read_to_string(&cluster.member(LAGGARD).log)?;
+    ensure(log.contains("received a snapshot"), || format!("no snapshot was installed: {log}"))?;
     session.close().await?;
     others.close().await?;
 

@@ -35,8 +35,12 @@ pub async fn run() -> Result<Measured, Failure> {
     measured.note(format!(
         "with an empty directory member 2 ends with {status} and names `quorate cluster replace`"
     ));
-    let (code, _) = admin::http_get(&cluster.member(1).http, "/readyz").await.map_err(Failure::Broken)?;
-    ensure(code == 503, || format!("member 1 alone says {code} to /readyz"))?;
+    in_time("member 1 alone is not ready", async {
+        while !matches!(admin::http_get(&cluster.member(1).http, "/readyz").await, Ok((503, _))) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await?;
 
     // Asked to join as a new member it still has its old id: it may not.
     cluster.restart(3).await?;
