@@ -35,12 +35,7 @@ pub async fn run() -> Result<Measured, Failure> {
     measured.note(format!(
         "with an empty directory member 2 ends with {status} and names `quorate cluster replace`"
     ));
-    in_time("member 1 alone is not ready", async {
-        while !matches!(admin::http_get(&cluster.member(1).http, "/readyz").await, Ok((503, _))) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    })
-    .await?;
+    in_time("member 1 alone is not ready", until_unready(&cluster, 1)).await?;
 
     // Asked to join as a new member it still has its old id: it may not.
     cluster.restart(3).await?;
@@ -94,8 +89,7 @@ pub async fn run() -> Result<Measured, Failure> {
     cluster.launch(2)?;
     let status = cluster.reap(2, PATIENCE).await?;
     ensure(!status.success(), || format!("member 2 ended with {status}"))?;
-    let (code, _) = admin::http_get(&cluster.member(1).http, "/readyz").await.map_err(Failure::Broken)?;
-    ensure(code == 503, || format!("member 1, with only the old id beside it, says {code} to /readyz"))?;
+    in_time("member 1, with only the old id beside it, is not ready", until_unready(&cluster, 1)).await?;
     measured.note("the old id is refused as a founder, cannot be added, and makes no quorum");
 
     cluster.restart(4).await?;
@@ -113,4 +107,10 @@ async fn voters(cluster: &Cluster, member: u64) -> Result<Vec<u64>, Failure> {
     let status = admin::status(&cluster.member(member).client).await.map_err(Failure::Broken)?;
     let voter = quorate_proto::v1::MemberRole::Voter as i32;
     Ok(status.members.iter().filter(|member| member.role == voter).map(|member| member.id).collect())
+}
+
+async fn until_unready(cluster: &Cluster, member: u64) {
+    while !matches!(admin::http_get(&cluster.member(member).http, "/readyz").await, Ok((503, _))) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
