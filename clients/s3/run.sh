@@ -45,11 +45,23 @@ quorate backup restore --from "$place" --at "$zxid" --subtree /kept
 [[ $(quorate get /kept) == two ]]
 
 # A bucket that is away for a while costs no entry: what was not stored is stored later.
+wait_for() {
+  local what=$1
+  shift
+  for _ in $(seq 900); do
+    if "$@"; then return; fi
+    sleep 0.1
+  done
+  echo "timed out waiting for $what"
+  cat "$work/run.log" "$work/relay.log"
+  exit 1
+}
+accepts() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 relay() {
   python3 "$root/clients/s3/relay.py" "$((port + 1000))" "$port" 2>>"$work/relay.log" &
   way=$!
   processes+=("$way")
-  until (: <"/dev/tcp/127.0.0.1/$((port + 1000))") 2>/dev/null; do sleep 0.1; done
+  wait_for "the relay" accepts "$((port + 1000))"
 }
 stored() {
   for _ in $(seq 100); do
@@ -68,7 +80,7 @@ quorate create /before
 stored /before
 kill "$way"
 quorate create /meanwhile
-until grep --quiet "trying again" "$work/run.log"; do sleep 0.1; done
+wait_for "the backup to report the outage" grep --quiet "reconnecting" "$work/run.log"
 relay
 quorate create /afterwards
 stored /afterwards
