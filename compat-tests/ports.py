@@ -22,7 +22,7 @@ def is_free(port: int) -> bool:
 
 def free_port(offsets: Sequence[int] = (0,)) -> int:
     """A number from which each of these offsets leads to a free port. None is given twice."""
-    # Above the port that clients/dns/run.sh names, and below that of clients/tls/run.sh.
+    # Above the port that compat-tests/dns/run.sh names, and below that of compat-tests/tls/run.sh.
     for base in random.sample(range(16000, 31000), 1000):
         ports = [base + offset for offset in offsets]
         if all(map(is_free, ports)):

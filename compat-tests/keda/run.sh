@@ -4,7 +4,7 @@
 # target/debug/quorated; `quorate` stands beside it.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-# shellcheck source=clients/generated.sh
+# shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 start_cluster
 "$python" -m grpc_tools.protoc -I "$root/proto/foreign/keda" --python_out="$work/stubs" --grpc_python_out="$work/stubs" \

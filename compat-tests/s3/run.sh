@@ -21,7 +21,7 @@ if [[ -z ${QUORATE:-} ]]; then
   QUORATE=$target/debug/quorate
 fi
 python3 -m venv "$work/venv"
-"$work/venv/bin/pip" install --quiet --disable-pip-version-check -r "$root/clients/s3/requirements.txt"
+"$work/venv/bin/pip" install --quiet --disable-pip-version-check -r "$root/compat-tests/s3/requirements.txt"
 read -r port base < <(python3 -c 'import random; print(random.randrange(10000, 11000), random.randrange(12000, 30000, 10))')
 "$work/venv/bin/moto_server" --host 127.0.0.1 --port "$port" >"$work/moto.log" 2>&1 &
 processes+=($!)
@@ -58,7 +58,7 @@ wait_for() {
 }
 accepts() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 relay() {
-  python3 "$root/clients/s3/relay.py" "$((port + 1000))" "$port" 2>>"$work/relay.log" &
+  python3 "$root/compat-tests/s3/relay.py" "$((port + 1000))" "$port" 2>>"$work/relay.log" &
   way=$!
   processes+=("$way")
   wait_for "the relay" accepts "$((port + 1000))"

@@ -5,7 +5,7 @@
 # QUORATED names a server to test instead of target/debug/quorated.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-# shellcheck source=clients/generated.sh
+# shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 start_cluster
 

@@ -8,7 +8,7 @@
 # CALLS=number      how many calls of each client go along with the changes; CHANGES and KEYS: how many of those
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-# shellcheck source=clients/generated.sh
+# shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 if [ -z "${ENVOY+given}" ]; then
   # One platform's, by its hash.

@@ -7,7 +7,7 @@
 # ENVOY=path        use this Envoy; empty: ask gRPC only
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
-# shellcheck source=clients/generated.sh
+# shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 if [ -z "${ENVOY+given}" ]; then
   # Beside the others: its package has the name of xDS's messages. One platform's, by its hash.

@@ -7,7 +7,7 @@ here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 if [ -z "${QUORATED:-}" ]; then
   (cd "$here/../.." && cargo build --locked -p quorate-server --features quorate-server/otlp)
 fi
-# shellcheck source=clients/generated.sh
+# shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 prepare_stubs
 PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATED="$quorated" WORK="$work" \

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs kazoo's own test suite against Quorate. The tests start and stop clusters of three members. Arguments
-# go to pytest: `clients/kazoo/run.sh -k TestClient`. Without any: everything, the eventlet and gevent
+# go to pytest: `compat-tests/kazoo/run.sh -k TestClient`. Without any: everything, the eventlet and gevent
 # handlers included. QUORATED names a program to test instead of a release build made here. With KAZOO_TLS=1 all clients use
 # TLS.
 set -euo pipefail

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the Go clients' own test suites against Quorate. The tests start, kill and restart members. Debian's
 # golang-github-samuel-go-zookeeper-dev is fetched with apt-get; GO_ZOOKEEPER names a checkout of its
-# successor, go-zookeeper/zk, to be run as well. Arguments go to `go test`: `clients/go/run.sh -run Lock`.
+# successor, go-zookeeper/zk, to be run as well. Arguments go to `go test`: `compat-tests/go/run.sh -run Lock`.
 # QUORATED names a program to test instead of a debug build made here. Needs golang-go.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)

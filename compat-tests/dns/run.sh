@@ -12,7 +12,7 @@ for program in dig:bind9-dnsutils unbound:unbound dnsmasq:dnsmasq-base nginx:ngi
     RUNLEVEL=1 apt-get install --yes --quiet --no-install-recommends "${program#*:}"
   fi
 done
-# shellcheck source=clients/generated.sh
+# shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
 further=(--dns-port 15353)
 start_cluster

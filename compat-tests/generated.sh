@@ -54,7 +54,7 @@ prepare_stubs() {
 start_cluster() {
   prepare_stubs
 
-  port="$(PYTHONPATH="$root/clients" "$python" -B -c 'import ports; print(ports.dev_port(3))')"
+  port="$(PYTHONPATH="$root/compat-tests" "$python" -B -c 'import ports; print(ports.dev_port(3))')"
   "$quorated" dev --members 3 --port "$port" --data-dir "$work/data" "${further[@]}" >"$work/server.log" 2>&1 &
   server=$!
   for _ in $(seq 600); do
