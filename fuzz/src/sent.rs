@@ -1,20 +1,21 @@
 //! What clients, other members and linked clusters send.
 
 use bytes::Bytes;
+use quorate_consensus::handshake;
+use quorate_consensus::messages::{self, Envelope, PeerRequest};
+use quorate_coordination::links::record::Link;
 use quorate_core::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::id::SessionId;
 use quorate_core::registry::{Import, Imported, Instance, Policy};
 use quorate_core::tenants::Limits;
 use quorate_core::{roles, rules};
+use quorate_frontends::dns::names;
+use quorate_frontends::hosts::Hosts;
+use quorate_frontends::zookeeper::{reconfig, requests};
+use quorate_frontends::{linkerd, xds};
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{ConnectRequest, opcode};
-use quorate_server::coordinator::links::record::Link;
-use quorate_server::frontends::dns::names;
-use quorate_server::frontends::hosts::Hosts;
-use quorate_server::frontends::zookeeper::{reconfig, requests};
-use quorate_server::frontends::{linkerd, xds};
-use quorate_server::replica::peers::{self, Envelope, PeerRequest};
-use quorate_server::replica::{frames, greeting};
+use quorate_transport::frames;
 
 /// A frame of a ZooKeeper client: the operation, then its record.
 pub fn zookeeper(data: &[u8]) {
@@ -63,9 +64,9 @@ pub fn nodes(data: &[u8]) {
     if let Ok(link) = serde_json::from_slice(data) {
         let _ = Link { name: "west".into(), ..link }.complete();
     }
-    let _ = greeting::read(data);
+    let _ = handshake::read(data);
     for message in frames::messages_in(data) {
-        let _ = peers::decode::<PeerRequest>(&message);
+        let _ = messages::decode::<PeerRequest>(&message);
     }
     if let Ok(text) = std::str::from_utf8(data) {
         names_in_requests(text);
@@ -111,7 +112,7 @@ pub fn nodes_and_names() -> Vec<Vec<u8>> {
 
 /// A member asks how another one is.
 fn question() -> Vec<u8> {
-    let message = peers::encode(&Envelope { cluster: 1, from: 1, to: 2 }, &PeerRequest::Status);
+    let message = messages::encode(&Envelope { cluster: 1, from: 1, to: 2 }, &PeerRequest::Status);
     let length = u32::try_from(1 + message.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes()[..], &[0], &message].concat()
 }

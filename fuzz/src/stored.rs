@@ -9,9 +9,9 @@ use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::record_file::{self, ChunkWriter, PieceReader};
 use quorate_core::state::{State, StateLoader};
-use quorate_server::replica::checkpoint::{CheckpointMeta, Manifest};
-use quorate_server::replica::log_store::format;
-use quorate_server::replica::{birth_file, starts_file};
+use quorate_storage::checkpoint::{CheckpointMeta, Manifest};
+use quorate_storage::log_store::format;
+use quorate_storage::{boot_counter_file, bootstrap_file};
 
 const FOUNDING: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
 const STARTS: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
@@ -77,8 +77,8 @@ pub fn state(data: &[u8]) {
     let _ = Manifest::decode(Path::new("MANIFEST"), &with_checksum(data));
     if let Ok(text) = std::str::from_utf8(data) {
         let text = with_checksum_line(text);
-        let _ = birth_file::parse(&text);
-        let _ = starts_file::parse(&text);
+        let _ = bootstrap_file::parse(&text);
+        let _ = boot_counter_file::parse(&text);
     }
 }
 
@@ -172,7 +172,7 @@ mod tests {
         assert!(load(&records()).is_some());
         assert!(is_backup(&entries()));
         assert!(is_meta(&META));
-        assert!(birth_file::parse(&with_checksum_line(FOUNDING)).is_ok());
-        assert!(starts_file::parse(&with_checksum_line(STARTS)).is_some());
+        assert!(bootstrap_file::parse(&with_checksum_line(FOUNDING)).is_ok());
+        assert!(boot_counter_file::parse(&with_checksum_line(STARTS)).is_some());
     }
 }

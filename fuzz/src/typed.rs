@@ -1,9 +1,9 @@
 //! What people write: transactions, settings, and values on the command line.
 
 use quorate_cli::parsers;
-use quorate_server::check_targets::CheckTargets;
-use quorate_server::security::members::MemberNames;
+use quorate_coordination::check_targets::CheckTargets;
 use quorate_server::zoo_cfg;
+use quorate_transport::security::member_names::MemberNames;
 
 const TRANSACTIONS: [&str; 2] = [
     "# a\ncreate /a 'b c'\nset /a \"x\\n\"\nguard absent /b\nguard lock /l 7\ndelete /a\n",

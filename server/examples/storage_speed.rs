@@ -22,15 +22,13 @@ use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::record::RecordWrite;
 use quorate_core::state::State;
 use quorate_core::znode::CreateMode;
-use quorate_server::replica::checkpoint::{
+use quorate_storage::checkpoint::{
     CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource, SledCheckpoints, WorkMode, load_state,
 };
-use quorate_server::replica::files::DiskFiles;
-use quorate_server::replica::log_store::{Begin, LogOptions, LogStore};
-use quorate_server::replica::snapshot_store::SnapshotStore;
-use quorate_server::replica::types::{
-    Entry, EntryPayload, LeaderId, LogId, Payload, StoredMembership, TypeConfig,
-};
+use quorate_storage::files::DiskFiles;
+use quorate_storage::log_store::{Begin, LogOptions, LogStore};
+use quorate_storage::snapshot_store::SnapshotStore;
+use quorate_storage::types::{Entry, EntryPayload, LeaderId, LogId, Payload, StoredMembership, TypeConfig};
 
 #[global_allocator]
 static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;

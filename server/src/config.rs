@@ -13,21 +13,23 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use clap::Args;
+use quorate_consensus::config::{Checkpoints, ReplicaConfig, Timing};
+use quorate_coordination::auth::SecretDigest;
 use quorate_core::id::MemberId;
 use quorate_core::roles;
 use quorate_core::text::decode;
 use serde::Deserialize;
 
-use crate::check_targets::CheckTargets;
-use crate::coordinator::auth::Authenticator;
-use crate::frontends::dns::answers::DnsSettings;
-use crate::frontends::hosts::Hosts;
-use crate::limits::Limits;
-use crate::replica::acquaintances::PresentAddress;
-use crate::replica::types::MemberAddress;
-use crate::security::files::TlsFiles;
-use crate::security::members::MemberNames;
-use crate::security::{AdminAccess, ClientAuth, TlsMode};
+use quorate_consensus::peer_table::PresentAddress;
+use quorate_coordination::auth::Authenticator;
+use quorate_coordination::check_targets::CheckTargets;
+use quorate_coordination::limits::Limits;
+use quorate_frontends::dns::answers::DnsSettings;
+use quorate_frontends::hosts::Hosts;
+use quorate_storage::types::MemberAddress;
+use quorate_transport::security::files::TlsFiles;
+use quorate_transport::security::member_names::MemberNames;
+use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 
 /// A configuration that cannot be used; says which key and what to do.
 #[derive(Debug, thiserror::Error)]
@@ -239,16 +241,8 @@ pub struct Console {
 /// A member's configuration, complete and checked.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member.
-    pub member: MemberId,
-    /// Where it keeps its data.
-    pub data_dir: PathBuf,
-    /// The founders, this member among them; empty for a member that joins.
-    pub founders: BTreeMap<u64, MemberAddress>,
-    /// Whether an empty data directory is a new member's, not a founder's.
-    pub join: bool,
-    /// The cluster's name.
-    pub cluster_name: String,
+    /// Identity, initial membership and timing.
+    pub replica: ReplicaConfig,
     /// Where clients connect.
     pub client_listen: String,
     /// Where members connect.
@@ -271,16 +265,8 @@ pub struct Config {
     pub zookeeper_connections: usize,
     /// Whether they may change the members.
     pub zookeeper_reconfig: bool,
-    /// The addresses at which others reach this member.
-    pub advertise: MemberAddress,
-    /// Where this member is reached, as far as the settings say.
-    pub present: PresentAddress,
-    /// Raft's timing.
-    pub timing: Timing,
     /// Admission limits.
     pub limits: Limits,
-    /// When checkpoints are written.
-    pub checkpoints: Checkpoints,
     /// Free bytes of disk to keep.
     pub disk_reserve_bytes: u64,
     /// Who is the superuser.
@@ -306,52 +292,6 @@ pub struct Tls {
     pub http: TlsMode,
     /// Whose certificates are members'.
     pub member_names: MemberNames,
-}
-
-/// A credential's digest: shows nothing when printed.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SecretDigest(pub String);
-
-impl std::fmt::Debug for SecretDigest {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SecretDigest(…)")
-    }
-}
-
-/// Raft's timing. docs/decisions/0003-timeouts.md explains the defaults.
-#[derive(Clone, Copy, Debug)]
-pub struct Timing {
-    /// Between a leader's heartbeats.
-    pub heartbeat: Duration,
-    /// The shortest random time that a follower waits before an election, after the lease.
-    pub election_min: Duration,
-    /// The longest, and also the lease: the time for which followers respect a silent leader.
-    pub election_max: Duration,
-}
-
-impl Default for Timing {
-    fn default() -> Timing {
-        Timing {
-            heartbeat: Duration::from_millis(50),
-            election_min: Duration::from_millis(150),
-            election_max: Duration::from_millis(250),
-        }
-    }
-}
-
-/// When checkpoints are written.
-#[derive(Clone, Copy, Debug)]
-pub struct Checkpoints {
-    /// After this many bytes of log.
-    pub log_bytes: u64,
-    /// After this long, if anything changed.
-    pub interval: Duration,
-}
-
-impl Default for Checkpoints {
-    fn default() -> Checkpoints {
-        Checkpoints { log_bytes: 64 << 20, interval: Duration::from_secs(60) }
-    }
 }
 
 impl Settings {
@@ -540,10 +480,10 @@ impl Settings {
             (own.peer, own.client) = (reachable(&own.peer), reachable(&own.client));
         }
         if let Some(named) = founders.get(&member.0) {
-            present.complete(&named.peer, &named.client);
+            complete(&mut present, &named.peer, &named.client);
         }
         present.is_guess = present.peer.is_empty();
-        present.complete(&peer_listen, &client_listen);
+        complete(&mut present, &peer_listen, &client_listen);
         if founders.is_empty() && !join {
             founders.insert(member.0, advertise.clone());
         }
@@ -602,11 +542,17 @@ impl Settings {
             interval: self.checkpoint_seconds.map_or(Checkpoints::default().interval, Duration::from_secs),
         };
         Ok(Config {
-            member,
-            data_dir,
-            founders,
-            join,
-            cluster_name,
+            replica: ReplicaConfig {
+                member,
+                data_dir,
+                founders,
+                join,
+                cluster_name,
+                advertise,
+                present,
+                timing,
+                checkpoints,
+            },
             client_listen,
             peer_listen,
             http_hosts: match &self.http_hosts {
@@ -627,11 +573,7 @@ impl Settings {
             tls,
             zookeeper_connections: self.zookeeper_connections.unwrap_or(60),
             zookeeper_reconfig: self.zookeeper_reconfig.unwrap_or(false),
-            advertise,
-            present,
-            timing,
             limits,
-            checkpoints,
             disk_reserve_bytes: self.disk_reserve_mb.unwrap_or(256) << 20,
             authenticator: Authenticator::new(self.super_digest.map(SecretDigest), supers),
             admin_access: self.admin_access.unwrap_or_default(),
@@ -709,13 +651,11 @@ fn invalid(key: &'static str, reason: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { key, reason: reason.into() }
 }
 
-impl PresentAddress {
-    /// Fills in what is missing. An address that means "all interfaces" is nobody's.
-    fn complete(&mut self, peer: &str, client: &str) {
-        for (present, address) in [(&mut self.peer, peer), (&mut self.client, client)] {
-            if present.is_empty() && !is_everywhere(address) {
-                *present = address.to_owned();
-            }
+/// Fills in what is missing. An address that means "all interfaces" is nobody's.
+fn complete(addresses: &mut PresentAddress, peer: &str, client: &str) {
+    for (present, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
+        if present.is_empty() && !is_everywhere(address) {
+            *present = address.to_owned();
         }
     }
 }
@@ -747,7 +687,7 @@ mod tests {
         let config = settings.into_config().expect("and is complete");
         assert_eq!(config.client_listen, "127.0.0.1:7400");
         assert_eq!(config.limits, Limits { needs_roles: true, ..Limits::default() });
-        assert_eq!(config.timing.election_max, Timing::default().election_max);
+        assert_eq!(config.replica.timing.election_max, Timing::default().election_max);
     }
 
     #[test]
@@ -792,10 +732,12 @@ mod tests {
             ..Settings::default()
         };
         let config = settings.into_config().expect("complete");
-        let own = &config.founders[&1];
+        let own = &config.replica.founders[&1];
         assert!(own.peer.ends_with(":7401") && !is_everywhere(&own.peer), "{own}");
         assert!(own.client.ends_with(":7400") && !is_everywhere(&own.client), "{own}");
-        assert!(!is_everywhere(&config.advertise.peer) && !is_everywhere(&config.present.peer));
+        assert!(
+            !is_everywhere(&config.replica.advertise.peer) && !is_everywhere(&config.replica.present.peer)
+        );
     }
 
     #[test]

@@ -10,13 +10,13 @@ use futures_util::future::try_join_all;
 use tokio::sync::{oneshot, watch};
 
 use crate::config::Settings;
-use crate::environment::Environment;
-use crate::logging;
-use crate::replica;
-use crate::say::say;
-use crate::security::development::Development;
-use crate::security::{AdminAccess, TlsMode};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::logging;
+
 use crate::server::{self, ServerError};
+use crate::stdout::say;
+use quorate_transport::security::development::Development;
+use quorate_transport::security::{AdminAccess, TlsMode};
 
 /// The name of such a cluster.
 const CLUSTER: &str = "dev";
@@ -55,7 +55,7 @@ pub struct Ports {
 /// Runs `members` members until SIGINT or SIGTERM, with TLS on all ports if asked.
 pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) -> Result<(), ServerError> {
     let Ports { base, zookeeper_base, dns_base } = ports_of;
-    logging::install(false, &format!("warn,{}", replica::LOG_FILTER));
+    logging::install(false, &format!("warn,{}", quorate_consensus::LOG_FILTER));
     let scratch = match &data_dir {
         Some(_) => None,
         None => Some(Scratch::new().map_err(ServerError::Scratch)?),

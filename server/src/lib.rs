@@ -12,30 +12,8 @@
 pub mod dev;
 pub mod server;
 
-pub mod frontends;
-
-pub mod coordinator;
-
-pub mod replica;
-
-pub mod local_state;
-
-pub mod sessions;
-
-pub mod audit;
-pub mod beat;
-pub mod check_targets;
 pub mod config;
-pub mod environment;
-pub mod limits;
-pub mod logging;
-pub mod memory;
-pub mod metrics;
 pub mod recovery;
-pub mod say;
-pub mod security;
-pub mod state_log;
-pub mod supervisor;
-pub mod tasks;
-pub mod traces;
+pub mod stdout;
+pub mod systemd;
 pub mod zoo_cfg;

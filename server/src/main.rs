@@ -5,9 +5,9 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use quorate_server::config::{DEFAULT_FILE, Settings};
-use quorate_server::replica::checkpoint;
-use quorate_server::say::say;
+use quorate_server::stdout::say;
 use quorate_server::{dev, recovery, server};
+use quorate_storage::checkpoint;
 
 #[global_allocator]
 static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use quorate_core::id::MemberId;
 
 use crate::config::{Config, Settings};
-use crate::environment::Environment;
-use crate::logging;
-use crate::replica::recover::{Reach, survivor};
-use crate::replica::restore;
-use crate::say::say;
 use crate::server::ServerError;
+use crate::stdout::say;
+use quorate_consensus::recover::{Reach, survivor};
+use quorate_consensus::restore;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::logging;
 
 /// Says how far a member's data reaches, and makes a new cluster's first member of it unless this is a dry run.
 ///
@@ -31,12 +31,13 @@ pub fn run(
     let old = Settings { member_id: Some(1), data_dir: Some(from.into()), ..Settings::default() };
     let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
-    let left = survivor(&old)?;
+    let left = survivor(&old.replica)?;
     let reach = left.reach;
     let made = match &new {
         None => None,
         Some(new) => {
-            let restored = restore::begin(new, &Environment::system(), || Ok(left.state), reach.cluster)?;
+            let restored =
+                restore::begin(&new.replica, &Environment::system(), || Ok(left.state), reach.cluster)?;
             Some((new, restored.znodes))
         }
     };
@@ -58,7 +59,7 @@ fn document(reach: &Reach, made: Option<(&Config, u64)>) -> serde_json::Value {
         "time_ms": reach.time.0,
     });
     if let Some((config, znodes)) = made {
-        document["data_dir"] = config.data_dir.display().to_string().into();
+        document["data_dir"] = config.replica.data_dir.display().to_string().into();
         document["znodes"] = znodes.into();
     }
     document
@@ -79,7 +80,7 @@ fn in_words(reach: &Reach, made: Option<(&Config, u64)>) -> String {
         return text
             + "Of several members, the highest term counts, then the highest log entry: recover from that one.\n";
     };
-    let (MemberId(id), data_dir) = (config.member, config.data_dir.display());
+    let (MemberId(id), data_dir) = (config.replica.member, config.replica.data_dir.display());
     text += &format!(
         "Recovered {znodes} znodes into {data_dir} for member {id} of a new cluster. What only the lost members had is gone: look at \
          what was written just before {time}.\n\

@@ -15,43 +15,44 @@ use quorate_core::rules;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
-use crate::audit::Audit;
 use crate::config::{Config, ConfigError, Settings};
-use crate::coordinator::Coordinator;
-use crate::coordinator::deadlines::Deadlines;
-use crate::environment::Environment;
-use crate::frontends::administration::Administration;
-use crate::frontends::arrivals::{Arrivals, Reception};
-use crate::frontends::console::logins::Logins;
-use crate::frontends::console::samples::Samples;
-use crate::frontends::xds::clients::Clients;
-use crate::frontends::{console, dns, grpc, http, local_socket, members, zookeeper};
-use crate::local_state::{ApplyObserver, LocalState};
-use crate::logging;
-use crate::metrics::Metrics;
-use crate::replica::acquaintances::{Acquaintances, Introduction};
-use crate::replica::cluster_id;
-use crate::replica::data_dir::lock_data_dir;
-use crate::replica::founding::{self, Founded};
-use crate::replica::frames::calling::FrameTransport;
-use crate::replica::peer_listener::PeerSwitch;
-use crate::replica::peers::PeerTransport;
-use crate::replica::starts_file::StartsFile;
-use crate::replica::storage::{self, Disk, StorageError};
-use crate::replica::{self, Replica, Wiring};
-use crate::say::say;
-use crate::security::certificates::{Certificates, Uses};
-use crate::security::development::DevelopmentError;
-use crate::security::dialing::Dialer;
-use crate::security::files::TlsError;
-use crate::security::gate::{Gate, Port};
-use crate::security::linking::LinkDialer;
-use crate::security::meters::{CertificateMeters, Refusals};
-use crate::security::{AdminAccess, TlsMode};
-use crate::supervisor;
-use crate::tasks::TaskGuard;
-use crate::traces::Traces;
+use crate::stdout::say;
+use crate::systemd;
 use crate::zoo_cfg;
+use quorate_consensus::bootstrap::{self, Founded};
+use quorate_consensus::cluster_id;
+use quorate_consensus::peer_table::{Acquaintances, Introduction};
+use quorate_consensus::startup::{self, Disk, StorageError};
+use quorate_consensus::{Replica, Wiring};
+use quorate_coordination::Coordinator;
+use quorate_coordination::audit::Audit;
+use quorate_coordination::deadlines::Deadlines;
+use quorate_frontends::administration::Administration;
+use quorate_frontends::console::logins::Logins;
+use quorate_frontends::console::samples::Samples;
+use quorate_frontends::xds::clients::Clients;
+use quorate_frontends::{console, dns, grpc, http, peer_port, zookeeper};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::logging;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::traces::Traces;
+use quorate_state::local_state::{ApplyObserver, LocalState};
+use quorate_storage::boot_counter_file::StartsFile;
+use quorate_storage::data_dir::lock_data_dir;
+use quorate_transport::admin_socket;
+use quorate_transport::frames::client::FrameTransport;
+use quorate_transport::listener::{Arrivals, Reception};
+use quorate_transport::peer::PeerSwitch;
+use quorate_transport::peer::PeerTransport;
+use quorate_transport::security::acceptor::{Gate, Port};
+use quorate_transport::security::certificates::{Certificates, Uses};
+use quorate_transport::security::development::DevelopmentError;
+use quorate_transport::security::dialer::Dialer;
+use quorate_transport::security::files::TlsError;
+use quorate_transport::security::link_dialer::LinkDialer;
+use quorate_transport::security::metrics::{CertificateMeters, Refusals};
+use quorate_transport::security::{AdminAccess, TlsMode};
 
 /// How long clients get to notice that this member stops.
 const DRAIN: Duration = Duration::from_millis(300);
@@ -85,7 +86,7 @@ pub enum ServerError {
     Storage(#[from] StorageError),
     /// The member may not take part.
     #[error(transparent)]
-    Founding(#[from] founding::FoundingError),
+    Founding(#[from] bootstrap::FoundingError),
     /// Raft stopped: a disk failed, or the log contradicts itself.
     #[error("the member has stopped: {0}")]
     Stopped(String),
@@ -135,7 +136,7 @@ pub fn run(
     let traces =
         settings.otlp_endpoint.as_deref().map(Traces::start).transpose().map_err(ServerError::Traces)?;
     let (traces, gathering) = traces.unzip();
-    let filter = format!("info,{}", replica::LOG_FILTER);
+    let filter = format!("info,{}", quorate_consensus::LOG_FILTER);
     logging::install_with(gathering, settings.log_json.unwrap_or(false), &filter);
     for line in ignored {
         tracing::warn!("zoo.cfg: {line}");
@@ -172,11 +173,11 @@ pub fn restore(
     };
     logging::install(settings.log_json.unwrap_or(false), "warn");
     let config = settings.into_config()?;
-    let restored = replica::restore::restore(&config, snapshot, &Environment::system())?;
-    let (member, data_dir) = (config.member, config.data_dir.display());
+    let restored = quorate_consensus::restore::restore(&config.replica, snapshot, &Environment::system())?;
+    let (member, data_dir) = (config.replica.member, config.replica.data_dir.display());
     if json {
         let document = serde_json::json!({
-            "data_dir": config.data_dir, "member": member.0, "znodes": restored.znodes, "zxid": restored.zxid,
+            "data_dir": config.replica.data_dir, "member": member.0, "znodes": restored.znodes, "zxid": restored.zxid,
         });
         say(&format!("{document}\n"));
         return Ok(());
@@ -263,7 +264,7 @@ pub async fn serve(
         Some(console) => Some((listen("console_listen", &console.listen).await?, console.hosts.clone())),
         None => None,
     };
-    let _lock = lock_data_dir(&config.data_dir).map_err(StorageError::from)?;
+    let _lock = lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?;
 
     // Before the member waits for others: until then, who looks after it must not take it for dead.
     let (stopping, is_stopping) = watch::channel(false);
@@ -275,7 +276,7 @@ pub async fn serve(
         switch: switch.clone(),
         stopping: is_stopping,
     };
-    let _reporting = TaskGuard::spawn("systemd", supervisor::report(pages_of.clone()));
+    let _reporting = TaskGuard::spawn("systemd", systemd::report(pages_of.clone()));
     let http_door = TaskGuard::spawn(
         "http door",
         http::serve(
@@ -306,7 +307,7 @@ pub async fn serve(
         observer: None,
     };
     let peers = Arrivals::of_anybody(peers, gates.at(Port::Members, config.tls.members));
-    let peer_door = TaskGuard::spawn("peer door", members::serve(peers, ground.switch.clone()));
+    let peer_door = TaskGuard::spawn("peer door", peer_port::serve(peers, ground.switch.clone()));
     let (part, is_part) = oneshot::channel();
     let clients = Arrivals::of_clients(clients, gates.at(Port::Clients, config.tls.clients));
     let clients = Reception::open(clients);
@@ -340,10 +341,10 @@ pub async fn serve(
         administration: administration.clone(),
     });
     tasks.extend(console_door);
-    let callers = match local_socket::open(&config.data_dir) {
+    let callers = match admin_socket::open(&config.replica.data_dir) {
         Ok(local) => select(clients.next_server(), local).boxed(),
         Err(error) => {
-            tracing::warn!(%error, "{}: nobody can look after this member by it", local_socket::NAME);
+            tracing::warn!(%error, "{}: nobody can look after this member by it", admin_socket::NAME);
             clients.next_server()
         }
     };
@@ -364,7 +365,8 @@ pub async fn serve(
         let answers = dns::answers::Answers::new(coordinator.clone(), dns, ground.environment.clone());
         tasks.push(TaskGuard::spawn("dns door", dns::serve(sockets, answers)));
     }
-    let guard = coordinator.clone().run_room_guard(config.data_dir.clone(), config.disk_reserve_bytes);
+    let guard =
+        coordinator.clone().run_room_guard(config.replica.data_dir.clone(), config.disk_reserve_bytes);
     tasks.push(TaskGuard::spawn("room guard", guard));
     tasks.push(TaskGuard::spawn("monitor", coordinator.clone().run_monitor(gates.certificates.clone())));
     let targets = config.limits.check_targets.clone();
@@ -376,7 +378,7 @@ pub async fn serve(
     tasks.push(TaskGuard::spawn("ready", announce(coordinator.clone(), ready)));
     tasks.push(TaskGuard::spawn("memory", give_back_memory()));
     tracing::info!(
-        member = %config.member,
+        member = %config.replica.member,
         clients = %config.client_listen,
         peers = %config.peer_listen,
         http = %config.http_listen,
@@ -392,7 +394,7 @@ pub async fn serve(
         reason = replica.failed() => Err(ServerError::Stopped(reason)),
     };
     stopping.send_replace(true);
-    supervisor::stopping();
+    systemd::stopping();
     if outcome.is_ok() {
         replica.hand_over().await;
     }
@@ -402,7 +404,7 @@ pub async fn serve(
     drop(tasks);
     drop((http_door, peer_door));
     replica.shut_down().await;
-    tracing::info!(member = %config.member, "member stopped");
+    tracing::info!(member = %config.replica.member, "member stopped");
     outcome
 }
 
@@ -483,7 +485,7 @@ async fn give_back_memory() {
 pub async fn found(config: &Config, ground: &Ground) -> Result<Founded, ServerError> {
     let Ground { environment, transport, switch, disk, .. } = ground;
     let files = disk.files.as_ref();
-    Ok(founding::found_or_join(config, environment, transport.clone(), switch, files).await?)
+    Ok(bootstrap::found_or_join(&config.replica, environment, transport.clone(), switch, files).await?)
 }
 
 /// Builds every room of a member on its disk, and lets it answer its peers: all of a member but its
@@ -495,23 +497,23 @@ pub async fn open_rooms(
     metrics: Metrics,
 ) -> Result<Rooms, ServerError> {
     let Ground { environment, transport, switch, disk, observer } = ground;
-    let starts_file = StartsFile::new(disk.files.clone(), &config.data_dir);
-    let starts = founding::read_starts(&starts_file, config.member.0, &founded)?;
+    let starts_file = StartsFile::new(disk.files.clone(), &config.replica.data_dir);
+    let starts = bootstrap::read_starts(&starts_file, config.replica.member.0, &founded)?;
     let acquaintances = Arc::new(Acquaintances::new(Introduction {
-        member: config.member.0,
+        member: config.replica.member.0,
         cluster: founded.cluster,
         starts,
         is_verified: founded.is_verified,
         mark: environment.random_u64(),
-        address: config.present.clone(),
-        named: config.founders.clone(),
+        address: config.replica.present.clone(),
+        named: config.replica.founders.clone(),
     }));
-    let opened = storage::open(config, disk, founded.is_new, &metrics, environment.random_u64())?;
-    let local = LocalState::new(config.member, opened.state, opened.applied_index);
+    let opened = startup::open(&config.replica, disk, founded.is_new, &metrics, environment.random_u64())?;
+    let local = LocalState::new(config.replica.member, opened.state, opened.applied_index);
     let local = Arc::new(local.observed_by(observer.clone()));
     let deadlines = Arc::new(Deadlines::default());
-    let started = storage::start_raft(
-        config,
+    let started = startup::start_raft(
+        &config.replica,
         &founded,
         acquaintances.clone(),
         opened.stores,
@@ -521,7 +523,7 @@ pub async fn open_rooms(
     )
     .await?;
     let (replica, mut tasks) = Replica::start(Wiring {
-        member: config.member,
+        member: config.replica.member,
         cluster: founded.cluster,
         raft: started.raft,
         transport: transport.clone(),
@@ -529,21 +531,21 @@ pub async fn open_rooms(
         local: local.clone(),
         snapshots: started.snapshots,
         births: founded.births,
-        name_id: cluster_id::by_name(&config.cluster_name),
+        name_id: cluster_id::by_name(&config.replica.cluster_name),
         acquaintances,
         starts_in_log: started.starts_in_log,
         starts_file,
         log: started.log,
         suspension: started.suspension,
-        lease: config.timing.election_max,
-        heartbeat: config.timing.heartbeat,
+        lease: config.replica.timing.election_max,
+        heartbeat: config.replica.timing.heartbeat,
         environment: environment.clone(),
         metrics: metrics.clone(),
     });
     switch.set(Arc::new(replica.peer_service()));
     replica.greet_everybody().await?;
     let coordinator = Coordinator::new(
-        config.member,
+        config.replica.member,
         local.clone(),
         replica.clone(),
         config.limits.clone(),

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_server::coordinator::Coordinator;
-use quorate_server::replica::membership::MembershipChange;
+use quorate_consensus::membership::MembershipChange;
+use quorate_coordination::Coordinator;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 

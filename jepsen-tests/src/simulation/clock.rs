@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::id::Timestamp;
-use quorate_server::environment::World;
+use quorate_runtime::environment::World;
 use tokio::time::Instant;
 
 /// What the wall shows when a simulation begins.

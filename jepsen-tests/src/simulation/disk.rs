@@ -10,14 +10,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_consensus::startup::{Disk, SegmentSizes};
 use quorate_core::record::RecordWrite;
-use quorate_server::replica::checkpoint::{
+use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, CheckpointStore, MemoryCheckpoints, Replacement, Ticket, Visitor,
     WorkMode,
 };
-use quorate_server::replica::files::{Fault, File, Files, MemoryFiles};
-use quorate_server::replica::log_store::{Pace, WriterMode};
-use quorate_server::replica::storage::{Disk, SegmentSizes};
+use quorate_storage::files::{Fault, File, Files, MemoryFiles};
+use quorate_storage::log_store::{Pace, WriterMode};
 use tokio::sync::Notify;
 
 use super::life::Life;

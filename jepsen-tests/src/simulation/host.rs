@@ -4,17 +4,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_consensus::bootstrap::FoundingError;
+use quorate_consensus::startup::SegmentSizes;
 use quorate_core::id::MemberId;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
 use quorate_server::config::{Config, Settings};
-use quorate_server::environment::Environment;
-use quorate_server::metrics::Metrics;
-use quorate_server::replica::founding::FoundingError;
-use quorate_server::replica::frames::calling::FrameTransport;
-use quorate_server::replica::peer_listener::PeerSwitch;
-use quorate_server::replica::peers::PeerTransport;
-use quorate_server::replica::storage::SegmentSizes;
 use quorate_server::server::{Ground, Rooms, ServerError, found, open_rooms};
-use quorate_server::tasks::TaskGuard;
+use quorate_transport::frames::client::FrameTransport;
+use quorate_transport::peer::PeerSwitch;
+use quorate_transport::peer::PeerTransport;
 use tokio::sync::Notify;
 
 use super::clock::Clock;
@@ -72,8 +72,8 @@ impl Setup {
             ..Settings::default()
         };
         let mut config = settings.into_config().expect("the simulation's settings are complete");
-        config.checkpoints.log_bytes = self.checkpoint_bytes;
-        config.checkpoints.interval = self.checkpoint_interval;
+        config.replica.checkpoints.log_bytes = self.checkpoint_bytes;
+        config.replica.checkpoints.interval = self.checkpoint_interval;
         config
     }
 }
@@ -124,10 +124,10 @@ impl Host {
         mut random: fastrand::Rng,
         tripped: Arc<Notify>,
     ) -> Host {
-        let is_founder = config.member.0 <= setup.members;
+        let is_founder = config.replica.member.0 <= setup.members;
         let upgraded_after = if setup.is_mixed && is_founder { random.u64(..3) } else { 0 };
         Host {
-            node: config.member.0,
+            node: config.replica.member.0,
             clock,
             shared,
             config,

@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
+use quorate_coordination::connection::{Connect, Connection};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::reply::Attachment;
-use quorate_server::coordinator::connection::{Connect, Connection};
-use quorate_server::sessions::inbox::Incoming;
-use quorate_server::sessions::outbox::Outgoing;
+use quorate_state::sessions::inbox::Incoming;
+use quorate_state::sessions::outbox::Outgoing;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 

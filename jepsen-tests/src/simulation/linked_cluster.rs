@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use quorate_coordination::Coordinator;
+use quorate_coordination::links::record::Link;
+use quorate_coordination::links::stream::{End, LinkConnector, Responses};
 use quorate_core::registry::Instance;
 use quorate_proto::v1;
-use quorate_server::coordinator::Coordinator;
-use quorate_server::coordinator::links::conversation::{End, LinkConnector, Responses};
-use quorate_server::coordinator::links::record::Link;
 use tokio::time::sleep;
 
 use super::life::Node;

@@ -12,7 +12,7 @@ use super::runner::{self, Batch};
 /// Simulates one seed in this process.
 pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: bool) -> ExitCode {
     if log {
-        quorate_server::logging::install(false, "info,openraft=info");
+        quorate_runtime::logging::install(false, "info,openraft=info");
     }
     let file = match trace.map(File::create).transpose() {
         Ok(file) => file.map(|file| Box::new(BufWriter::new(file)) as Box<dyn Write + Send>),

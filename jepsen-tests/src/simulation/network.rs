@@ -10,8 +10,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_server::coordinator::Coordinator;
-use quorate_server::replica::peer_listener::PeerSwitch;
+use quorate_coordination::Coordinator;
+use quorate_transport::peer::PeerSwitch;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 

@@ -10,9 +10,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use futures_util::future::BoxFuture;
-use quorate_server::replica::frames::ByteStream;
-use quorate_server::replica::frames::answering::answer;
-use quorate_server::replica::frames::calling::Connector;
+use quorate_transport::frames::ByteStream;
+use quorate_transport::frames::client::Connector;
+use quorate_transport::frames::server::answer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, join};
 use tokio::sync::mpsc;
 use tokio::time::Instant;

@@ -10,10 +10,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use quorate_server::replica::peers::{
-    Inbound, MALFORMED, Outbound, PeerError, PeerRequest, PeerTransport, StreamKind, decode,
-};
-use quorate_server::tasks::TaskGuard;
+use quorate_consensus::messages::{MALFORMED, PeerRequest, decode};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_coordination::Coordinator;
 use quorate_core::acl::AclEntry;
 use quorate_core::command::{Create, Guard, MultiOperation, Operation as Command};
 use quorate_core::error::ErrorKind;
@@ -15,7 +16,6 @@ use quorate_core::id::Zxid;
 use quorate_core::reply::{ReadReply, ReadResult, WriteReply, WriteResult};
 use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::znode::CreateMode;
-use quorate_server::coordinator::Coordinator;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -15,7 +15,7 @@ use jepsen_tests::scenarios::Failure;
 use quorate_core::acl::AclEntry;
 use quorate_core::command::{Command as Change, Create, Operation, Origin, Stamp};
 use quorate_core::znode::CreateMode;
-use quorate_server::replica::checkpoint::{CheckpointError, SledCheckpoints, load_state, store_state};
+use quorate_storage::checkpoint::{CheckpointError, SledCheckpoints, load_state, store_state};
 use tokio::time::{Instant, sleep};
 
 /// A fault is noticed, and its end too, within this.

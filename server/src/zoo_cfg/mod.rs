@@ -3,9 +3,9 @@
 //!
 //! `server.N=HOST:A:B` has two ports for the servers among themselves. Quorate uses the first for members and
 //! the second for gRPC clients, so no new port has to be opened. [`properties`] reads the format. Keys without a
-//! meaning here never cause an error: [`left_aside`] says what follows from them.
+//! meaning here never cause an error: [`ignored_keys`] says what follows from them.
 
-mod left_aside;
+mod ignored_keys;
 mod properties;
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use quorate_core::text::decode_latin1;
 
 use crate::config::{ConfigError, Settings};
-use crate::security::ClientAuth;
+use quorate_transport::security::ClientAuth;
 
 /// ZooKeeper's own default.
 const TICK_MS: u32 = 3_000;
@@ -42,7 +42,7 @@ pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), 
     let (base, ignored) =
         parse(&text, open).map_err(|reason| ConfigError::Malformed { path: path.into(), reason })?;
     let (settings, ignored) = complete(settings, base, ignored);
-    Ok((settings, ignored.iter().map(|key| left_aside::about(key)).collect()))
+    Ok((settings, ignored.iter().map(|key| ignored_keys::about(key)).collect()))
 }
 
 fn open(path: &Path) -> io::Result<String> {

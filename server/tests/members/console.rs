@@ -13,10 +13,10 @@ use quorate_proto::v1::{
     Acl, AclEntry, AcquireRequest, Create, CreateMode, CreateRequest, Instance, MultiOperation, MultiRequest,
     RegisterRequest, multi_operation,
 };
+use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
-use quorate_server::environment::Environment;
-use quorate_server::security::{AdminAccess, TlsMode};
 use quorate_server::server::serve;
+use quorate_transport::security::{AdminAccess, TlsMode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::{Acl, AclEntry, AcquireRequest, CreateMode, Instance, RegisterRequest};
-use quorate_server::security::AdminAccess;
+use quorate_transport::security::AdminAccess;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

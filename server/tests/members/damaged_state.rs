@@ -3,22 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::startup::Disk;
 use quorate_core::acl::AclEntry;
 use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
 use quorate_core::znode::CreateMode;
+use quorate_frontends::peer_port;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
 use quorate_server::config::Settings;
-use quorate_server::environment::Environment;
-use quorate_server::frontends::arrivals::Arrivals;
-use quorate_server::frontends::members;
-use quorate_server::metrics::Metrics;
-use quorate_server::replica::frames::calling::FrameTransport;
-use quorate_server::replica::peer_listener::PeerSwitch;
-use quorate_server::replica::storage::Disk;
-use quorate_server::security::TlsMode;
-use quorate_server::security::gate::{Gate, Port};
-use quorate_server::security::meters::Refusals;
 use quorate_server::server::{Ground, Rooms, found, open_rooms};
-use quorate_server::tasks::TaskGuard;
+use quorate_transport::frames::client::FrameTransport;
+use quorate_transport::listener::Arrivals;
+use quorate_transport::peer::PeerSwitch;
+use quorate_transport::security::TlsMode;
+use quorate_transport::security::acceptor::{Gate, Port};
+use quorate_transport::security::metrics::Refusals;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
@@ -55,7 +55,7 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Rooms>, Vec<TaskGuard>) {
             ..Settings::default()
         };
         let config = settings.into_config().expect("complete");
-        std::fs::create_dir_all(&config.data_dir).expect("a folder");
+        std::fs::create_dir_all(&config.replica.data_dir).expect("a folder");
         let ground = Ground {
             environment: Environment::system(),
             transport: Arc::new(FrameTransport::default()),
@@ -66,7 +66,7 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Rooms>, Vec<TaskGuard>) {
         let refusals = Refusals::new(&Metrics::new());
         let gate = Gate::new(Port::Members, TlsMode::Off, None, refusals);
         let peers = Arrivals::of_anybody(listener, gate);
-        doors.push(TaskGuard::spawn("peers", members::serve(peers, ground.switch.clone())));
+        doors.push(TaskGuard::spawn("peers", peer_port::serve(peers, ground.switch.clone())));
         starting.push(async move {
             let founded = found(&config, &ground).await.expect("a founder");
             open_rooms(&config, &ground, founded, Metrics::new()).await.expect("it opens")

@@ -7,16 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quorate_consensus::bootstrap::{Founded, FoundingError, Hello, found_or_join};
+use quorate_consensus::cluster_id;
+use quorate_consensus::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
+use quorate_runtime::environment::Environment;
 use quorate_server::config::{Config, Settings};
-use quorate_server::environment::Environment;
-use quorate_server::replica::cluster_id;
-use quorate_server::replica::files::{Files, MemoryFiles};
-use quorate_server::replica::founding::{Founded, FoundingError, Hello, found_or_join};
-use quorate_server::replica::peer_listener::PeerSwitch;
-use quorate_server::replica::peers::{
-    Envelope, Inbound, MALFORMED, Outbound, PeerError, PeerRequest, PeerResponse, PeerTransport, StreamKind,
-    decode, encode,
-};
+use quorate_storage::files::{Files, MemoryFiles};
+use quorate_transport::peer::PeerSwitch;
+use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
 
 const NAME: &str = "founding";
 

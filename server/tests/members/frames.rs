@@ -7,16 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use quorate_server::frontends::arrivals::Arrivals;
-use quorate_server::frontends::{grpc, members};
-use quorate_server::metrics::Metrics;
-use quorate_server::replica::frames::calling::FrameTransport;
-use quorate_server::replica::peer_listener::{PeerSwitch, peer_server};
-use quorate_server::replica::peers::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
-use quorate_server::security::TlsMode;
-use quorate_server::security::gate::{Gate, Port};
-use quorate_server::security::meters::Refusals;
-use quorate_server::tasks::TaskGuard;
+use quorate_frontends::{grpc, peer_port};
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::frames::client::FrameTransport;
+use quorate_transport::grpc_server::peer_server;
+use quorate_transport::listener::Arrivals;
+use quorate_transport::peer::PeerSwitch;
+use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
+use quorate_transport::security::TlsMode;
+use quorate_transport::security::acceptor::{Gate, Port};
+use quorate_transport::security::metrics::Refusals;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -83,7 +84,7 @@ async fn open(address: &str, speaks: Speaks) -> (String, Arc<AtomicUsize>, TaskG
     let waiting = echo.waiting.clone();
     switch.set(Arc::new(echo));
     let door = match speaks {
-        Speaks::Frames => TaskGuard::spawn("members", members::serve(arrivals, switch)),
+        Speaks::Frames => TaskGuard::spawn("members", peer_port::serve(arrivals, switch)),
         Speaks::Grpc => {
             TaskGuard::spawn("members", grpc::serve_peers(arrivals.into_stream(), peer_server(switch)))
         }

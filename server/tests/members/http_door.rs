@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_runtime::environment::Environment;
 use quorate_server::config::{Config, Settings};
-use quorate_server::environment::Environment;
 use quorate_server::server::serve;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;

@@ -6,10 +6,10 @@ use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{
     self, Acl, AclEntry, CreateMode, CreateRequest, GetRequest, ListSessionsRequest, SetRequest,
 };
+use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
-use quorate_server::environment::Environment;
-use quorate_server::security::{AdminAccess, TlsMode};
 use quorate_server::server::serve;
+use quorate_transport::security::{AdminAccess, TlsMode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;

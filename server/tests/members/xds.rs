@@ -12,8 +12,8 @@ use quorate_proto::xds::{
     ClusterLoadAssignment, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
     DiscoveryResponse, Node, RpcStatus,
 };
+use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
-use quorate_server::environment::Environment;
 use quorate_server::server::serve;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;

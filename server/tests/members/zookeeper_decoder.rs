@@ -10,9 +10,9 @@ use bytes::{Bytes, BytesMut};
 use quorate_core::command::Operation;
 use quorate_core::id::SessionId;
 use quorate_core::request::ReadRequest;
+use quorate_frontends::zookeeper::requests::{self, Asked};
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::ConnectRequest;
-use quorate_server::frontends::zookeeper::requests::{self, Asked};
 
 /// Frames of one run of the gate.
 const FRAMES: u64 = 300_000;

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use crate::support::{Dice, block_on, id};
 use crate::world::{World, stored};
 use bytes::Bytes;
-use quorate_server::replica::checkpoint::{
+use quorate_consensus::startup::Disk;
+use quorate_storage::checkpoint::{
     CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, MemoryCheckpoints, SledCheckpoints,
     WorkMode, check_reaches, load_state,
 };
-use quorate_server::replica::files::{DiskFiles, Fault, MemoryFiles};
-use quorate_server::replica::snapshot_store::{Received, SnapshotReceiver, SnapshotStore, open_or_rebuild};
-use quorate_server::replica::storage::Disk;
+use quorate_storage::files::{DiskFiles, Fault, MemoryFiles};
+use quorate_storage::snapshot_store::{Received, SnapshotReceiver, SnapshotStore, open_or_rebuild};
 
 fn place() -> &'static Path {
     Path::new("the store under test")

@@ -11,8 +11,8 @@ use crate::support::id;
 use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
-use quorate_server::replica::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
-use quorate_server::replica::types::StoredMembership;
+use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
+use quorate_storage::types::StoredMembership;
 
 const CHECKPOINTS: u32 = 15;
 /// Records of a checkpoint, and the bytes of each: blocks of a change log under a high load.

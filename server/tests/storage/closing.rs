@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use openraft::storage::RaftLogStorage;
-use quorate_server::replica::files::{File, Files, MemoryFiles};
-use quorate_server::replica::log_store::{Begin, LogOptions, LogStore};
+use quorate_storage::files::{File, Files, MemoryFiles};
+use quorate_storage::log_store::{Begin, LogOptions, LogStore};
 
 use crate::support::{appended, entry, id};
 

@@ -11,10 +11,8 @@ use crate::support::id;
 use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
-use quorate_server::replica::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints,
-};
-use quorate_server::replica::types::StoredMembership;
+use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints};
+use quorate_storage::types::StoredMembership;
 
 /// Names the directory to a process of our own that is short of room.
 const DIRECTORY: &str = "QUORATE_TEST_FULL_DISK";

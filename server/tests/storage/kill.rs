@@ -18,9 +18,9 @@ use openraft::type_config::TypeConfigExt;
 use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
-use quorate_server::replica::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
-use quorate_server::replica::log_store::{Begin, LogOptions, LogStore};
-use quorate_server::replica::types::{StoredMembership, TypeConfig, Vote};
+use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
+use quorate_storage::log_store::{Begin, LogOptions, LogStore};
+use quorate_storage::types::{StoredMembership, TypeConfig, Vote};
 
 const DIRECTORY: &str = "QUORATE_KILL_DIRECTORY";
 

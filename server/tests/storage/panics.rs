@@ -8,12 +8,10 @@ use std::sync::Arc;
 
 use crate::support::block_on;
 use crate::world::World;
-use quorate_server::replica::checkpoint::{
-    Checkpointer, SledCheckpoints, WorkMode, abort_on_panic, load_state,
-};
-use quorate_server::replica::files::DiskFiles;
-use quorate_server::replica::snapshot_store::{SnapshotStore, open_or_rebuild};
-use quorate_server::replica::storage::Disk;
+use quorate_consensus::startup::Disk;
+use quorate_storage::checkpoint::{Checkpointer, SledCheckpoints, WorkMode, abort_on_panic, load_state};
+use quorate_storage::files::DiskFiles;
+use quorate_storage::snapshot_store::{SnapshotStore, open_or_rebuild};
 
 const DIRECTORY: &str = "QUORATE_PANIC_DIRECTORY";
 const ABORTED: i32 = 6;

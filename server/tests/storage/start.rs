@@ -8,15 +8,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::support::{Dice, block_on};
 use crate::world::World;
+use quorate_consensus::restore::restore;
+use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
 use quorate_server::config::{Config, Settings};
-use quorate_server::environment::Environment;
-use quorate_server::metrics::Metrics;
-use quorate_server::replica::checkpoint::{Checkpointer, MemoryCheckpoints, WorkMode};
-use quorate_server::replica::files::{DiskFiles, File, Files, MemoryFiles};
-use quorate_server::replica::log_store::WriterMode;
-use quorate_server::replica::restore::restore;
-use quorate_server::replica::snapshot_store::SnapshotStore;
-use quorate_server::replica::storage::{self, Disk, Opened, SegmentSizes, StorageError};
+use quorate_storage::checkpoint::{Checkpointer, MemoryCheckpoints, WorkMode};
+use quorate_storage::files::{DiskFiles, File, Files, MemoryFiles};
+use quorate_storage::log_store::WriterMode;
+use quorate_storage::snapshot_store::SnapshotStore;
 
 fn config(directory: &Path) -> Config {
     let settings = Settings {
@@ -42,7 +42,7 @@ fn disk(files: impl Files) -> Disk {
 }
 
 fn start(disk: &Disk, directory: &Path, is_new: bool) -> Result<Opened, StorageError> {
-    storage::open(&config(directory), disk, is_new, &Metrics::new(), 0)
+    startup::open(&config(directory), disk, is_new, &Metrics::new(), 0)
 }
 
 /// A disk whose process dies before one of its operations.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::testing::log::{StoreBuilder, Suite};
-use quorate_server::replica::log_store::{Begin, LogOptions, LogStore, Pace, WriterMode};
-use quorate_server::replica::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use quorate_storage::log_store::{Begin, LogOptions, LogStore, Pace, WriterMode};
+use quorate_storage::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 #[derive(Clone, Default)]
 struct Remembers {

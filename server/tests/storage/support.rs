@@ -8,8 +8,8 @@ use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderIdExt;
-use quorate_server::replica::log_store::LogStore;
-use quorate_server::replica::types::{Entry, EntryPayload, LeaderId, LogId, Payload, TypeConfig};
+use quorate_storage::log_store::LogStore;
+use quorate_storage::types::{Entry, EntryPayload, LeaderId, LogId, Payload, TypeConfig};
 
 pub fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new_committed(term, 1), index)

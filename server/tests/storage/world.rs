@@ -10,8 +10,8 @@ use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
 use quorate_core::znode::CreateMode;
-use quorate_server::replica::checkpoint::{CheckpointMeta, CheckpointStore, FrozenSource};
-use quorate_server::replica::types::StoredMembership;
+use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, FrozenSource};
+use quorate_storage::types::StoredMembership;
 
 use crate::support::{Dice, id};
 

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_core::command::{CloseReason, Command, Operation};
 use quorate_core::id::{MemberId, SessionId};
 use quorate_core::state::{Applied, State};
-use quorate_server::local_state::ApplyObserver;
+use quorate_state::local_state::ApplyObserver;
 
 use super::agreement::Agreement;
 use super::ephemerals;

@@ -7,15 +7,15 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_core::batch::{self, BatchBuilder};
 use quorate_core::state::State;
-use quorate_server::replica::log_store::format::{
+use quorate_storage::log_store::format::{
     Batch, BatchHeader, Control, Record, SEGMENT_HEADER, SegmentHeader, SegmentHeaderRead, decode_entry,
     records,
 };
-use quorate_server::replica::types::{Entry, EntryPayload, LogId, Vote};
+use quorate_storage::types::{Entry, EntryPayload, LogId, Vote};
 
 use super::{RELEASES, released, unpack};
 
-const BATCH_HEADER: usize = quorate_server::replica::log_store::format::BATCH_HEADER;
+const BATCH_HEADER: usize = quorate_storage::log_store::format::BATCH_HEADER;
 
 /// What a log amounts to.
 #[derive(Default)]

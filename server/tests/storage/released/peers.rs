@@ -8,10 +8,10 @@ use std::fmt::Write as _;
 use std::fs;
 
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
-use quorate_server::replica::founding::Hello;
-use quorate_server::replica::peers::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
-use quorate_server::replica::proposer::Group;
-use quorate_server::replica::types::{TypeConfig, Vote};
+use quorate_consensus::bootstrap::Hello;
+use quorate_consensus::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
+use quorate_consensus::proposer::Group;
+use quorate_storage::types::{TypeConfig, Vote};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

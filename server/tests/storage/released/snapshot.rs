@@ -3,7 +3,7 @@
 use std::fs;
 
 use quorate_core::record_file::{HEADER, Kind, decode_header, meta_length};
-use quorate_server::replica::checkpoint::CheckpointMeta;
+use quorate_storage::checkpoint::CheckpointMeta;
 
 use super::{RELEASES, released};
 

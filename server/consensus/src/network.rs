@@ -1,0 +1,370 @@
+//! openraft's network, spoken over a [`PeerTransport`].
+//!
+//! Entries travel on one stream a peer, requests pipelined, answers in order; a request that only
+//! tells of a newer commit gets none. The transport notices a lost connection; here a stream is also
+//! given up when the peer is alive but has stopped consuming it. Every failure is reported as `Unreachable`, which makes
+//! openraft back off instead of spinning.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{FutureExt, Stream, StreamExt};
+use openraft::base::{BoxFuture, BoxStream};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential, v2::RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::{AnyError, OptionalSend};
+use quorate_core::breaks::{Break, is_broken};
+
+use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
+use crate::peer_table::Acquaintances;
+use crate::snapshots::{SnapshotHandle, Snapshots};
+use crate::suspension::Suspension;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
+use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
+
+/// An append stream is given up when the peer neither responds nor receives more of it for this long.
+const APPEND_STALL: Duration = Duration::from_secs(5);
+/// The same for a snapshot, which the peer installs before it responds. The leader keeps its log meanwhile.
+const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
+/// The least time that a heartbeat gets, although openraft waits for only one heartbeat interval.
+const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
+/// The most heartbeats to one peer that stay in flight after openraft has stopped waiting for them.
+const LATE_HEARTBEATS_MAX: usize = 8;
+
+/// Makes a [`PeerNetwork`] for each peer.
+#[derive(Clone, Debug)]
+pub struct PeerNetworkFactory {
+    /// Carries the messages.
+    pub transport: Arc<dyn PeerTransport>,
+    /// Makes the files that lagging peers get.
+    pub snapshots: Arc<Snapshots>,
+    /// The cluster's id.
+    pub cluster: u128,
+    /// This member.
+    pub member: u64,
+    /// Whom it may speak to, and where.
+    pub acquaintances: Arc<Acquaintances>,
+    /// Whether it may send at all.
+    pub suspension: Arc<Suspension>,
+}
+
+/// openraft's way to one peer.
+#[derive(Debug)]
+pub struct PeerNetwork {
+    is_for_heartbeats: bool,
+    transport: Arc<dyn PeerTransport>,
+    snapshots: Arc<Snapshots>,
+    envelope: Envelope,
+    acquaintances: Arc<Acquaintances>,
+    stored_address: String,
+    suspension: Arc<Suspension>,
+    late_heartbeats: Vec<TaskGuard>,
+}
+
+impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
+    type Network = PeerNetwork;
+
+    async fn new_client(&mut self, target: u64, node: &MemberAddress) -> PeerNetwork {
+        self.network(target, node, false)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &MemberAddress) -> PeerNetwork {
+        self.network(target, node, true)
+    }
+}
+
+impl PeerNetworkFactory {
+    fn network(&self, target: u64, node: &MemberAddress, is_for_heartbeats: bool) -> PeerNetwork {
+        PeerNetwork {
+            is_for_heartbeats,
+            transport: self.transport.clone(),
+            snapshots: self.snapshots.clone(),
+            envelope: Envelope { cluster: self.cluster, from: self.member, to: target },
+            acquaintances: self.acquaintances.clone(),
+            stored_address: node.peer.clone(),
+            suspension: self.suspension.clone(),
+            late_heartbeats: Vec::new(),
+        }
+    }
+}
+
+impl PeerNetwork {
+    /// Where the peer is now, once it may be spoken to.
+    async fn address(&self) -> Result<String, PeerError> {
+        if let Some(reason) = self.suspension.reason() {
+            return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
+        }
+        self.acquaintances.check(self.envelope.to).await?;
+        Ok(self.acquaintances.address_of(self.envelope.to, &self.stored_address))
+    }
+
+    async fn ask(&self, request: &PeerRequest, patience: Duration) -> Result<PeerResponse, PeerError> {
+        let address = self.address().await?;
+        let request = encode(&self.envelope, request);
+        let answer = self.transport.call(&address, request, patience).await?;
+        Ok(decode(&answer)?.1)
+    }
+}
+
+impl RaftNetworkV2<TypeConfig> for PeerNetwork {
+    type SnapshotData = SnapshotHandle;
+
+    async fn append_entries(
+        &mut self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let address = self.address().await.map_err(unreachable)?;
+        let request = encode(&self.envelope, &PeerRequest::Append(rpc));
+        let timeout = (4 * option.hard_ttl()).max(HEARTBEAT_TIMEOUT_MIN);
+        let (suspension, peer) = (self.suspension.clone(), self.envelope.to);
+        let call = self.transport.call(&address, request, timeout).inspect(move |response| {
+            if response.is_ok() {
+                suspension.record_response(peer);
+            }
+        });
+        let response = Heartbeat { call: Some(call.boxed()), late: &mut self.late_heartbeats }.await;
+        match response.and_then(|bytes| decode(&bytes)).map_err(unreachable)?.1 {
+            PeerResponse::Append(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<
+            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            RPCError<TypeConfig>,
+        >,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.is_for_heartbeats {
+            // One request at a time: a call each costs less than a stream each.
+            return stream_append_sequential(self, input, option);
+        }
+        Box::pin(async move {
+            // openraft pauses after a failure where it is asked for the first request: a connection that
+            // failed before that would be tried again at once, tens of thousands of times a second.
+            let mut input = input;
+            let Some(first) = input.next().await else {
+                let nothing: BoxStream<'s, _> = Box::pin(futures_util::stream::empty());
+                return Ok(nothing);
+            };
+            let input = futures_util::stream::once(std::future::ready(first)).chain(input);
+            let address = self.address().await.map_err(unreachable)?;
+            let envelope = self.envelope;
+            let sent = Arc::new(AtomicU64::new(0));
+            let counter = sent.clone();
+            let (taken_for_held, mut held) = tokio::sync::mpsc::channel(1 << 12);
+            let mut before = None;
+            let outbound = input.map(move |request| {
+                let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+                // What adds nothing to the request before it, but tells of a newer commit, is not answered.
+                if before.replace(last) != Some(last) {
+                    counter.fetch_add(1, Ordering::Relaxed);
+                }
+                if is_broken(Break::ReplyBeforeCommit) {
+                    let _ = taken_for_held.try_send(last);
+                }
+                encode(&envelope, &request)
+            });
+            let inbound = self
+                .transport
+                .stream(&address, StreamKind::Append, Box::pin(outbound))
+                .await
+                .map_err(unreachable)?;
+            if is_broken(Break::ReplyBeforeCommit) {
+                let mut unread = inbound;
+                let answers = futures_util::stream::poll_fn(move |context| {
+                    if let std::task::Poll::Ready(None | Some(Err(_))) = unread.poll_next_unpin(context) {
+                        return std::task::Poll::Ready(None);
+                    }
+                    held.poll_recv(context).map(|last| last.map(|last| Ok(Ok(last))))
+                });
+                let answers: BoxStream<'s, _> = Box::pin(answers);
+                return Ok(answers);
+            }
+            let (transport, peer) = (&self.transport, Arc::<str>::from(address));
+            let answers = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
+                let (sent, peer) = (sent.clone(), peer.clone());
+                async move {
+                    let (mut inbound, answered) = state?;
+                    let position = || {
+                        let is_waiting = sent.load(Ordering::Relaxed) > answered;
+                        is_waiting.then(|| transport.progress(&peer, StreamKind::Append).acknowledged)
+                    };
+                    match next_response(&mut inbound, APPEND_STALL, position).await {
+                        None => None,
+                        Some(Ok(bytes)) => match decode::<StreamAppendResult<TypeConfig>>(&bytes) {
+                            Ok((_, result)) => {
+                                let next = result.is_ok().then_some((inbound, answered + 1));
+                                Some((Ok(result), next))
+                            }
+                            Err(error) => Some((Err(unreachable(error)), None)),
+                        },
+                        Some(Err(error)) => Some((Err(unreachable(error)), None)),
+                    }
+                }
+            });
+            // Entries renew the follower's lease, and closing the stream starts its election early.
+            let mut suspension = self.suspension.subscribe();
+            let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
+            let answers: BoxStream<'s, _> = Box::pin(answers.take_until(suspended));
+            Ok(answers)
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self.ask(&PeerRequest::Vote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
+            PeerResponse::Vote(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn pre_vote(
+        &mut self,
+        rpc: VoteRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self.ask(&PeerRequest::PreVote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
+            PeerResponse::Vote(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>,
+        cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        drop(snapshot); // stands for "the durable checkpoint"; the file may be newer, never older
+        let send = async {
+            let address = self.address().await?;
+            let opened = self.snapshots.open_for_peer(self.envelope.to).await;
+            let (meta, chunks, sending) = opened.map_err(PeerError::Refused)?;
+            let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
+            // Of a file that cannot be read to its end the receiver misses the footer, and refuses the rest.
+            let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
+            let chunks_sent = Arc::new(AtomicU64::new(0));
+            let counter = chunks_sent.clone();
+            let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
+            let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
+            let mut inbound =
+                self.transport.stream(&address, StreamKind::Snapshot, Box::pin(outbound)).await?;
+            // Older releases acknowledge no bytes; for them, taking chunks is the only sign of progress.
+            let position = || {
+                let acknowledged = self.transport.progress(&address, StreamKind::Snapshot).acknowledged;
+                Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
+            };
+            let answer: Bytes = match next_response(&mut inbound, SNAPSHOT_STALL, position).await {
+                Some(answer) => answer?,
+                None => return Err(PeerError::Unreachable("snapshot stream ended without an answer".into())),
+            };
+            let (_, vote) = decode::<Vote>(&answer)?;
+            sending.arrived();
+            Ok(SnapshotResponse::new(vote))
+        };
+        tokio::select! {
+            closed = cancel => Err(StreamingError::Closed(closed)),
+            sent = send => sent.map_err(|error: PeerError| {
+                tracing::warn!(%error, peer = self.envelope.to, "snapshot did not arrive");
+                StreamingError::Unreachable(Unreachable::new(&error))
+            }),
+        }
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self.ask(&PeerRequest::TransferLeader(request), option.soft_ttl()).await.map_err(unreachable)? {
+            PeerResponse::TransferLeader(Ok(())) => Ok(Ok(())),
+            PeerResponse::TransferLeader(Err(reason)) => Err(unreachable(PeerError::Refused(reason))),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+/// A heartbeat that continues in the background if openraft stops waiting for it.
+///
+/// Cancelling the call would close its connection. Where connecting takes longer than a heartbeat interval, no
+/// later heartbeat would ever be delivered.
+struct Heartbeat<'a> {
+    call: Option<BoxFuture<'static, Result<Bytes, PeerError>>>,
+    late: &'a mut Vec<TaskGuard>,
+}
+
+impl Future for Heartbeat<'_> {
+    type Output = Result<Bytes, PeerError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let call = self.call.as_mut().expect("a future is not polled after it has completed");
+        let response = std::task::ready!(call.as_mut().poll(context));
+        self.call = None;
+        Poll::Ready(response)
+    }
+}
+
+impl Drop for Heartbeat<'_> {
+    fn drop(&mut self) {
+        self.late.retain(|task| !task.is_finished());
+        // There is no runtime if the worker is dropped because the runtime shuts down.
+        if let Some(call) = self.call.take()
+            && self.late.len() < LATE_HEARTBEATS_MAX
+            && tokio::runtime::Handle::try_current().is_ok()
+        {
+            self.late.push(TaskGuard::spawn("late heartbeat", call.map(drop)));
+        }
+    }
+}
+
+/// Returns the next response, or a timeout once `position` has stayed the same for a whole `stall` period.
+/// `position` is `None` while no response is due.
+async fn next_response(
+    inbound: &mut Inbound,
+    stall: Duration,
+    position: impl Fn() -> Option<u64>,
+) -> Option<Result<Bytes, PeerError>> {
+    let mut previous = None;
+    loop {
+        if let Ok(response) = tokio::time::timeout(stall, inbound.next()).await {
+            return response;
+        }
+        let current = position();
+        if current.is_some() && current == previous {
+            return Some(Err(PeerError::Timeout(stall)));
+        }
+        previous = current;
+    }
+}
+
+fn unreachable(error: PeerError) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&error))
+}
+
+fn unexpected(answer: &PeerResponse) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected answer {answer:?}"))))
+}

@@ -1,0 +1,356 @@
+//! Answers to peers: Raft's questions, commands forwarded to a leader, read indexes, heartbeats.
+//!
+//! Not here: how the messages travel ([`quorate_transport::grpc_server`], or the simulator).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt};
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::Inner;
+use crate::bootstrap::Hello;
+use crate::membership::{Healthy, MembershipChange};
+use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
+use crate::proposer::{Group, Room, no_disk_room};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_storage::types::{TypeConfig, Vote};
+use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
+
+/// Requests of one append stream that may be in Raft's hands at once.
+const APPEND_DEPTH: usize = 64;
+
+/// Answers peers for one member.
+#[derive(Clone, Debug)]
+pub struct PeerService {
+    pub(super) inner: Arc<Inner>,
+}
+
+impl PeerHandler for PeerService {
+    fn call(&self, request: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        let service = self.clone();
+        async move {
+            let (envelope, request) = decode::<PeerRequest>(&request)?;
+            match &request {
+                // Members of other clusters, too, may learn whom they have reached.
+                PeerRequest::Greet(_) => {}
+                // One that founds or joins does not know the cluster's id yet.
+                PeerRequest::Hello { .. } if envelope.cluster == service.inner.name_id => {}
+                _ => service.check(&envelope)?,
+            }
+            let answer = service.answer(envelope.from, request).await?;
+            Ok(encode(&service.reply_to(&envelope), &answer))
+        }
+        .boxed()
+    }
+
+    fn stream(&self, kind: StreamKind, input: Inbound) -> Inbound {
+        match kind {
+            StreamKind::Append => self.append(input),
+            StreamKind::Propose => self.propose(input),
+            StreamKind::Snapshot => self.snapshot(input),
+        }
+    }
+
+    fn message_arriving(&self, kind: StreamKind) {
+        if kind == StreamKind::Append {
+            self.inner.append_arriving.renew();
+        }
+    }
+}
+
+impl PeerService {
+    fn check(&self, envelope: &Envelope) -> Result<(), PeerError> {
+        let here = &self.inner;
+        if envelope.cluster != here.cluster {
+            return Err(PeerError::Refused(format!(
+                "this is member {} of cluster {:032x}; the message is for cluster {:032x}",
+                here.member, here.cluster, envelope.cluster
+            )));
+        }
+        if envelope.to != here.member.0 {
+            return Err(PeerError::Refused(format!(
+                "this is member {}, the message is for member {}: is an address out of date?",
+                here.member, envelope.to
+            )));
+        }
+        Ok(())
+    }
+
+    fn reply_to(&self, envelope: &Envelope) -> Envelope {
+        Envelope { to: envelope.from, from: self.inner.member.0, ..*envelope }
+    }
+
+    /// Whether this member knows now who the members are, and the leader that this one begins anew.
+    async fn may_begin(&self, joiner: u64) -> bool {
+        let begun = async {
+            self.inner.read_barrier().await?;
+            self.inner.begins_anew(joiner).await
+        };
+        begun.await.inspect_err(|error| tracing::debug!(%error, joiner, "a joiner must ask again")).is_ok()
+    }
+
+    async fn answer(&self, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
+        let inner = &self.inner;
+        inner.suspension.record_request(from);
+        if is_of_raft(&request) {
+            inner.may_hear(from).await?;
+        }
+        match request {
+            PeerRequest::Append(request) => {
+                inner.succession.heard();
+                let answer = inner.raft.append_entries(request).await.map_err(refused)?;
+                if answer.is_success() {
+                    inner.pacemaker.accepted();
+                }
+                Ok(PeerResponse::Append(answer))
+            }
+            PeerRequest::Vote(request) => {
+                inner.raft.vote(request).await.map(PeerResponse::Vote).map_err(refused)
+            }
+            PeerRequest::PreVote(_) if inner.append_arriving.is_valid() => {
+                Err(refused("entries from the leader are arriving"))
+            }
+            PeerRequest::PreVote(request) => {
+                inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(refused)
+            }
+            PeerRequest::TransferLeader(request) => {
+                if let Some(reason) = inner.suspension.reason() {
+                    return Ok(PeerResponse::TransferLeader(Err(reason.to_string())));
+                }
+                let taken = inner.raft.handle_transfer_leader(request).await.map_err(refused)?;
+                Ok(PeerResponse::TransferLeader(taken.map_err(|error| error.to_string())))
+            }
+            PeerRequest::Confirm(vote) => {
+                inner.confirms(vote).await.map(PeerResponse::Confirmed).map_err(refused)
+            }
+            PeerRequest::ReadIndex => {
+                if inner.membership().membership().get_node(&from).is_none() {
+                    return Ok(PeerResponse::NotMember);
+                }
+                self.check_leading()?;
+                inner.barrier.index().await.map(PeerResponse::ReadIndex).map_err(refused)
+            }
+            PeerRequest::Touch(sessions) => {
+                self.check_leading()?;
+                inner.touch_here(&sessions).await.map(PeerResponse::Touched).map_err(refused)
+            }
+            PeerRequest::LinkLags => {
+                self.check_leading()?;
+                Ok(PeerResponse::LinkLags(inner.link_lags.now()))
+            }
+            PeerRequest::Sessions(sessions) => Ok(PeerResponse::Sessions(inner.session_facts(&sessions))),
+            PeerRequest::Report(request) => inner.health_report(from, request).await,
+            PeerRequest::Echo(bytes) => Ok(PeerResponse::Echo(bytes)),
+            PeerRequest::Status => Ok(PeerResponse::Status(Box::new(inner.own_status()))),
+            PeerRequest::Digest { mark, recompute } => {
+                let (digest, again) = inner.digest_at(mark, recompute).await.map_err(refused)?;
+                Ok(PeerResponse::Digest(digest, again))
+            }
+            PeerRequest::Differs { mark, majority } => {
+                inner.stop_if_different(mark, majority);
+                Ok(PeerResponse::Done)
+            }
+            PeerRequest::Hello { is_founder, .. } => {
+                inner.check_release(from)?;
+                // Who was a learner yesterday may be a voter: a joiner hears only what is agreed on now.
+                // It gives up on an answer that waits for a quorum, and asks again.
+                if !is_founder && !self.may_begin(from).await {
+                    return Ok(PeerResponse::Hello(Hello::Unsure));
+                }
+                Ok(PeerResponse::Hello(inner.hello()))
+            }
+            PeerRequest::BeginsAnew(learner) => {
+                self.check_leading()?;
+                inner.begins_anew_here(learner).await.map_err(refused)?;
+                Ok(PeerResponse::Done)
+            }
+            PeerRequest::Greet(greeting) => inner.greeted(from, &greeting).map(PeerResponse::Greeted),
+            PeerRequest::ReplaceHealthy { lost, member, address } => {
+                let change = MembershipChange::Replace { lost, member, address };
+                let changed = inner.change_membership_here(change, Healthy::MayGo).await;
+                Ok(changed.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done))
+            }
+            PeerRequest::Membership(change) => {
+                let changed = inner.change_membership_here(change, Healthy::Stays).await;
+                Ok(changed.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done))
+            }
+        }
+    }
+
+    fn check_leading(&self) -> Result<(), PeerError> {
+        if self.inner.leadership.borrow().leader == Some(self.inner.member) {
+            Ok(())
+        } else {
+            Err(PeerError::Refused(format!("member {} does not lead", self.inner.member)))
+        }
+    }
+
+    fn append(&self, mut input: Inbound) -> Inbound {
+        let service = self.clone();
+        let (requests, receiver) = mpsc::channel::<AppendEntriesRequest<TypeConfig>>(APPEND_DEPTH);
+        let (answers, outbound) = mpsc::channel(APPEND_DEPTH);
+        let reader = async move {
+            let mut end = StreamEnd { inner: service.inner.clone(), from: None };
+            let feed = async {
+                while let Some(Ok(bytes)) = input.next().await {
+                    let (envelope, request) = decode::<AppendEntriesRequest<TypeConfig>>(&bytes)?;
+                    service.check(&envelope)?;
+                    if end.from.is_none() {
+                        service.inner.may_hear(envelope.from).await?;
+                    }
+                    end.from = Some(envelope.from);
+                    service.inner.append_arriving.revoke();
+                    service.inner.succession.heard();
+                    if requests.send(request).await.is_err() {
+                        break;
+                    }
+                }
+                drop(requests);
+                Ok::<(), PeerError>(())
+            };
+            let raft = service.inner.raft.clone();
+            let envelope = Envelope { cluster: service.inner.cluster, from: service.inner.member.0, to: 0 };
+            let answer = async {
+                let results = raft.stream_append(ReceiverStream::new(receiver));
+                futures_util::pin_mut!(results);
+                let mut told = None;
+                while let Some(result) = results.next().await {
+                    // Word of a newer commit alone ends where the request before it did: its answer
+                    // would tell the leader nothing (which knows that none comes, see network).
+                    if let Ok(Ok(matching)) = &result
+                        && told.replace(*matching) == Some(*matching)
+                    {
+                        continue;
+                    }
+                    let message = match result {
+                        Ok(result) => Ok(encode::<StreamAppendResult<TypeConfig>>(&envelope, &result)),
+                        Err(fatal) => Err(refused(fatal)),
+                    };
+                    if answers.send(message).await.is_err() {
+                        break;
+                    }
+                }
+            };
+            // The leader ending its side lets what it sent be answered; anything else ends both sides,
+            // and the leader opens a new stream.
+            futures_util::pin_mut!(feed, answer);
+            tokio::select! {
+                fed = &mut feed => match fed {
+                    Ok(()) => answer.await,
+                    Err(error) => { let _ = answers.send(Err(error)).await; }
+                },
+                () = &mut answer => {}
+            }
+        };
+        guarded(outbound, TaskGuard::spawn("append stream", reader))
+    }
+
+    fn propose(&self, mut input: Inbound) -> Inbound {
+        let service = self.clone();
+        let (answers, outbound) = mpsc::channel(1);
+        let reader = async move {
+            let mut lost = service.inner.lost.subscribe();
+            let mut leadership = service.inner.leadership.clone();
+            let mut room_left = service.inner.room_left.subscribe();
+            loop {
+                if leadership.borrow_and_update().leader != Some(service.inner.member) {
+                    let error = PeerError::Refused(format!("member {} does not lead", service.inner.member));
+                    let _ = answers.send(Err(error)).await;
+                    return;
+                }
+                if *room_left.borrow_and_update() == Room::NoDisk {
+                    let _ = answers.send(Err(PeerError::Refused(no_disk_room(service.inner.member)))).await;
+                    return;
+                }
+                tokio::select! {
+                    biased;
+                    _ = room_left.changed() => {}
+                    // Commands may have been lost: ending the stream makes the sender propose again.
+                    _ = lost.changed() => return,
+                    changed = leadership.changed() => if changed.is_err() { return },
+                    message = input.next() => {
+                        let Some(Ok(bytes)) = message else { return };
+                        let group = match decode::<Vec<&[u8]>>(&bytes).and_then(|(envelope, commands)| {
+                            service.check(&envelope)?;
+                            Ok(commands.into_iter().map(|command| bytes.slice_ref(command)).collect::<Group>())
+                        }) {
+                            Ok(group) => group,
+                            Err(error) => { let _ = answers.send(Err(error)).await; return }
+                        };
+                        // A queue may stay full for as long as this member does not lead; the group then
+                        // ends with the stream, and its sender proposes it again.
+                        tokio::select! {
+                            biased;
+                            _ = lost.changed() => return,
+                            _ = leadership.changed() => return,
+                            pushed = service.inner.queue.push(group) => if pushed.is_err() { return },
+                        }
+                    }
+                }
+            }
+        };
+        guarded(outbound, TaskGuard::spawn("propose stream", reader))
+    }
+
+    fn snapshot(&self, mut input: Inbound) -> Inbound {
+        let service = self.clone();
+        let (answers, outbound) = mpsc::channel(1);
+        let reader = async move {
+            let installed = async {
+                let first = input.next().await.ok_or_else(|| refused("empty snapshot stream"))??;
+                let (envelope, offer) = decode::<SnapshotOffer>(&first)?;
+                service.check(&envelope)?;
+                service.inner.may_hear(envelope.from).await?;
+                let snapshot =
+                    service.inner.snapshots.receive(offer.meta, &mut input).await.map_err(refused)?;
+                let response =
+                    service.inner.raft.install_full_snapshot(offer.vote, snapshot).await.map_err(refused)?;
+                Ok::<Bytes, PeerError>(encode::<Vote>(&service.reply_to(&envelope), &response.vote))
+            };
+            let answer = installed.await;
+            if let Err(error) = &answer {
+                tracing::warn!(%error, "a snapshot from the leader was not installed");
+            }
+            let _ = answers.send(answer).await;
+        };
+        guarded(outbound, TaskGuard::spawn("snapshot stream", reader))
+    }
+}
+
+/// Whether a question belongs to the agreement: only members that have greeted each other ask it.
+fn is_of_raft(request: &PeerRequest) -> bool {
+    use PeerRequest::{Append, Confirm, PreVote, TransferLeader, Vote};
+    matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
+}
+
+/// Notes that a stream of entries has ended, also when the connection took its task along.
+struct StreamEnd {
+    inner: Arc<Inner>,
+    from: Option<u64>,
+}
+
+impl Drop for StreamEnd {
+    fn drop(&mut self) {
+        self.inner.append_arriving.revoke();
+        if let Some(from) = self.from {
+            self.inner.succession.stream_ended(from);
+        }
+    }
+}
+
+/// A receiver's messages; dropping the stream ends the task that makes them.
+fn guarded(receiver: mpsc::Receiver<Result<Bytes, PeerError>>, guard: TaskGuard) -> Inbound {
+    let mut messages = ReceiverStream::new(receiver);
+    Box::pin(futures_util::stream::poll_fn(move |context| {
+        let _owned = &guard;
+        messages.poll_next_unpin(context)
+    }))
+}
+
+fn refused(error: impl std::fmt::Display) -> PeerError {
+    PeerError::Refused(error.to_string())
+}

@@ -1,0 +1,129 @@
+//! Checks that members replicate now, before the cluster comes to depend on them.
+//!
+//! A membership takes effect when it is appended, and only a quorum of the new voters can commit or undo it. If they
+//! have none, the cluster stops. Heartbeats do not prove that they have one: a member may have died since the last, or
+//! may respond while its disk hangs. So the leader appends an empty entry and waits for the acknowledgements.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_core::error::{Error, ErrorKind};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::Inner;
+use crate::messages::PeerRequest;
+use crate::watchdog::PROGRESS_BYTES_MIN;
+
+/// A member whose log does not advance for this long counts as unreachable.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Checks that the members in `reachable` are a quorum of `voters`.
+///
+/// # Errors
+/// `NewConfigNoQuorum`, which names the unreachable voters.
+pub fn check_quorum(voters: &BTreeSet<u64>, reachable: &BTreeSet<u64>) -> Result<(), Error> {
+    let needed = voters.len() / 2 + 1;
+    if voters.intersection(reachable).count() >= needed {
+        return Ok(());
+    }
+    let unreachable: BTreeSet<u64> = voters.difference(reachable).copied().collect();
+    let (noun, verb, pronoun) =
+        if unreachable.len() == 1 { ("member", "is", "it") } else { ("members", "are", "them") };
+    let detail = format!(
+        "writes would need {needed} of the voters {}, and {noun} {} {verb} unreachable or not replicating. Nothing was \
+         changed. First start {pronoun}, or remove or replace {pronoun} (quorate cluster remove, quorate cluster replace)",
+        list(voters),
+        list(&unreachable),
+    );
+    Err(Error::new(ErrorKind::NewConfigNoQuorum, detail))
+}
+
+fn list(members: &BTreeSet<u64>) -> String {
+    members.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
+}
+
+impl Inner {
+    /// Checks that both halves of the joint configuration have a quorum that replicates, and that every new voter does.
+    ///
+    /// # Errors
+    /// `NewConfigNoQuorum`; `Unavailable` if the current voters commit nothing.
+    pub(super) async fn check_new_voters(
+        &self,
+        old: &BTreeSet<u64>,
+        new: &BTreeSet<u64>,
+    ) -> Result<(), Error> {
+        let unavailable = |detail| Error::new(ErrorKind::Unavailable, detail);
+        let committed = timeout(PROGRESS_TIMEOUT, self.raft.write_blank()).await;
+        let committed = committed
+            .map_err(|_| unavailable("the current voters commit nothing; see quorate cluster check".into()))?
+            .map_err(|error| unavailable(error.to_string()))?;
+        let check = |replicating: &BTreeSet<u64>| {
+            if let Some(member) = new.difference(old).find(|member| !replicating.contains(member)) {
+                let detail = format!(
+                    "member {member} is unreachable or not replicating, and remains a learner. Start it, then repeat \
+                     the command"
+                );
+                return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
+            }
+            check_quorum(new, replicating)
+        };
+        self.wait_replicated(committed.log_id().index(), new, check).await
+    }
+
+    /// Checks that a voter can take over the leadership. A transfer stops writes until some member wins an election.
+    ///
+    /// It appends nothing, because a leader with a full disk transfers its leadership, too.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub(super) async fn check_transfer_target(&self, target: u64) -> Result<(), Error> {
+        let unreachable = || {
+            let detail = format!(
+                "member {target} is unreachable or not replicating, so member {} remains the leader; choose another voter",
+                self.member
+            );
+            Error::new(ErrorKind::Unavailable, detail)
+        };
+        let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        self.ask_member(target, &PeerRequest::Status, PROGRESS_TIMEOUT).await.map_err(|_| unreachable())?;
+        let check = |replicating: &BTreeSet<u64>| replicating.get(&target).map(drop).ok_or_else(unreachable);
+        self.wait_replicated(last, &BTreeSet::from([target]), check).await
+    }
+
+    /// Waits until `check` accepts those of `members` that have acknowledged `index`. Returns its error once the others
+    /// make no progress.
+    async fn wait_replicated(
+        &self,
+        index: u64,
+        members: &BTreeSet<u64>,
+        check: impl Fn(&BTreeSet<u64>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let mut metrics = self.raft.metrics();
+        let (mut progress, mut deadline) = (Vec::new(), Instant::now());
+        loop {
+            self.check_leader()?;
+            let matched = self.matched();
+            // Entries after `index` are no progress towards it.
+            let position = |member: &u64| matched.get(member).copied().flatten().map(|at| at.min(index));
+            // A large append on a slow link is progress before it completes.
+            let received = |member: &u64| {
+                (position(member) != Some(index))
+                    .then(|| self.bytes_acknowledged(*member) / PROGRESS_BYTES_MIN)
+            };
+            let positions: Vec<_> =
+                members.iter().map(|member| (position(member), received(member))).collect();
+            let replicating = members.iter().copied().filter(|member| position(member) == Some(index));
+            let Err(error) = check(&replicating.collect()) else { return Ok(()) };
+            if positions != progress {
+                (progress, deadline) = (positions, Instant::now() + PROGRESS_TIMEOUT);
+            }
+            // Arriving bytes do not change the metrics, so the deadline is followed by one more check.
+            if Instant::now() >= deadline
+                || matches!(timeout_at(deadline, metrics.changed()).await, Ok(Err(_)))
+            {
+                return Err(error);
+            }
+        }
+    }
+}

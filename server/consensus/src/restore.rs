@@ -1,0 +1,129 @@
+//! Restoring a snapshot file, or any other state: the beginning of a *new* cluster of one member, offline.
+//!
+//! The data directory must not exist or be empty. What is written is what a founder has after its
+//! first checkpoint: a birth, a log purged up to there, and the state as a durable checkpoint whose
+//! membership is this member alone. More members are added to it as to any running cluster.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures_util::FutureExt;
+use openraft::storage::RaftLogStorage;
+use openraft::vote::RaftLeaderId;
+use quorate_core::state::{LoadError, State};
+
+use crate::bootstrap::{self, FoundingError};
+use crate::cluster_id;
+use crate::config::ReplicaConfig;
+use crate::startup::StorageError;
+use quorate_runtime::environment::Environment;
+use quorate_storage::bootstrap_file::{self, BirthRecord};
+use quorate_storage::checkpoint::{CheckpointMeta, SledCheckpoints, store_state};
+use quorate_storage::data_dir::lock_data_dir;
+use quorate_storage::files::DiskFiles;
+use quorate_storage::log_store::{Begin, LogError, LogOptions, LogStore, WriterMode};
+use quorate_storage::snapshot_store::{SnapshotReceiver, SnapshotStore};
+use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
+
+/// What was restored.
+#[derive(Clone, Copy, Debug)]
+pub struct Restored {
+    /// Znodes in it.
+    pub znodes: u64,
+    /// The first transaction counter of the new cluster.
+    pub zxid: u64,
+}
+
+/// Makes a data directory out of a snapshot file.
+///
+/// # Errors
+/// Names the file and the offset if the snapshot is damaged; nothing is left behind that would start.
+pub fn restore(
+    config: &ReplicaConfig,
+    snapshot: &Path,
+    environment: &Environment,
+) -> Result<Restored, StorageError> {
+    begin(config, environment, || read(config, snapshot), cluster_id::by_name(&config.cluster_name))
+}
+
+/// Makes a data directory out of a state that another cluster had. `old` is that one's id, if the state does not say it.
+///
+/// # Errors
+/// The directory is not empty, or what `state` says.
+pub fn begin(
+    config: &ReplicaConfig,
+    environment: &Environment,
+    state: impl FnOnce() -> Result<State, StorageError>,
+    old: u128,
+) -> Result<Restored, StorageError> {
+    let _lock = lock_data_dir(&config.data_dir)?;
+    bootstrap::check_empty(&DiskFiles, &config.data_dir).map_err(|error| match error {
+        FoundingError::Foreign { directory } => FoundingError::NotEmpty { directory },
+        error => error,
+    })?;
+    let birth = u128::from_le_bytes(environment.entropy());
+    let births = BTreeMap::from([(config.member.0, birth)]);
+    let cluster = cluster_id::by_founders(&config.cluster_name, &births);
+    let contradiction = |error: LoadError| StorageError::State(error.to_string());
+    let state = state()?.into_restored(cluster, old).map_err(contradiction)?;
+    let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
+    let member = config.member.0;
+    let nodes = BTreeMap::from([(member, config.advertise.clone())]);
+    let membership = Membership::new(vec![[member].into()], nodes)
+        .map_err(|error| StorageError::RaftConfig(error.to_string()))?;
+    let leader: CommittedLeaderId = quorate_storage::types::LeaderId::new(1, member).to_committed();
+    let applied = LogId { leader_id: leader, index: 1 };
+    let meta = CheckpointMeta {
+        applied,
+        membership: StoredMembership::new(Some(applied), membership),
+        zxid: state.zxid(),
+        digest: state.digest(),
+        rules: state.rules(),
+    };
+    let store = SledCheckpoints::open(&config.data_dir.join("checkpoint"))?;
+    store_state(&store, &state, &meta)?;
+    begin_log(config.data_dir.join("log"), applied)?;
+    // Last: without this file the directory does not start.
+    let record = BirthRecord { cluster, id: member, birth, births, is_member: true };
+    bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(FoundingError::from)?;
+    Ok(restored)
+}
+
+/// Begins the log behind the checkpoint, durably: were the checkpoint damaged later, a log that was never
+/// purged would pass for all there ever was.
+fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
+    let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(&directory) };
+    let (mut log, _) = LogStore::open(options, Begin::New)?;
+    let purged = async {
+        log.purge(applied).await?;
+        log.flush().await
+    };
+    let purged = purged.now_or_never().expect("an inline writer does not wait");
+    Ok(purged.map_err(|source| LogError::Io { action: "purge", path: directory, source })?)
+}
+
+/// Reads and verifies the snapshot, by way of a checkpoint that is thrown away.
+fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> {
+    let scratch = config.data_dir.join("restoring");
+    let outcome = (|| {
+        let files = SnapshotStore::open(Arc::new(DiskFiles), scratch.join("snapshots"))?;
+        let store = SledCheckpoints::open(&scratch.join("checkpoint"))?;
+        let mut reader = files.reader(snapshot)?;
+        let mut receiver: Option<SnapshotReceiver> = None;
+        while let Some(piece) = reader.next_piece()? {
+            match &mut receiver {
+                None => receiver = Some(SnapshotReceiver::begin(&store, &piece, snapshot, 0)?),
+                Some(receiver) => receiver.piece(piece)?,
+            }
+        }
+        let Some(receiver) = receiver else {
+            return Err(StorageError::State(format!("{}: an empty file is no snapshot", snapshot.display())));
+        };
+        Ok(receiver.finish()?.install()?.0)
+    })();
+    if let Err(error) = std::fs::remove_dir_all(&scratch) {
+        tracing::warn!(%error, directory = %scratch.display(), "a temporary directory stays");
+    }
+    outcome
+}

@@ -1,0 +1,55 @@
+//! What single members know of clients' sessions, beside the state that all have: who the client is, and when it was last
+//! heard of. For people who look at them.
+
+use std::collections::BTreeMap;
+
+use quorate_core::acl::Identity;
+use quorate_core::id::SessionId;
+use serde::{Deserialize, Serialize};
+
+use crate::messages::{PeerRequest, PeerResponse};
+use crate::{Inner, Replica, STATUS_PATIENCE};
+
+/// See the file's comment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionFacts {
+    /// What the client has proved, if it is connected to a member that says so.
+    pub identities: Vec<Identity>,
+    /// For how long the leader has heard nothing of it, in milliseconds.
+    pub silent_ms: Option<u64>,
+}
+
+impl Inner {
+    /// What this member knows of these sessions.
+    pub(super) fn session_facts(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionFacts> {
+        let is_leader = self.leadership.borrow().leader.is_some_and(|leader| leader == self.member);
+        let identities = self.local.identities_of(sessions);
+        let facts = |(session, identities): (&SessionId, Vec<Identity>)| {
+            let silence = self.touches.silence(*session).filter(|_| is_leader);
+            let silent_ms = silence.map(|silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
+            (*session, SessionFacts { identities, silent_ms })
+        };
+        sessions.iter().zip(identities).map(facts).collect()
+    }
+}
+
+impl Replica {
+    /// What all members together know of these sessions. One that does not answer in time adds nothing.
+    pub async fn ask_sessions(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
+        let mut known = self.inner.session_facts(&sessions);
+        let request = PeerRequest::Sessions(sessions);
+        let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
+        let asked = others.map(|member| self.inner.ask_member(member.id.0, &request, STATUS_PATIENCE));
+        for answer in futures_util::future::join_all(asked).await {
+            let Ok(PeerResponse::Sessions(theirs)) = answer else { continue };
+            for (session, facts) in theirs {
+                let known = known.entry(session).or_default();
+                known.silent_ms = known.silent_ms.or(facts.silent_ms);
+                if known.identities.is_empty() {
+                    known.identities = facts.identities;
+                }
+            }
+        }
+        known
+    }
+}

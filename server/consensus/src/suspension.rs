@@ -1,0 +1,65 @@
+//! State shared by Raft's network and the [`crate::watchdog`]: whether this member may send Raft messages, and
+//! which peers still talk to it.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::watch;
+
+use crate::serving::StaleReason;
+
+/// The most peers whose requests are recorded in one period.
+const PEERS_MAX: usize = 1024;
+
+/// Suspends this member's outgoing appends, heartbeats and vote requests, so that the others elect a new leader.
+/// A suspended member still votes, and accepts entries.
+#[derive(Debug, Default)]
+pub struct Suspension {
+    reason: watch::Sender<Option<StaleReason>>,
+    contacts: Mutex<Contacts>,
+}
+
+/// The peers that were in contact during one period of the watchdog.
+#[derive(Debug, Default)]
+pub(super) struct Contacts {
+    /// Peers that responded to a heartbeat. A follower responds only after syncing the entries it has received.
+    pub responded: BTreeSet<u64>,
+    /// Peers that sent a request, on a connection that they opened.
+    pub requested: BTreeSet<u64>,
+}
+
+impl Suspension {
+    /// Returns why this member is suspended, if it is.
+    pub(super) fn reason(&self) -> Option<StaleReason> {
+        *self.reason.borrow()
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<Option<StaleReason>> {
+        self.reason.subscribe()
+    }
+
+    pub(super) fn set(&self, reason: Option<StaleReason>) {
+        self.reason.send_replace(reason);
+    }
+
+    pub(super) fn record_response(&self, peer: u64) {
+        self.contacts().responded.insert(peer);
+    }
+
+    pub(super) fn record_request(&self, peer: u64) {
+        let mut contacts = self.contacts();
+        // Only a leader takes the contacts, and handshakes may come from any id.
+        if contacts.requested.len() < PEERS_MAX {
+            contacts.requested.insert(peer);
+        }
+    }
+
+    /// Returns the contacts since the last call.
+    pub(super) fn take_contacts(&self) -> Contacts {
+        std::mem::take(&mut self.contacts())
+    }
+
+    fn contacts(&self) -> MutexGuard<'_, Contacts> {
+        self.contacts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

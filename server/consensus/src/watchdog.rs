@@ -1,0 +1,298 @@
+//! Detects that this member is the reason why writes make no progress, although its heartbeats pass.
+//!
+//! | symptom | on | recovered when |
+//! |---|---|---|
+//! | a write to the log does not complete | any member | it completes |
+//! | followers respond to heartbeats, but no quorum receives entries | the leader | a quorum receives a large probe |
+//! | followers respond to heartbeats, but none can connect | the leader | the others have had time to elect |
+//! | the leader responds to small requests, but receives no forwarded writes | a follower | a quorum receives a large probe |
+//!
+//! A leader in such a state cannot transfer its leadership: the target lacks entries that only the leader has. It
+//! would also win the next election. So it is [suspended](crate::suspension) until it recovers, provided that the
+//! other voters can form a quorum without it.
+//!
+//! Durations are counted in polls, so that a paused process does not mistake its own pause for a stall.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_core::id::MemberId;
+use tokio::time::sleep;
+
+use crate::Inner;
+use crate::messages::PeerRequest;
+use crate::serving::StaleReason;
+use quorate_storage::log_store::LogReader;
+use quorate_transport::peer::{PeerError, StreamKind, StreamProgress};
+
+/// The period of all checks.
+const POLL: Duration = Duration::from_millis(500);
+/// A follower that has not responded to a heartbeat for this long may be at fault itself.
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
+/// Fewer bytes are no progress: they may be the empty appends that pass a link which drops large packets.
+pub(super) const PROGRESS_BYTES_MIN: u64 = 4 << 10;
+/// A follower probes its leader when forwarded writes have not been acknowledged for this long.
+const FORWARDING_STALL: Duration = Duration::from_secs(1);
+/// The payload of a probe: larger than a jumbo frame.
+static PROBE: [u8; 12 << 10] = [0; 12 << 10];
+
+/// Measures for how long a pending operation has stayed at the same position.
+#[derive(Clone, Copy, Debug, Default)]
+struct Stall {
+    position: Option<u64>,
+    duration: Duration,
+}
+
+impl Stall {
+    /// Records one poll. `position` is `None` while nothing is pending.
+    fn observe(&mut self, position: Option<u64>) -> Duration {
+        let is_stalled = position.is_some() && position == self.position;
+        *self = Stall { position, duration: if is_stalled { self.duration + POLL } else { Duration::ZERO } };
+        self.duration
+    }
+}
+
+/// What the leader has observed of one other voter.
+#[derive(Clone, Copy, Debug, Default)]
+struct Follower {
+    since_response: Duration,
+    since_request: Duration,
+    matched: Stall,
+    /// The acknowledged bytes when progress was last recorded.
+    acknowledged: u64,
+}
+
+/// One poll's measurements of a follower.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    has_responded: bool,
+    has_requested: bool,
+    /// Its matched index, if it lacks entries.
+    behind_at: Option<u64>,
+    acknowledged: u64,
+}
+
+impl Follower {
+    fn observe(&mut self, sample: Sample) {
+        self.since_response = if sample.has_responded { Duration::ZERO } else { self.since_response + POLL };
+        let is_waiting = self.is_responsive() && !sample.has_requested;
+        self.since_request = if is_waiting { self.since_request + POLL } else { Duration::ZERO };
+        let is_receiving = sample.acknowledged.abs_diff(self.acknowledged) >= PROGRESS_BYTES_MIN;
+        let pending = sample.behind_at.filter(|_| self.is_responsive() && !is_receiving);
+        if self.matched.observe(pending).is_zero() {
+            self.acknowledged = sample.acknowledged;
+        }
+    }
+
+    fn is_responsive(&self) -> bool {
+        self.since_response < RESPONSE_AGE_MAX
+    }
+}
+
+/// The voters: one set, or two during a membership change.
+#[derive(Debug)]
+struct Voters(Vec<BTreeSet<u64>>);
+
+impl Voters {
+    fn of(inner: &Inner) -> Voters {
+        Voters(inner.membership().membership().get_joint_config().clone())
+    }
+
+    fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
+        self.0.iter().all(|voters| voters.iter().filter(|voter| counts(**voter)).count() > voters.len() / 2)
+    }
+}
+
+/// Returns why the leader should give way, if it should.
+fn diagnose(
+    leader: u64,
+    voters: &Voters,
+    followers: &BTreeMap<u64, Follower>,
+    disk_stall: Duration,
+    timeout: Duration,
+) -> Option<StaleReason> {
+    let responsive = |voter: u64| followers.get(&voter).filter(|follower| follower.is_responsive());
+    let lacks_quorum = |works: &dyn Fn(&Follower) -> bool| {
+        !voters.has_quorum(|voter| voter == leader || responsive(voter).is_some_and(works))
+    };
+    if !voters.has_quorum(|voter| responsive(voter).is_some()) {
+        None
+    } else if disk_stall >= timeout {
+        Some(StaleReason::DiskStalled)
+    } else if lacks_quorum(&|follower| follower.matched.duration < timeout) {
+        Some(StaleReason::CannotReplicate)
+    } else if lacks_quorum(&|follower| follower.since_request + POLL < timeout) {
+        // One poll earlier than the rest: the followers complete no rounds meanwhile, and must not become stale.
+        Some(StaleReason::Unreachable)
+    } else {
+        None
+    }
+}
+
+/// Publishes for how long the write to the log that is in progress has not completed.
+pub(super) async fn monitor_disk(inner: Arc<Inner>, log: LogReader) {
+    let mut stall = Stall::default();
+    loop {
+        inner.beat.next(POLL).await;
+        let duration = stall.observe(log.write_in_progress());
+        inner.disk_stall.send_if_modified(|known| std::mem::replace(known, duration) != duration);
+    }
+}
+
+/// Suspends this member when it holds up writes, until it has recovered.
+pub(super) async fn run(inner: Arc<Inner>) {
+    loop {
+        let reason = detect(&inner).await;
+        tracing::warn!("this member will not lead until it recovers: {reason}");
+        inner.suspension.set(Some(reason));
+        // The others need time to elect a leader, even if the symptom is gone at once.
+        sleep(inner.timeouts.stall).await;
+        while !has_recovered(&inner, reason).await {
+            sleep(POLL).await;
+        }
+        inner.suspension.set(None);
+        tracing::info!("this member has recovered and may lead again");
+    }
+}
+
+async fn detect(inner: &Inner) -> StaleReason {
+    let mut leadership = inner.leadership.clone();
+    loop {
+        let leader = leadership.borrow_and_update().leader;
+        let detected = async {
+            match leader {
+                Some(leader) if leader == inner.member => monitor_leading(inner).await,
+                Some(MemberId(leader)) => monitor_forwarding(inner, leader).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = leadership.changed() => {}
+            reason = detected => return reason,
+        }
+    }
+}
+
+async fn monitor_leading(inner: &Inner) -> StaleReason {
+    let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
+    loop {
+        inner.beat.next(POLL).await;
+        let (voters, contacts, matched) =
+            (Voters::of(inner), inner.suspension.take_contacts(), inner.matched());
+        let last = inner.raft.metrics().borrow_watched().last_log_index;
+        let others: BTreeSet<u64> =
+            voters.0.iter().flatten().copied().filter(|voter| *voter != inner.member.0).collect();
+        followers.retain(|voter, _| others.contains(voter));
+        for voter in others {
+            let matched = matched.get(&voter).copied().flatten();
+            followers.entry(voter).or_default().observe(Sample {
+                has_responded: contacts.responded.contains(&voter),
+                // Release 0.1.0, which has no handshake, sends no periodic requests either.
+                has_requested: contacts.requested.contains(&voter) || !inner.acquaintances.has_greeted(voter),
+                behind_at: (matched < last).then(|| matched.unwrap_or(0)),
+                acknowledged: inner.bytes_acknowledged(voter),
+            });
+        }
+        let disk_stall = *inner.disk_stall.borrow();
+        if let Some(reason) = diagnose(inner.member.0, &voters, &followers, disk_stall, inner.timeouts.stall)
+        {
+            return reason;
+        }
+    }
+}
+
+async fn monitor_forwarding(inner: &Inner, leader: u64) -> StaleReason {
+    let mut stall = Stall::default();
+    loop {
+        inner.beat.next(POLL).await;
+        let StreamProgress { acknowledged, in_flight } = inner.stream_progress(leader, StreamKind::Propose);
+        if stall.observe((in_flight > 0).then_some(acknowledged)) < FORWARDING_STALL {
+            continue;
+        }
+        // A dropped connection or the leader's backpressure looks the same, but lets the probe pass. A lost
+        // leader fails the small request too, which goes first so that it cannot see a link that has just healed.
+        if delivers(inner, leader, &[]).await
+            && !delivers(inner, leader, &PROBE).await
+            && !quorum_receives_probe(inner, POLL).await
+            && delivers(inner, leader, &[]).await
+        {
+            return StaleReason::CannotForward;
+        }
+        stall = Stall::default();
+    }
+}
+
+async fn has_recovered(inner: &Inner, reason: StaleReason) -> bool {
+    match reason {
+        StaleReason::DiskStalled => inner.disk_stall.borrow().is_zero(),
+        _ => quorum_receives_probe(inner, inner.timeouts.stall).await,
+    }
+}
+
+async fn quorum_receives_probe(inner: &Inner, timeout: Duration) -> bool {
+    let (voters, mut reached) = (Voters::of(inner), BTreeSet::from([inner.member.0]));
+    let others = inner.voters().into_iter().filter(|voter| *voter != inner.member.0);
+    let probe = |voter| async move { delivers(inner, voter, &PROBE).await.then_some(voter) };
+    let mut probes: FuturesUnordered<_> = others.map(probe).collect();
+    while !voters.has_quorum(|voter| reached.contains(&voter)) {
+        let Ok(Some(voter)) = tokio::time::timeout(timeout, probes.next()).await else { return false };
+        reached.extend(voter);
+    }
+    true
+}
+
+/// Returns whether a request with this payload reaches a peer. Older releases reject it, but only after reading it.
+async fn delivers(inner: &Inner, peer: u64, payload: &'static [u8]) -> bool {
+    let request = PeerRequest::Echo(Bytes::from_static(payload));
+    matches!(inner.ask_member(peer, &request, inner.timeouts.stall).await, Ok(_) | Err(PeerError::Refused(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(2);
+    const IN_SYNC: Sample =
+        Sample { has_responded: true, has_requested: true, behind_at: None, acknowledged: 0 };
+    const STUCK: Sample = Sample { behind_at: Some(7), ..IN_SYNC };
+    const DOWN: Sample = Sample { has_responded: false, has_requested: false, ..STUCK };
+
+    /// Diagnoses leader 1 of three voters after a minute. `sample` gets the follower and the number of the poll.
+    fn after_a_minute(disk_stall: Duration, sample: impl Fn(u64, u64) -> Sample) -> Option<StaleReason> {
+        let mut followers = BTreeMap::from([(2, Follower::default()), (3, Follower::default())]);
+        for poll in 0..120 {
+            followers.iter_mut().for_each(|(id, follower)| follower.observe(sample(*id, poll)));
+        }
+        diagnose(1, &Voters(vec![[1, 2, 3].into()]), &followers, disk_stall, TIMEOUT)
+    }
+
+    #[test]
+    fn a_leader_gives_way_when_it_is_the_obstacle() {
+        let none = Duration::ZERO;
+        assert_eq!(after_a_minute(TIMEOUT, |_, _| IN_SYNC), Some(StaleReason::DiskStalled));
+        assert_eq!(after_a_minute(none, |_, _| STUCK), Some(StaleReason::CannotReplicate));
+        let only_empty_appends = |_, poll| Sample { acknowledged: 20 * poll, ..STUCK };
+        assert_eq!(after_a_minute(none, only_empty_appends), Some(StaleReason::CannotReplicate));
+        let firewalled = |_, _| Sample { has_requested: false, ..IN_SYNC };
+        assert_eq!(after_a_minute(none, firewalled), Some(StaleReason::Unreachable));
+    }
+
+    #[test]
+    fn a_leader_stays_while_a_quorum_makes_progress() {
+        let none = Duration::ZERO;
+        assert_eq!(after_a_minute(none, |id, _| if id == 2 { IN_SYNC } else { STUCK }), None);
+        assert_eq!(after_a_minute(none, |_, poll| Sample { behind_at: Some(poll), ..STUCK }), None);
+        assert_eq!(after_a_minute(none, |_, poll| Sample { acknowledged: poll << 11, ..STUCK }), None);
+    }
+
+    #[test]
+    fn a_leader_stays_when_the_others_could_not_replace_it() {
+        assert_eq!(after_a_minute(TIMEOUT, |id, _| if id == 2 { STUCK } else { DOWN }), None);
+    }
+}

@@ -1,0 +1,389 @@
+//! The audit log: who did what on this cluster, one JSON object a line. Every member writes all of it, as it applies.
+//!
+//! It has names and paths, never values or secrets. Refusals are in it, too. [`files`] writes and rotates.
+//!
+//! An apply never waits for the disk: entries that the disk cannot take in time are counted, and the next one says so.
+
+mod files;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use prometheus::IntCounter;
+use quorate_core::acl::Identity;
+use quorate_core::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{MemberId, SessionId, Timestamp};
+use quorate_core::reply::ReadReply;
+use quorate_core::request::ReadRequest;
+use quorate_core::state::{Answer, Applied, State};
+use serde::Serialize;
+
+use self::files::{Writer, Written};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_state::local_state::ApplyObserver;
+
+/// One line.
+#[derive(Debug, Default, Serialize)]
+struct Entry<'a> {
+    /// When, in milliseconds since 1970.
+    time_ms: i64,
+    /// The transaction; administration has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    zxid: Option<u64>,
+    /// The log entry. A member that starts again goes on behind the last one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    session: Option<String>,
+    /// What the caller has proved, and its address.
+    who: Vec<String>,
+    what: &'static str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    path: Option<&'a str>,
+    /// What a transaction consists of.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    operations: Vec<Part<'a>>,
+    /// Whom a change of the members is about.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    members: Vec<u64>,
+    /// `done`, or why not.
+    outcome: String,
+}
+
+#[derive(Debug, Serialize)]
+struct Part<'a> {
+    what: &'static str,
+    path: &'a str,
+}
+
+/// A member's audit log. Cheap to clone; what was noted is written when the last one is dropped.
+#[derive(Clone, Debug)]
+pub struct Audit {
+    writer: Arc<Writer>,
+    environment: Environment,
+    /// What the files have already.
+    written: Written,
+    /// Lines of the last entry in them that have come again.
+    repeated: Arc<AtomicU64>,
+    has_reads: bool,
+}
+
+impl Audit {
+    /// Whether the file can be written.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn check(path: &Path) -> std::io::Result<()> {
+        files::open(path).map(drop)
+    }
+
+    /// Goes on with a cluster's file, or begins it. All files together take so many bytes.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub fn open(
+        path: &Path,
+        bytes_max: u64,
+        cluster: u128,
+        metrics: &Metrics,
+        environment: Environment,
+    ) -> std::io::Result<Audit> {
+        let lost = metrics.add(IntCounter::new(
+            "quorate_audit_lost_total",
+            "Entries of the audit log that the disk could not take.",
+        ));
+        let (writer, written) = Writer::open(path, bytes_max, cluster, lost)?;
+        Ok(Audit {
+            writer: Arc::new(writer),
+            environment,
+            written,
+            repeated: Arc::default(),
+            has_reads: false,
+        })
+    }
+
+    /// Whether the files have the next line of an entry already: a member that starts again applies the end of its
+    /// log again.
+    fn has(&self, index: u64) -> bool {
+        index < self.written.index
+            || index == self.written.index
+                && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
+    }
+
+    /// The same, with reads.
+    pub fn with_reads(self) -> Audit {
+        Audit { has_reads: true, ..self }
+    }
+
+    /// Notes that somebody looks after the cluster, or may not.
+    pub fn administration(&self, what: &'static str, identities: &[Identity], refusal: Option<ErrorKind>) {
+        self.writer.write(&Entry {
+            time_ms: self.environment.wall_clock().0,
+            who: names(identities),
+            what,
+            outcome: refusal.map_or_else(|| "allowed".into(), |kind| format!("{kind:?}")),
+            ..Entry::default()
+        });
+    }
+
+    /// Notes how a change of these members ended.
+    pub fn members_changed(
+        &self,
+        what: &'static str,
+        identities: &[Identity],
+        members: Vec<u64>,
+        refusal: Option<&Error>,
+    ) {
+        self.writer.write(&Entry {
+            time_ms: self.environment.wall_clock().0,
+            who: names(identities),
+            what,
+            members,
+            outcome: outcome(refusal),
+            ..Entry::default()
+        });
+    }
+}
+
+impl ApplyObserver for Audit {
+    fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
+        let (zxid, refusal) = match (&applied.answer, &command.operation) {
+            (Answer::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
+            // Refused for now, by a quota for example: that is no transaction.
+            (Answer::Stale(error), Operation::Refused(_)) => (None, Some(error)),
+            // All others took effect before, or not yet.
+            _ => return,
+        };
+        if let Some(entry) = entry(command, &refusal, state.time())
+            && !self.has(index)
+        {
+            self.writer.write(&Entry { zxid, index: Some(index), ..entry });
+        }
+    }
+
+    fn entry(&self, _member: MemberId, _state: &State, _index: u64) {}
+
+    fn read(
+        &self,
+        session: Option<SessionId>,
+        caller: &[Identity],
+        request: &ReadRequest,
+        reply: &ReadReply,
+    ) {
+        // The member itself proves nothing.
+        let Some((what, path)) = reading(request).filter(|_| self.has_reads && !caller.is_empty()) else {
+            return;
+        };
+        let operations = match request {
+            ReadRequest::Multi(parts) => {
+                let parts = parts.iter().filter_map(reading);
+                parts.filter_map(|(what, path)| Some(Part { what, path: path? })).collect()
+            }
+            _ => Vec::new(),
+        };
+        self.writer.write(&Entry {
+            time_ms: self.environment.wall_clock().0,
+            session: session.map(|session| format!("{:x}", session.0)),
+            who: names(caller),
+            what,
+            path,
+            operations,
+            outcome: outcome(reply.result.as_ref().err()),
+            ..Entry::default()
+        });
+    }
+}
+
+fn outcome(refusal: Option<&Error>) -> String {
+    refusal.map_or_else(|| "done".into(), |error| format!("{:?}", error.kind))
+}
+
+/// What a read asks for; `None` for what tells of no node.
+fn reading(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
+    let (what, path) = match request {
+        ReadRequest::Get { path, .. } => ("get", path),
+        ReadRequest::Exists { path, .. } => ("exists", path),
+        ReadRequest::GetAcl { path } => ("get_acl", path),
+        ReadRequest::List { path, .. } => ("list", path),
+        ReadRequest::CountDescendants { path } => ("count", path),
+        ReadRequest::AddWatch { path, .. } => ("watch", path),
+        ReadRequest::Ephemerals { prefix } => ("ephemerals", prefix),
+        ReadRequest::Sessions => return Some(("sessions", None)),
+        ReadRequest::Multi(_) => return Some(("reads", None)),
+        ReadRequest::Sync { .. }
+        | ReadRequest::WhoAmI
+        | ReadRequest::RemoveWatch { .. }
+        | ReadRequest::CheckWatch { .. } => return None,
+    };
+    Some((what, Some(path)))
+}
+
+/// What a command did; `None` for what happens all the time and changes nothing.
+fn entry<'a>(command: &'a Command, refusal: &Option<&Error>, time: Timestamp) -> Option<Entry<'a>> {
+    let (what, path) = match &command.operation {
+        Operation::Create(Create { path, .. }) => ("create", Some(path)),
+        Operation::Delete { path, .. } => ("delete", Some(path)),
+        Operation::DeleteRecursive { path, .. } => ("delete_recursive", Some(path)),
+        Operation::SetData { path, .. } => ("set", Some(path)),
+        Operation::SetAcl { path, .. } => ("set_acl", Some(path)),
+        Operation::Multi(_) => ("transaction", None),
+        Operation::Refused(_) => ("refused", None),
+        Operation::OpenSession { .. } => ("open_session", None),
+        Operation::Attach { .. } => ("resume_session", None),
+        Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => ("expire_session", None),
+        Operation::CloseSession { .. } => ("close_session", None),
+        Operation::ExpireNode { path, .. } => ("expire_node", Some(path)),
+        Operation::Set(_) => ("setting", None),
+        Operation::Upgrade { .. } => ("upgrade", None),
+        Operation::PublishConfig { .. } | Operation::DigestMark | Operation::Started { .. } => return None,
+    };
+    let session = match (&command.operation, &command.origin) {
+        (Operation::CloseSession { session, .. } | Operation::Attach { session, .. }, _) => Some(session),
+        (_, Origin::Session { session, .. }) => Some(session),
+        _ => None,
+    };
+    let operations = match &command.operation {
+        Operation::Multi(operations) => operations.iter().filter_map(part).collect(),
+        _ => Vec::new(),
+    };
+    let who = match command.origin {
+        Origin::House => vec!["cluster".to_owned()],
+        _ => names(&command.identities),
+    };
+    Some(Entry {
+        time_ms: time.0,
+        session: session.map(|session| format!("{:x}", session.0)),
+        who,
+        what,
+        path: path.map(String::as_str),
+        operations,
+        outcome: outcome(*refusal),
+        ..Entry::default()
+    })
+}
+
+/// A condition changes nothing.
+fn part(operation: &MultiOperation) -> Option<Part<'_>> {
+    let (what, path) = match operation {
+        MultiOperation::Create(Create { path, .. }) => ("create", path),
+        MultiOperation::Delete { path, .. } => ("delete", path),
+        MultiOperation::SetData { path, .. } => ("set", path),
+        MultiOperation::Check { .. } | MultiOperation::Guard(_) => return None,
+    };
+    Some(Part { what, path })
+}
+
+/// Identities as ACLs write them, without the hash of a password: it can be attacked offline.
+fn names(identities: &[Identity]) -> Vec<String> {
+    let name = |Identity { scheme, id }: &Identity| match (scheme.as_str(), id.split_once(':')) {
+        (Identity::SUPER, _) => Identity::SUPER.to_owned(),
+        ("digest", Some((user, _))) => format!("digest:{user}"),
+        _ => format!("{scheme}:{id}"),
+    };
+    identities.iter().map(name).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use bytes::Bytes;
+    use quorate_core::acl::AclEntry;
+    use quorate_core::command::Stamp;
+    use quorate_core::znode::CreateMode;
+    use serde_json::Value;
+
+    use super::*;
+
+    const SECRET: &str = "a-secret-value";
+
+    fn identity(scheme: &str, id: &str) -> Identity {
+        Identity { scheme: scheme.into(), id: id.into() }
+    }
+
+    fn create(path: &str) -> Command {
+        let create = Create {
+            path: path.into(),
+            data: Some(Bytes::from_static(SECRET.as_bytes())),
+            acl: AclEntry::open(),
+            mode: CreateMode::Persistent,
+        };
+        let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+        let identities = vec![identity("ip", "10.0.0.9"), identity("digest", "ann:aGFzaA==")];
+        Command { origin, identities, operation: Operation::Create(create) }
+    }
+
+    /// Applies a cluster's log on a member that writes to this file.
+    fn apply(path: &Path, cluster: u128, log: &[&[Command]]) {
+        let metrics = Metrics::new();
+        let audit = Audit::open(path, 1 << 20, cluster, &metrics, Environment::system()).expect("a file");
+        let mut state = State::new();
+        for (index, commands) in (1..).zip(log) {
+            for command in *commands {
+                let applied = state.apply(&Stamp { time: Timestamp(5), entropy: [0; 16] }, command);
+                audit.command(MemberId(1), index, &state, command, &applied);
+            }
+        }
+    }
+
+    fn lines(path: &PathBuf) -> Vec<Value> {
+        let text = std::fs::read_to_string(path).expect("the file");
+        assert!(!text.contains(SECRET) && !text.contains("aGFzaA"), "{text}");
+        text.lines().map(|line| serde_json::from_str(line).expect("JSON")).collect()
+    }
+
+    #[test]
+    fn each_write_is_one_line_without_its_value_and_refusals_are_among_them() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("audit.log");
+        apply(&path, 0xc1, &[&[create("/a")], &[create("/a")], &[create("/b/c")]]);
+        let mut lines = lines(&path);
+        let cluster = "000000000000000000000000000000c1";
+        assert_eq!(lines.remove(0), serde_json::json!({ "what": "cluster", "cluster": cluster }));
+        let outcomes: Vec<&str> = lines.iter().filter_map(|line| line["outcome"].as_str()).collect();
+        assert_eq!(outcomes, ["done", "NodeExists", "NoNode"]);
+        let first = serde_json::json!({
+            "time_ms": 5, "zxid": 1, "index": 1, "who": ["ip:10.0.0.9", "digest:ann"], "what": "create", "path": "/a",
+            "outcome": "done",
+        });
+        assert_eq!(lines[0], first);
+    }
+
+    fn places(path: &PathBuf) -> Vec<(u64, String)> {
+        let place = |line: &Value| Some((line["index"].as_u64()?, line["path"].as_str()?.to_owned()));
+        lines(path).iter().filter_map(place).collect()
+    }
+
+    #[test]
+    fn a_member_that_applies_its_log_again_writes_nothing_twice_and_leaves_nothing_out() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("audit.log");
+        let last = [create("/b"), create("/c"), create("/d")];
+        apply(&path, 1, &[&[create("/a")], &last]);
+        let whole = std::fs::read_to_string(&path).expect("the file");
+        let all = [(1, "/a"), (2, "/b"), (2, "/c"), (2, "/d"), (3, "/e")];
+        let all = all.map(|(index, path)| (index, path.to_owned()));
+        let first = whole.find("\n").expect("a line") + 1;
+        for killed_at in
+            [0, 5, first, whole.find("/b").expect("noted"), whole.find("/d").expect("noted"), whole.len()]
+        {
+            std::fs::write(&path, &whole[..killed_at]).expect("written");
+            apply(&path, 1, &[&[create("/a")], &last, &[create("/e")]]);
+            assert_eq!(places(&path), all, "killed at {killed_at}");
+        }
+    }
+
+    #[test]
+    fn another_cluster_gets_a_file_of_its_own() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("audit.log");
+        apply(&path, 1, &[&[create("/a")], &[create("/b")]]);
+        apply(&path, 2, &[&[create("/c")]]);
+        assert_eq!(places(&path), [(1, "/c".to_owned())]);
+        let before = folder.path().join("audit.log.1");
+        assert_eq!(places(&before), [(1, "/a".to_owned()), (2, "/b".to_owned())]);
+    }
+}

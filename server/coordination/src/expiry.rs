@@ -1,0 +1,259 @@
+//! The leader's timers: end silent sessions, and remove TTL and container nodes.
+//!
+//! A timer only *proposes* the end of a session or the removal of a node. Apply checks the proposal again,
+//! and only then does it take effect. Timers run on the monotonic clock:
+//! - a new leader starts the timers of all sessions again once it has confirmed its leadership, and so does a
+//!   leader that had lost its quorum. So neither ends a session early;
+//! - every member counts the age of TTL and container nodes from when it first saw them in their present
+//!   form, so that a new leader continues the count. A member that restarts counts from 0: a node may live
+//!   longer than its TTL, never shorter.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::breaks::{Break, is_broken};
+use quorate_core::command::{CloseReason, Operation};
+use quorate_core::id::Zxid;
+use quorate_core::state::{Expirable, ExpirableNode};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::Coordinator;
+use crate::deadlines::Ending;
+use crate::next_due::Calm;
+
+/// How often sessions are checked. An expiry is at most this late.
+const SESSION_TICK: Duration = Duration::from_millis(200);
+/// A leader that gets no answer from a quorum within this time has lost it. Then no session may be ended.
+const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
+/// How often TTL nodes are checked.
+const TTL_TICK: Duration = Duration::from_secs(1);
+/// How often other members check nodes. A node that changed just before a leader change may live this much
+/// longer.
+const FOLLOWER_TICK: Duration = Duration::from_secs(10);
+/// How often containers are checked.
+const CONTAINER_TICK: Duration = Duration::from_secs(60);
+/// A container that never had a child is removed after this time.
+const CONTAINER_UNUSED: Duration = Duration::from_secs(300);
+/// Most containers, and most TTL nodes, removed in one check, so that they do not fill the queue.
+const NODES_A_LOOK: usize = 3_000;
+
+/// Since when each TTL and container node has been as it is, as far as this member has seen.
+#[derive(Debug, Default)]
+struct NodeAges {
+    seen: BTreeMap<String, Seen>,
+    calm: Calm,
+}
+
+/// A node as this member first saw it since its last change.
+#[derive(Debug)]
+struct Seen {
+    changed: (Zxid, Zxid),
+    since: Instant,
+}
+
+impl NodeAges {
+    /// Notes the nodes that the state of this log index has; which of them may go.
+    fn look(
+        &mut self,
+        index: u64,
+        nodes: impl IntoIterator<Item = ExpirableNode>,
+        now: Instant,
+    ) -> Vec<ExpirableNode> {
+        if self.calm.lasts(index, now) {
+            return Vec::new();
+        }
+        self.calm = Calm::at(index);
+        let mut still = BTreeMap::new();
+        let mut due = Vec::new();
+        for node in nodes {
+            let changed = (node.czxid, node.mzxid);
+            let since = match self.seen.get(&node.path) {
+                Some(seen) if seen.changed == changed => seen.since,
+                _ => now,
+            };
+            let last_moment = match node.kind {
+                _ if !node.childless => None,
+                Expirable::Ttl { ttl_ms } => since.checked_add(Duration::from_millis(ttl_ms.max(0) as u64)),
+                Expirable::Container { ever_used: false } => Some(since + CONTAINER_UNUSED),
+                Expirable::Container { ever_used: true } => Some(now),
+            };
+            if let Some(moment) = last_moment {
+                self.calm.end_by(moment);
+            }
+            let is_used = matches!(node.kind, Expirable::Container { ever_used: true });
+            if last_moment.is_some_and(|moment| is_used || now > moment) {
+                still.insert(node.path.clone(), Seen { changed, since });
+                due.push(node);
+            } else {
+                still.insert(node.path, Seen { changed, since });
+            }
+        }
+        self.seen = still;
+        due
+    }
+}
+
+impl Coordinator {
+    /// Runs the timers for as long as this member lives: it ends sessions and removes nodes while it leads,
+    /// and looks at the nodes always.
+    pub async fn run_expiry(self) {
+        let mut leadership = self.shared.replica.leadership();
+        let mut term_served = None;
+        let mut ages = NodeAges::default();
+        let (mut nodes_next, mut containers_next) = (Instant::now(), Instant::now());
+        let mut leads = false;
+        loop {
+            let until_nodes = nodes_next.saturating_duration_since(Instant::now());
+            let pause = if leads { SESSION_TICK } else { until_nodes.max(SESSION_TICK) };
+            tokio::select! {
+                Ok(()) = leadership.changed() => {}
+                () = sleep(pause) => {}
+            }
+            let current = *leadership.borrow_and_update();
+            leads = current.leader == Some(self.shared.member) || is_broken(Break::ExpireByLocalClock);
+            if !leads {
+                term_served = None;
+            } else if term_served != Some(current.term) {
+                // A barrier of our own term: from here on every answered heartbeat comes to us.
+                if self.shared.replica.read_barrier().await.is_err() {
+                    continue;
+                }
+                term_served = Some(current.term);
+                if !is_broken(Break::OldDeadlines) {
+                    self.shared.deadlines.clear();
+                }
+                nodes_next = Instant::now();
+            } else {
+                self.expire_sessions(current.term).await;
+            }
+            let now = Instant::now();
+            if now < nodes_next {
+                continue;
+            }
+            nodes_next = now + if leads { TTL_TICK } else { FOLLOWER_TICK };
+            let due = self
+                .shared
+                .local
+                .with_applied_state(|index, state| ages.look(index, state.expirable_nodes(), now));
+            if leads {
+                let with_containers = now >= containers_next;
+                let is_done = self.expire_nodes(current.term, due, with_containers).await;
+                if with_containers && is_done {
+                    containers_next = now + CONTAINER_TICK;
+                }
+            }
+        }
+    }
+
+    /// Ends the sessions that were silent for their timeout, if a quorum answers now.
+    async fn expire_sessions(&self, term: u64) {
+        let (local, deadlines) = (&self.shared.local, &self.shared.deadlines);
+        if !local.with_applied_state(|index, state| deadlines.any_silent(index, state.sessions())) {
+            return;
+        }
+        if !self.has_quorum().await {
+            // Heartbeats could not reach this leader, so all sessions get their full timeout again.
+            if self.shared.replica.read_barrier().await.is_ok() {
+                deadlines.restart();
+            }
+            return;
+        }
+        // Heartbeats that waited for the same quorum arrive now, some batches later.
+        sleep(SESSION_TICK).await;
+        let endings = local.with_applied_state(|index, state| deadlines.end_silent(index, state.sessions()));
+        for Ending { session, .. } in endings.iter().filter(|ending| ending.is_new) {
+            tracing::info!(%session, "session was silent for its timeout; ending it");
+            self.shared.metrics.sessions_expired.inc();
+        }
+        for Ending { session, epoch, .. } in endings {
+            let reason = CloseReason::Expired { epoch };
+            if self.propose_for_house(term, Operation::CloseSession { session, reason }).is_err() {
+                return; // overloaded: they are proposed again
+            }
+        }
+    }
+
+    /// Whether a quorum answers now: without one nothing is to be ended.
+    async fn has_quorum(&self) -> bool {
+        is_broken(Break::ExpireByLocalClock)
+            || matches!(timeout(QUORUM_PATIENCE, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
+    }
+
+    /// Removes nodes that are due; whether that was all of them.
+    async fn expire_nodes(&self, term: u64, due: Vec<ExpirableNode>, with_containers: bool) -> bool {
+        let is_container = |node: &ExpirableNode| matches!(node.kind, Expirable::Container { .. });
+        let (mut containers, mut with_ttl): (Vec<_>, Vec<_>) = due.into_iter().partition(is_container);
+        if !with_containers {
+            containers.clear();
+        }
+        if containers.is_empty() && with_ttl.is_empty() {
+            return true;
+        }
+        if !self.has_quorum().await {
+            return false;
+        }
+        let is_all = containers.len() <= NODES_A_LOOK && with_ttl.len() <= NODES_A_LOOK;
+        containers.truncate(NODES_A_LOOK);
+        with_ttl.truncate(NODES_A_LOOK);
+        for node in containers.into_iter().chain(with_ttl) {
+            let ExpirableNode { path, czxid, mzxid, pzxid, .. } = node;
+            let operation = Operation::ExpireNode { path, czxid, mzxid, pzxid };
+            if self.propose_for_house(term, operation).is_err() {
+                return false; // overloaded: they are proposed again
+            }
+        }
+        is_all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(10);
+
+    fn node(path: &str, changed: u64, kind: Expirable) -> ExpirableNode {
+        let (czxid, mzxid, pzxid) = (Zxid(1), Zxid(changed), Zxid(1));
+        let path = path.into();
+        ExpirableNode { path, czxid, mzxid, pzxid, kind, childless: true }
+    }
+
+    fn with_ttl(changed: u64) -> Vec<ExpirableNode> {
+        vec![node("/ttl", changed, Expirable::Ttl { ttl_ms: TTL.as_millis() as i64 })]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_ttl_nodes_age_is_what_this_member_has_seen_of_it_since_its_last_change() {
+        let (mut ages, begin) = (NodeAges::default(), Instant::now());
+        let grain = Duration::from_millis(1);
+        // Whatever its time says, and the log's: both come from clocks.
+        assert!(ages.look(1, with_ttl(1), begin).is_empty());
+        assert!(ages.look(1, with_ttl(1), begin + TTL).is_empty());
+        assert_eq!(ages.look(1, with_ttl(1), begin + TTL + grain), with_ttl(1));
+        assert!(ages.look(2, with_ttl(2), begin + TTL + grain).is_empty(), "changed");
+        assert_eq!(ages.look(2, with_ttl(2), begin + 2 * (TTL + grain)), with_ttl(2));
+        ages.look(3, Vec::new(), begin + 3 * TTL);
+        assert!(ages.look(4, with_ttl(2), begin + 3 * TTL).is_empty(), "new here");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_container_goes_once_it_was_used_or_has_waited_long() {
+        let (mut ages, begin) = (NodeAges::default(), Instant::now());
+        let container = |ever_used| vec![node("/container", 1, Expirable::Container { ever_used })];
+        let soon = begin + Duration::from_secs(1);
+        assert!(ages.look(1, container(false), begin).is_empty());
+        assert!(ages.look(1, container(false), begin + CONTAINER_UNUSED).is_empty());
+        assert_eq!(ages.look(2, container(true), soon), container(true));
+        assert_eq!(ages.look(3, container(false), soon + CONTAINER_UNUSED).len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nodes_are_not_looked_through_while_nothing_changes_or_is_due() {
+        let (mut ages, begin) = (NodeAges::default(), Instant::now());
+        let forever = node("/forever", 1, Expirable::Ttl { ttl_ms: i64::MAX });
+        ages.look(1, [with_ttl(1), vec![forever]].concat(), begin);
+        let mut unread = with_ttl(1).into_iter();
+        assert!(ages.look(1, &mut unread, begin + TTL / 2).is_empty());
+        assert_eq!(unread.len(), 1);
+    }
+}

@@ -1,0 +1,58 @@
+//! Leader-only work, fenced by term.
+//!
+//! What a leader decides from its own observations (imports, health checks, the published membership) is valid only in
+//! its term, because the next leader may already have decided otherwise. Such work runs on a *fenced* [`Coordinator`]:
+//! every write through that handle is appended to the log in that term or not at all. It is never forwarded to another
+//! leader and never resent.
+//!
+//! [`write`](crate::write) applies the fence, and replica/proposer enforces it.
+
+use std::time::Duration;
+
+use quorate_core::error::{Error, ErrorKind};
+
+use crate::Coordinator;
+use quorate_consensus::Leadership;
+
+/// Backoff after the read barrier rejected a new leader's first read.
+const BARRIER_RETRY: Duration = Duration::from_millis(100);
+
+impl Coordinator {
+    /// Returns a handle that is fenced by the current term, if this member is the leader.
+    pub(super) fn as_leader(&self) -> Option<Coordinator> {
+        let Leadership { leader, term } = *self.shared.replica.leadership().borrow();
+        (leader == Some(self.shared.member))
+            .then(|| Coordinator { shared: self.shared.clone(), fence: Some(term) })
+    }
+
+    /// Runs `task` with a fenced handle in every term in which this member is the leader, and cancels it when the term
+    /// ends. The task starts once all entries of earlier terms are applied.
+    pub(super) async fn while_leader<F: Future<Output = ()>>(&self, task: impl Fn(Coordinator) -> F) {
+        let mut leadership = self.shared.replica.leadership();
+        loop {
+            leadership.mark_unchanged();
+            let work = async {
+                if let Some(leader) = self.as_leader() {
+                    while self.shared.replica.read_barrier().await.is_err() {
+                        tokio::time::sleep(BARRIER_RETRY).await;
+                    }
+                    task(leader).await;
+                }
+                std::future::pending().await
+            };
+            tokio::select! {
+                biased;
+                changed = leadership.changed() => if changed.is_err() { return },
+                () = work => {}
+            }
+        }
+    }
+
+    /// Waits until this member is not the leader of `term`, and returns the error for a write that is still in flight.
+    pub(super) async fn term_ended(&self, term: u64) -> Error {
+        let leading = Leadership { leader: Some(self.shared.member), term };
+        // The channel closes when the member stops, which also ends the term.
+        let _ = self.shared.replica.leadership().wait_for(|current| *current != leading).await;
+        Error::new(ErrorKind::OutcomeUnknown, format!("this member is no longer the leader of term {term}"))
+    }
+}

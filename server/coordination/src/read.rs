@@ -1,0 +1,176 @@
+//! Reads on any member, as fresh as the client asks.
+//!
+//! - linearizable: after one read barrier, which all waiting reads share;
+//! - session: after the session's own writes (connection.rs takes care of this);
+//! - at least zxid N: once this member has applied N.
+//!
+//! replica/barrier runs the barrier, and local_state reads.
+
+use std::time::Duration;
+
+use quorate_core::acl::Identity;
+use quorate_core::breaks::{Break, is_broken};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::reply::{ReadReply, ReadResult};
+use quorate_core::request::{Consistency, ReadRequest};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{Instrument, trace_span};
+
+use crate::Coordinator;
+use quorate_runtime::traces::TARGET;
+
+/// How long a read waits for this member to reach the zxid that the client names.
+const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long readiness waits for a quorum.
+const READY_PATIENCE: Duration = Duration::from_millis(1500);
+/// No timer waits for less.
+const TIMER_GRAIN: Duration = Duration::from_millis(1);
+
+impl Coordinator {
+    /// A read without a session.
+    ///
+    /// # Errors
+    /// The rules' refusals inside the reply; `Unavailable` or `MemberBehind` if the freshness
+    /// asked for could not be had in time.
+    pub async fn read(
+        &self,
+        identities: &[Identity],
+        request: &ReadRequest,
+        consistency: Consistency,
+    ) -> Result<ReadReply, Error> {
+        let _started = self.shared.metrics.read.start_timer();
+        check_paths(self, request)?;
+        self.wait_fresh(needed(request, consistency)).await?;
+        Ok(self.in_turn(request, || self.shared.local.read(identities, request)).await)
+    }
+
+    /// Looks into this member's copy of the state, which answers without a quorum, too.
+    ///
+    /// # Errors
+    /// As any read's.
+    pub async fn look(&self, identities: &[Identity], request: &ReadRequest) -> Result<ReadResult, Error> {
+        self.read(identities, request, Consistency::Session).await?.result
+    }
+
+    /// Reads. What looks through a whole subtree is done [one at a time](Self::one_at_a_time).
+    pub(super) async fn in_turn<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
+        match request {
+            ReadRequest::CountDescendants { .. } => self.one_at_a_time(read).await,
+            _ => read(),
+        }
+    }
+
+    /// Does a long read when no other is under way. Then everything else, applies above all, has the state for
+    /// as long as that took.
+    pub(super) async fn one_at_a_time<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _turn = self.shared.long_read.acquire().await;
+        let began = Instant::now();
+        let found = read();
+        match began.elapsed() {
+            took if took < TIMER_GRAIN => tokio::task::yield_now().await,
+            took => sleep(took).await,
+        }
+        found
+    }
+
+    /// Whether this member can serve now: a leader is known and a quorum answers.
+    ///
+    /// # Errors
+    /// Why not.
+    pub async fn wait_ready(&self) -> Result<(), Error> {
+        if let Some(why) = self.shared.replica.refusal() {
+            return Err(Error::new(ErrorKind::Overloaded, why));
+        }
+        let answered = timeout(READY_PATIENCE, self.shared.replica.read_barrier()).await;
+        answered.unwrap_or_else(|_| {
+            Err(Error::new(ErrorKind::Unavailable, "no quorum answered; are a majority of members up?"))
+        })
+    }
+
+    /// Waits until this member may answer a read of this consistency.
+    pub async fn wait_fresh(&self, consistency: Consistency) -> Result<(), Error> {
+        match consistency {
+            // A new member's empty tree is no state that the cluster ever had.
+            Consistency::Session if self.shared.local.progress_now().index == 0 => {
+                self.ensure_serving().await
+            }
+            Consistency::Session => Ok(()),
+            Consistency::Linearizable if is_broken(Break::StaleReads) => Ok(()),
+            Consistency::Linearizable => {
+                self.ensure_serving().await?;
+                tokio::select! {
+                    biased;
+                    result = self.shared.replica.read_barrier().instrument(trace_span!(target: TARGET, "read barrier")) => result,
+                    reason = self.until_stale() => Err(reason.into()),
+                }
+            }
+            Consistency::AtLeast(zxid) => tokio::select! {
+                biased;
+                result = self.wait_zxid(zxid, FRESHNESS_TIMEOUT) => result,
+                // A stale member is not worth waiting for.
+                _ = async { if self.ensure_serving().await.is_ok() { self.until_stale().await; } } => {
+                    self.wait_zxid(zxid, Duration::ZERO).await
+                }
+            },
+        }
+    }
+
+    /// Waits until this member has applied `zxid`.
+    pub async fn wait_zxid(&self, zxid: Zxid, patience: Duration) -> Result<(), Error> {
+        let mut progress = self.shared.local.progress();
+        match timeout(patience, progress.wait_for(|progress| progress.zxid >= zxid)).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(Error::new(
+                ErrorKind::MemberBehind,
+                format!(
+                    "this member has applied zxid {}, not yet {zxid}",
+                    self.shared.local.progress_now().zxid
+                ),
+            )),
+        }
+    }
+}
+
+/// What a request needs beyond what its sender asked for: a sync is always a barrier.
+pub(super) fn needed(request: &ReadRequest, asked: Consistency) -> Consistency {
+    match request {
+        ReadRequest::Sync { .. } => Consistency::Linearizable,
+        // Watches and identities are this connection's own: nothing to be fresh about.
+        ReadRequest::RemoveWatch { .. } | ReadRequest::CheckWatch { .. } | ReadRequest::WhoAmI => {
+            Consistency::Session
+        }
+        _ => asked,
+    }
+}
+
+/// Refuses paths beyond the admission limits.
+pub(super) fn check_paths(coordinator: &Coordinator, request: &ReadRequest) -> Result<(), Error> {
+    let limits = &coordinator.shared.limits;
+    match request {
+        ReadRequest::Get { path, .. }
+        | ReadRequest::Exists { path, .. }
+        | ReadRequest::GetAcl { path }
+        | ReadRequest::List { path, .. }
+        | ReadRequest::CountDescendants { path }
+        | ReadRequest::Sync { path }
+        | ReadRequest::AddWatch { path, .. }
+        | ReadRequest::RemoveWatch { path, .. }
+        | ReadRequest::CheckWatch { path, .. } => limits.check_path(path),
+        ReadRequest::Ephemerals { prefix } => limits.check_path(prefix),
+        ReadRequest::Multi(requests) => {
+            if requests.len() > limits.transaction_operations {
+                return Err(Error::new(
+                    ErrorKind::TooLarge,
+                    format!(
+                        "reads of a multi: {}, at most {}",
+                        requests.len(),
+                        limits.transaction_operations
+                    ),
+                ));
+            }
+            requests.iter().try_for_each(|request| check_paths(coordinator, request))
+        }
+        ReadRequest::WhoAmI | ReadRequest::Sessions => Ok(()),
+    }
+}

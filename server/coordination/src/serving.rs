@@ -1,0 +1,108 @@
+//! Applies the [serving state](quorate_consensus::serving) to clients: a stale member ends whatever they wait for
+//! with a retryable error, so that they move to another member.
+
+use std::time::Duration;
+
+use quorate_core::error::{Error, ErrorKind};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use crate::Coordinator;
+use quorate_consensus::serving::{Serving, StaleReason};
+use quorate_runtime::log_throttle::StateLog;
+
+/// How long a stale member holds a request before rejecting it. It bridges the end of an outage, and slows down
+/// clients that retry without backoff.
+const RECOVERY_GRACE: Duration = Duration::from_millis(300);
+/// How often readiness is refreshed, and a stale member checks for sessions that have added a watch.
+const REFRESH: Duration = Duration::from_secs(1);
+
+impl Coordinator {
+    /// Returns the serving state.
+    pub fn serving(&self) -> Serving {
+        self.shared.replica.serving_now()
+    }
+
+    /// Returns how old this member's data may be; `None` if it has not been current since it started.
+    pub fn data_age(&self) -> Option<Duration> {
+        self.shared.replica.data_age()
+    }
+
+    /// Returns at once on a current member. Waits while the member is starting, and briefly if it is stale.
+    ///
+    /// # Errors
+    /// `Unavailable`, with the reason why this member is stale.
+    pub async fn ensure_serving(&self) -> Result<(), Error> {
+        if self.serving() == Serving::Current {
+            return Ok(());
+        }
+        // Boxed, because it is rare and would enlarge the future of every request.
+        Box::pin(async {
+            self.wait_serving(|state| state != Serving::Stale(StaleReason::Starting)).await;
+            let _ = timeout(RECOVERY_GRACE, self.until_current()).await;
+        })
+        .await;
+        match self.serving() {
+            Serving::Current => Ok(()),
+            Serving::Stale(reason) => Err(reason.into()),
+        }
+    }
+
+    /// Resolves when this member is current.
+    pub async fn until_current(&self) {
+        self.wait_serving(|state| state == Serving::Current).await;
+    }
+
+    /// Resolves when this member is stale, with the reason.
+    pub async fn until_stale(&self) -> StaleReason {
+        match self.wait_serving(|state| state != Serving::Current).await {
+            Serving::Stale(reason) => reason,
+            Serving::Current => unreachable!("the state was checked while it was borrowed"),
+        }
+    }
+
+    async fn wait_serving(&self, condition: impl Fn(Serving) -> bool) -> Serving {
+        let mut serving = self.shared.replica.serving();
+        *serving.wait_for(|state| condition(*state)).await.expect("the replica owns the sender")
+    }
+
+    /// Returns whether a load balancer should send clients to this member.
+    ///
+    /// # Errors
+    /// This member is stale, or all writes are rejected because the leader's disk is full.
+    pub fn check_ready(&self) -> Result<(), Error> {
+        if let Serving::Stale(reason) = self.serving() {
+            return Err(reason.into());
+        }
+        self.shared.replica.refusal().map_or(Ok(()), |why| Err(Error::new(ErrorKind::Overloaded, why)))
+    }
+
+    /// Subscribes to the result of [`Coordinator::check_ready`].
+    pub fn readiness(&self) -> watch::Receiver<bool> {
+        self.shared.is_ready.subscribe()
+    }
+
+    /// Disconnects waiting clients while this member is stale, and publishes and logs its readiness.
+    pub async fn run_serving(self) {
+        let (mut serving, mut log) = (self.shared.replica.serving(), StateLog::default());
+        loop {
+            let state = *serving.borrow_and_update();
+            let ready = self.check_ready();
+            self.shared.metrics.gauges.has_leader.set(ready.is_ok().into());
+            self.shared
+                .is_ready
+                .send_if_modified(|was| std::mem::replace(was, ready.is_ok()) != ready.is_ok());
+            if let Serving::Stale(reason) = state {
+                self.shared.local.end_waiting_clients(&reason.into());
+            }
+            if !matches!(state, Serving::Stale(StaleReason::Starting | StaleReason::Stopping)) {
+                log.note(ready.as_ref().copied().map_err(|error| &*error.detail));
+            }
+            tokio::select! {
+                biased;
+                Ok(()) = serving.changed() => {}
+                () = self.replica().beat().next(REFRESH) => {}
+            }
+        }
+    }
+}

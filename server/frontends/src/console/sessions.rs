@@ -1,0 +1,145 @@
+//! The page of sessions, for operators.
+
+use axum::Json;
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
+use quorate_core::reply::{ReadResult, SessionInfo};
+use quorate_core::request::ReadRequest;
+use quorate_core::roles::Role;
+use quorate_core::state::{Caller, State};
+use serde::{Deserialize, Serialize};
+
+use super::asking::{Answer, DoneJson, Visitor, unexpected};
+use quorate_consensus::session_details::SessionFacts;
+
+/// Sessions in one answer.
+const PAGE: usize = 500;
+
+/// Behind which session to begin.
+#[derive(Debug, Deserialize)]
+pub struct Wanted {
+    /// An id as the answers have it: `0x…`.
+    after: Option<String>,
+}
+
+/// Some sessions, by id.
+#[derive(Debug, Serialize)]
+pub struct SessionsJson {
+    sessions: Vec<SessionJson>,
+    /// Of all, not of these.
+    count: usize,
+    more: bool,
+}
+
+#[derive(Debug, Serialize)]
+struct SessionJson {
+    id: String,
+    member: u64,
+    timeout_ms: u32,
+    ephemerals: u32,
+    attached: u64,
+    /// Who it is: addresses, names, certificates. Nothing while it is not connected.
+    client: Vec<String>,
+    /// Locks that it holds or waits for; `None` if it has too many nodes to look through.
+    locks: Option<usize>,
+    /// For how long nothing was heard of it. Nothing while nobody leads.
+    silent_ms: Option<u64>,
+}
+
+/// Which session.
+#[derive(Debug, Deserialize)]
+pub struct WantedSession {
+    /// As the answers have it: `0x…`.
+    id: String,
+}
+
+/// What ends with a session.
+#[derive(Debug, Serialize)]
+pub struct NodesJson {
+    /// Its ephemeral nodes: locks, instances and whatever else lives with it.
+    nodes: Vec<String>,
+    more: bool,
+}
+
+/// Nodes of a session in one answer.
+const NODES: usize = 500;
+/// Nodes of all sessions of a page that are looked through for locks.
+const LOOKED_THROUGH: u32 = 10_000;
+
+/// The nodes of a session.
+pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJson> {
+    let inside = visitor.with_role("list_sessions", Role::Operator).await?;
+    let session = parse("id", &wanted.id)?;
+    let superuser = [Identity::superuser()];
+    let caller = Caller { identities: &superuser, session: Some(session) };
+    let request = ReadRequest::Ephemerals { prefix: "/".into() };
+    match inside.coordinator.local().with_state(|state| state.read(&request, &caller))? {
+        ReadResult::Ephemerals(mut nodes) => {
+            let more = nodes.len() > NODES;
+            nodes.truncate(NODES);
+            Ok(Json(NodesJson { nodes, more }))
+        }
+        other => Err(unexpected(&other).into()),
+    }
+}
+
+/// Ends a session, and with it its nodes.
+pub async fn end(visitor: Visitor, wanted: WantedSession) -> Answer<DoneJson> {
+    let inside = visitor.with_role("close_session", Role::Admin).await?;
+    let ended = inside.coordinator.end_session(parse("id", &wanted.id)?).await?;
+    Ok(Json(DoneJson { zxid: ended.0 }))
+}
+
+/// A page of the sessions.
+pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> {
+    let inside = visitor.with_role("list_sessions", Role::Operator).await?;
+    let after = wanted.after.as_deref().map(|after| parse("after", after)).transpose()?;
+    // Whoever was let in may see them all.
+    let superuser = [Identity::superuser()];
+    let sessions = match inside.coordinator.look(&superuser, &ReadRequest::Sessions).await? {
+        ReadResult::Sessions(sessions) => sessions,
+        other => return Err(unexpected(&other).into()),
+    };
+    let count = sessions.len();
+    let mut rest = sessions.into_iter().filter(|session| Some(session.session) > after);
+    let page: Vec<SessionInfo> = rest.by_ref().take(PAGE).collect();
+    let locks = inside.coordinator.local().with_state(|state| locks_of(state, &page));
+    let mut facts = inside.coordinator.session_facts(page.iter().map(|info| info.session).collect()).await;
+    let sessions = page.into_iter().zip(locks).map(|(session, locks)| {
+        let SessionFacts { identities, silent_ms } = facts.remove(&session.session).unwrap_or_default();
+        SessionJson {
+            id: session.session.to_string(),
+            member: session.member.0,
+            timeout_ms: session.timeout_ms,
+            ephemerals: session.ephemerals,
+            attached: session.epoch.0,
+            client: identities.iter().map(told).collect(),
+            locks,
+            silent_ms,
+        }
+    });
+    Ok(Json(SessionsJson { sessions: sessions.collect(), count, more: rest.next().is_some() }))
+}
+
+/// How many locks each session holds or waits for.
+fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
+    let mut left = LOOKED_THROUGH;
+    let locks = |info: &SessionInfo| {
+        left = left.checked_sub(info.ephemerals)?;
+        Some(state.places_in_queues(info.session))
+    };
+    sessions.iter().map(locks).collect()
+}
+
+/// An identity for people.
+fn told(identity: &Identity) -> String {
+    if identity.scheme == Identity::SUPER { "superuser".into() } else { identity.user().into() }
+}
+
+fn parse(field: &str, id: &str) -> Result<SessionId, Error> {
+    let digits = id.strip_prefix("0x").and_then(|digits| u64::from_str_radix(digits, 16).ok());
+    digits.map(SessionId).ok_or_else(|| {
+        Error::new(ErrorKind::BadArguments, format!("{field}: {id:?} is no session id, such as 0x1f"))
+    })
+}

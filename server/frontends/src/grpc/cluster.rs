@@ -1,0 +1,335 @@
+//! The `Cluster` service: members, digests, snapshots and sessions, for operators.
+
+use std::pin::Pin;
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
+use quorate_core::reply::ReadResult;
+use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::roles::Role;
+use quorate_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::caller::{Callers, refused};
+use crate::administration::Administration;
+use quorate_consensus::membership::MembershipChange;
+use quorate_coordination::backup::{LogPart, Reach};
+use quorate_coordination::digests::{self, MemberDigest};
+use quorate_storage::types::MemberAddress;
+
+/// The `Cluster` service.
+#[derive(Debug)]
+pub struct ClusterDoor {
+    callers: Callers,
+    administration: Administration,
+}
+
+impl ClusterDoor {
+    /// On one member.
+    pub fn new(callers: Callers, administration: Administration) -> ClusterDoor {
+        ClusterDoor { callers, administration }
+    }
+
+    /// Lets a caller in who has the role, and gives its message.
+    async fn admit<M>(&self, what: &'static str, request: Request<M>, role: Role) -> Result<M, Status> {
+        let (request, identities) = self.callers.open(request, |_| &[])?;
+        let coordinator = &self.callers.coordinator;
+        self.administration.admit(coordinator, what, &identities, role).await.map_err(refused)?;
+        Ok(request)
+    }
+
+    /// Runs a change of these members for a caller who may, and answers with all members.
+    async fn change(
+        &self,
+        what: &'static str,
+        identities: &[Identity],
+        members: Vec<u64>,
+        change: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let coordinator = &self.callers.coordinator;
+        self.administration
+            .change_members(coordinator, what, identities, members, change)
+            .await
+            .map_err(refused)?;
+        Ok(Response::new(v1::MembershipResponse { members: coordinator.member_list() }))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::cluster_server::Cluster for ClusterDoor {
+    async fn status(
+        &self,
+        request: Request<v1::StatusRequest>,
+    ) -> Result<Response<v1::StatusResponse>, Status> {
+        self.admit("status", request, Role::Reader).await?;
+        let coordinator = &self.callers.coordinator;
+        coordinator.refresh_file_gauges();
+        Ok(Response::new(coordinator.status()))
+    }
+
+    async fn health(
+        &self,
+        request: Request<v1::HealthRequest>,
+    ) -> Result<Response<v1::HealthResponse>, Status> {
+        let probe = self.admit("health", request, Role::Reader).await?.probe;
+        Ok(Response::new(self.callers.coordinator.check_health(probe).await))
+    }
+
+    async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
+        // Only members that agree know the time: one that starts may have that of its last stop.
+        self.callers.coordinator.wait_ready().await.map_err(refused)?;
+        let time_ms = self.callers.coordinator.replica().time().0;
+        Ok(Response::new(v1::TimeResponse { time_ms }))
+    }
+
+    async fn add_learner(
+        &self,
+        request: Request<v1::AddLearnerRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let member = message.id;
+        let change = async {
+            let address = address(member, message.peer_address, message.client_address)?;
+            self.callers
+                .coordinator
+                .replica()
+                .change_membership(MembershipChange::AddLearner { member, address })
+                .await
+        };
+        self.change("add_learner", &identities, vec![member], change).await
+    }
+
+    async fn promote(
+        &self,
+        request: Request<v1::PromoteRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let replica = self.callers.coordinator.replica();
+        let change = replica.change_membership(MembershipChange::Promote { member: message.id });
+        self.change("promote", &identities, vec![message.id], change).await
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<v1::RemoveMemberRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let replica = self.callers.coordinator.replica();
+        let change = replica.change_membership(MembershipChange::Remove { member: message.id });
+        self.change("remove_member", &identities, vec![message.id], change).await
+    }
+
+    async fn replace_member(
+        &self,
+        request: Request<v1::ReplaceMemberRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let (lost, member) = (message.old_id, message.new_id);
+        let replica = self.callers.coordinator.replica();
+        let change = async {
+            let address = address(member, message.peer_address, message.client_address)?;
+            match message.even_if_healthy {
+                true => replica.replace_healthy(lost, member, address).await,
+                false => replica.change_membership(MembershipChange::Replace { lost, member, address }).await,
+            }
+        };
+        self.change("replace_member", &identities, vec![lost, member], change).await
+    }
+
+    async fn upgrade(
+        &self,
+        request: Request<v1::UpgradeRequest>,
+    ) -> Result<Response<v1::UpgradeResponse>, Status> {
+        let is_dry_run = self.admit("upgrade", request, Role::Admin).await?.dry_run;
+        let upgrade = self.callers.coordinator.upgrade(is_dry_run).await.map_err(refused)?;
+        let members = upgrade.members.into_iter().map(|(member, problem)| v1::MemberRules {
+            member_id: member.member.0,
+            release: member.release,
+            rules_newest: member.newest.map_or(0, |newest| newest.0),
+            problem: problem.unwrap_or_default(),
+        });
+        Ok(Response::new(v1::UpgradeResponse {
+            rules_before: upgrade.before.0,
+            rules_now: upgrade.now.0,
+            rules_newest: upgrade.newest.0,
+            members: members.collect(),
+        }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::TransferLeaderRequest>,
+    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
+        let message = self.admit("transfer_leader", request, Role::Admin).await?;
+        let (leader_id, term) = self.callers.coordinator.transfer(message.to).await.map_err(refused)?;
+        Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
+    }
+
+    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
+
+    async fn snapshot(
+        &self,
+        request: Request<v1::SnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        self.admit("snapshot", request, Role::Operator).await?;
+        let snapshot = self.callers.coordinator.replica().snapshot().await.map_err(refused)?;
+        let (applied_index, zxid) = (snapshot.applied_index, snapshot.zxid);
+        let part = move |data: Bytes, digest: Bytes| v1::SnapshotChunk {
+            applied_index,
+            zxid,
+            crc32: crc32fast::hash(&data),
+            data,
+            digest,
+        };
+        let last = part(Bytes::new(), digest_bytes(snapshot.digest));
+        let parts = snapshot.chunks.map(move |data| match data {
+            Ok(data) => Ok(part(data, Bytes::new())),
+            Err(error) => Err(Status::data_loss(error.to_string())),
+        });
+        // The last part says that it was all. None follows an error: gRPC ends a stream with it.
+        Ok(Response::new(Box::pin(parts.chain(futures_util::stream::once(async move { Ok(last) })))))
+    }
+
+    type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogPart, Status>> + Send>>;
+
+    async fn log(&self, request: Request<v1::LogRequest>) -> Result<Response<Self::LogStream>, Status> {
+        let first = self.admit("log", request, Role::Operator).await?.from_index;
+        let coordinator = self.callers.coordinator.clone();
+        let parts = futures_util::stream::unfold(Some(first), move |next| {
+            let coordinator = coordinator.clone();
+            async move {
+                match coordinator.log_part(next?).await {
+                    Ok(part) => Some((Ok(log_part(&part)), Some(part.through + 1))),
+                    Err(error) => Some((Err(refused(error)), None)),
+                }
+            }
+        });
+        Ok(Response::new(Box::pin(parts)))
+    }
+
+    async fn report_backup(
+        &self,
+        request: Request<v1::ReportBackupRequest>,
+    ) -> Result<Response<v1::ReportBackupResponse>, Status> {
+        let message = self.admit("report_backup", request, Role::Operator).await?;
+        let v1::Backup { name, time_ms, zxid, place } = message.backup.unwrap_or_default();
+        let reach = Reach { time_ms, zxid, place };
+        self.callers.coordinator.report_backup(&name, &reach).await.map_err(refused)?;
+        Ok(Response::new(v1::ReportBackupResponse {}))
+    }
+
+    async fn digest(
+        &self,
+        request: Request<v1::DigestRequest>,
+    ) -> Result<Response<v1::DigestResponse>, Status> {
+        let recompute = self.admit("digest", request, Role::Reader).await?.verify;
+        // The mark that all compare at goes through the log.
+        self.callers.coordinator.wait_ready().await.map_err(refused)?;
+        let patience = if recompute { digests::THOROUGH } else { digests::QUICK };
+        let compared =
+            self.callers.coordinator.compare_digests(recompute, patience).await.map_err(refused)?;
+        let agree = compared.agree();
+        let digests = compared.members.into_iter().map(|(member, digest)| match digest {
+            Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
+                member_id: member.0,
+                digest: digest_bytes(digest),
+                recomputed: recomputed.map_or(Bytes::new(), digest_bytes),
+                problem: String::new(),
+            },
+            Err(problem) => v1::MemberDigest { member_id: member.0, problem, ..v1::MemberDigest::default() },
+        });
+        Ok(Response::new(v1::DigestResponse {
+            applied_index: compared.applied_index,
+            zxid: compared.zxid.0,
+            digests: digests.collect(),
+            agree,
+        }))
+    }
+
+    async fn list_sessions(
+        &self,
+        request: Request<v1::ListSessionsRequest>,
+    ) -> Result<Response<v1::ListSessionsResponse>, Status> {
+        self.admit("list_sessions", request, Role::Operator).await?;
+        let coordinator = &self.callers.coordinator;
+        let reply = coordinator
+            .read(&operator(), &ReadRequest::Sessions, Consistency::Linearizable)
+            .await
+            .map_err(refused)?;
+        match reply.result.map_err(refused)? {
+            ReadResult::Sessions(sessions) => Ok(Response::new(v1::ListSessionsResponse {
+                sessions: sessions.into_iter().map(Into::into).collect(),
+            })),
+            other => Err(Status::internal(format!("unexpected result {other:?}"))),
+        }
+    }
+
+    async fn close_session(
+        &self,
+        request: Request<v1::CloseSessionRequest>,
+    ) -> Result<Response<v1::CloseSessionResponse>, Status> {
+        let session = SessionId(self.admit("close_session", request, Role::Admin).await?.session_id);
+        let ended = self.callers.coordinator.end_session(session).await.map_err(refused)?;
+        Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
+    }
+
+    async fn list_xds_clients(
+        &self,
+        request: Request<v1::ListXdsClientsRequest>,
+    ) -> Result<Response<v1::ListXdsClientsResponse>, Status> {
+        self.admit("list_xds_clients", request, Role::Reader).await?;
+        Ok(Response::new(v1::ListXdsClientsResponse { clients: self.administration.xds.all() }))
+    }
+
+    async fn list_quotas(
+        &self,
+        request: Request<v1::ListQuotasRequest>,
+    ) -> Result<Response<v1::ListQuotasResponse>, Status> {
+        self.admit("list_quotas", request, Role::Reader).await?;
+        let quotas = self.callers.coordinator.local().quotas().into_iter().map(|quota| v1::QuotaUse {
+            path: quota.path,
+            kind: quota.kind.into(),
+            used: quota.used,
+            most: quota.most,
+        });
+        Ok(Response::new(v1::ListQuotasResponse { quotas: quotas.collect() }))
+    }
+}
+
+/// Whoever was let in may do this, whatever the ACLs say.
+fn operator() -> Vec<Identity> {
+    vec![Identity::superuser()]
+}
+
+fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, Error> {
+    for (field, value) in [("peer_address", &peer), ("client_address", &client)] {
+        let is_good = value
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+        if !is_good {
+            return Err(Error::new(ErrorKind::BadArguments, format!("{field}: {value:?} is not HOST:PORT")));
+        }
+    }
+    Ok(MemberAddress { name: format!("member-{member}"), peer, client, http: String::new() })
+}
+
+fn log_part(part: &LogPart) -> v1::LogPart {
+    let entries = part.entries.iter().map(|(index, commands)| {
+        let commands = commands.clone();
+        v1::LogEntry { index: *index, commands }
+    });
+    let mark = part.mark.map(|mark| v1::LogMark {
+        zxid: mark.zxid.0,
+        time_ms: mark.time.0,
+        digest: digest_bytes(mark.digest),
+        rules_version: mark.rules.0,
+    });
+    v1::LogPart { entries: entries.collect(), through_index: part.through, mark }
+}
+
+fn digest_bytes(digest: u128) -> Bytes {
+    Bytes::copy_from_slice(&digest.to_be_bytes())
+}

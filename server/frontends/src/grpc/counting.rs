@@ -1,0 +1,168 @@
+//! Counts the calls of the grpc door: a layer around all of its services.
+//!
+//! A call is counted when its answer has gone, or when nobody wants it any more. gRPC says at the end how a call went: in the
+//! trailers, or in the headers of an answer that has no body.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, Request, Response};
+use http_body::{Frame, SizeHint};
+use prometheus::IntCounterVec;
+use prost::Message;
+use prost_types::FileDescriptorSet;
+use quorate_proto::convert::errors::name_of;
+use tonic::body::Body;
+use tonic::{Code, Status};
+use tower::{Layer, Service};
+use tracing::field::Empty;
+use tracing::{Instrument, Span, trace_span};
+
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::traces::{TARGET, adopt};
+
+/// The layer.
+#[derive(Clone)]
+pub struct Counting {
+    requests: IntCounterVec,
+    /// What a call's path is called in the metrics. Others, which anybody can make up, have one name together.
+    methods: Arc<BTreeMap<String, String>>,
+}
+
+impl Counting {
+    /// Of all services that [`quorate_proto::FILE_DESCRIPTOR_SET`] describes.
+    pub fn new(metrics: &Metrics) -> Counting {
+        let methods = methods().into_iter().map(|method| (method.path, method.name)).collect();
+        Counting { requests: metrics.requests.clone(), methods: Arc::new(methods) }
+    }
+}
+
+/// A method in [`quorate_proto::FILE_DESCRIPTOR_SET`].
+pub(super) struct Method {
+    /// `/package.Service/Method`.
+    pub path: String,
+    /// `Service/Method`.
+    pub name: String,
+    /// Whether its response is a stream.
+    pub is_streaming: bool,
+}
+
+pub(super) fn methods() -> Vec<Method> {
+    let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).unwrap_or_default().file;
+    let mut methods = Vec::new();
+    for file in &files {
+        for service in &file.service {
+            for method in &service.method {
+                let name = format!("{}/{}", service.name(), method.name());
+                let path = format!("/{}.{name}", file.package());
+                methods.push(Method { path, name, is_streaming: method.server_streaming() });
+            }
+        }
+    }
+    methods
+}
+
+impl<S> Layer<S> for Counting {
+    type Service = Counted<S>;
+
+    fn layer(&self, inner: S) -> Counted<S> {
+        Counted { inner, counting: self.clone() }
+    }
+}
+
+/// Services whose calls are counted.
+#[derive(Clone)]
+pub struct Counted<S> {
+    inner: S,
+    counting: Counting,
+}
+
+impl<S, B> Service<Request<B>> for Counted<S>
+where
+    S: Service<Request<B>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+    S::Error: 'static,
+{
+    type Response = Response<CountedBody>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let method =
+            self.counting.methods.get(request.uri().path()).map_or("other", String::as_str).to_owned();
+        let span =
+            trace_span!(target: TARGET, "call", otel.name = method, otel.kind = "server", outcome = Empty);
+        adopt(&span, request.headers());
+        let answered = self.inner.call(request).instrument(span.clone());
+        let requests = self.counting.requests.clone();
+        let mut call = Call { method, outcome: Code::Cancelled, requests, span };
+        Box::pin(async move {
+            let response = answered.await?;
+            call.note(response.headers());
+            Ok(response.map(|body| CountedBody { body, call }))
+        })
+    }
+}
+
+/// A call under way; counted when it is dropped.
+struct Call {
+    method: String,
+    outcome: Code,
+    requests: IntCounterVec,
+    span: Span,
+}
+
+impl Call {
+    fn note(&mut self, headers: &HeaderMap) {
+        if let Some(status) = Status::from_header_map(headers) {
+            self.outcome = status.code();
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.span.record("outcome", name_of(self.outcome));
+        self.requests.with_label_values(&["grpc", &self.method, name_of(self.outcome)]).inc();
+    }
+}
+
+/// An answer whose end is looked at.
+pub struct CountedBody {
+    body: Body,
+    call: Call,
+}
+
+impl http_body::Body for CountedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let frame = std::task::ready!(Pin::new(&mut self.body).poll_frame(context));
+        if let Some(Ok(frame)) = &frame
+            && let Some(trailers) = frame.trailers_ref()
+        {
+            self.call.note(trailers);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

@@ -1,0 +1,121 @@
+//! One follower of a service over gRPC.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use quorate_core::acl::Identity;
+use quorate_core::id::Zxid;
+use quorate_core::registry::{Filter, Service, ServiceName};
+use quorate_proto::v1;
+use tokio::sync::watch;
+
+use super::registry::policy;
+use quorate_coordination::Coordinator;
+
+/// One follower of a service. It is told that an instance has gone only if it knew the instance. It never
+/// learns of instances outside its filter, or of those that it may not read.
+pub(super) struct Follower {
+    coordinator: Coordinator,
+    name: ServiceName,
+    filter: Filter,
+    identities: Vec<Identity>,
+    following: watch::Receiver<Arc<Service>>,
+    /// What the follower has; `None` if everything is still to be told.
+    last: Option<Arc<Service>>,
+    /// Ids in `last` that the follower does not know of, as it may not read them.
+    hidden: BTreeSet<String>,
+    is_first: bool,
+}
+
+impl Follower {
+    /// One that has the service as it was `since` then, if that can still be told.
+    pub(super) fn new(
+        coordinator: Coordinator,
+        name: ServiceName,
+        filter: Filter,
+        identities: Vec<Identity>,
+        since: Option<Zxid>,
+    ) -> Follower {
+        let following = coordinator.follow_service(&name);
+        let mut follower = Follower {
+            coordinator,
+            name,
+            filter,
+            identities,
+            following,
+            last: None,
+            hidden: BTreeSet::new(),
+            is_first: true,
+        };
+        follower.last = since.and_then(|since| follower.known_since(since));
+        follower
+    }
+
+    /// Returns the version that a returning follower has, if none of its instances has gone or become
+    /// hidden since. The ACL of an instance that has gone is no longer known, so that follower gets a new
+    /// snapshot.
+    fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
+        let known = self.coordinator.service_at(&self.name, version).ok()?;
+        let visible = self.coordinator.visible(&self.name, known.entries(), &self.identities);
+        (visible.len() == known.entries().len()).then_some(known)
+    }
+
+    /// What changed; `None` once the member stops.
+    pub(super) async fn next(&mut self) -> Option<v1::WatchServiceResponse> {
+        loop {
+            if !self.is_first {
+                self.following.changed().await.ok()?;
+            }
+            let now = self.following.borrow_and_update().clone();
+            let news = self.compare(&now);
+            self.last = Some(now);
+            if std::mem::take(&mut self.is_first) || !is_empty(&news) {
+                return Some(news);
+            }
+        }
+    }
+
+    fn compare(&mut self, now: &Arc<Service>) -> v1::WatchServiceResponse {
+        let snapshot = self.last.is_none();
+        let last = match self.last.take() {
+            Some(last) => last,
+            None => Arc::new(Service::empty(self.name.clone(), Zxid(0))),
+        };
+        let delta = self.coordinator.delta(&last, now);
+        let mut visible =
+            self.coordinator.visible(&self.name, &delta.put, &self.identities).into_iter().peekable();
+        let (mut put, mut removed) = (Vec::new(), Vec::new());
+        for entry in &delta.put {
+            let id = &entry.instance.id;
+            let is_visible = visible.next_if(|next| Arc::ptr_eq(next, entry)).is_some();
+            let was_known = self.knew(&last, id);
+            if is_visible && self.filter.matches(&entry.instance) {
+                put.push(entry.as_ref().into());
+            } else if was_known {
+                removed.push(id.clone());
+            }
+            if !is_visible {
+                self.hidden.insert(id.clone());
+            }
+        }
+        removed.extend(delta.removed.iter().filter(|id| self.knew(&last, id)).cloned());
+        v1::WatchServiceResponse {
+            snapshot,
+            put,
+            removed,
+            policy: delta.policy.as_ref().and_then(|_| policy(&self.coordinator, now, &self.identities)),
+            policy_removed: !snapshot && delta.policy == Some(None),
+            version: now.version().0,
+        }
+    }
+
+    /// Whether the follower was told of an instance of `last`. It is not counted as hidden any more.
+    fn knew(&mut self, last: &Service, id: &str) -> bool {
+        let was_hidden = self.hidden.remove(id);
+        !was_hidden && last.entry(id).is_some_and(|entry| self.filter.matches(&entry.instance))
+    }
+}
+
+fn is_empty(news: &v1::WatchServiceResponse) -> bool {
+    news.put.is_empty() && news.removed.is_empty() && news.policy.is_none() && !news.policy_removed
+}

@@ -1,0 +1,255 @@
+//! The `Links` service: links to other clusters, and what these import from here.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+
+use futures_util::Stream;
+use prost::Message;
+use quorate_core::id::Zxid;
+use quorate_core::registry::ServiceName;
+use quorate_core::registry::names::check_label;
+use quorate_core::roles::Role;
+use quorate_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::caller::{Callers, refused};
+use crate::administration::Administration;
+use quorate_coordination::Coordinator;
+use quorate_coordination::links::exports::{Exported, Importer};
+use quorate_coordination::links::record::{Link, Standing, State};
+
+/// A message is sent once it has so many bytes. Clients take 4 MiB, whatever they are set to.
+const MESSAGE_BYTES: usize = 1 << 20;
+
+/// The `Links` service.
+#[derive(Debug)]
+pub struct LinksDoor {
+    callers: Callers,
+    administration: Administration,
+}
+
+impl LinksDoor {
+    /// On one member.
+    pub fn new(callers: Callers, administration: Administration) -> LinksDoor {
+        LinksDoor { callers, administration }
+    }
+
+    async fn admit<M>(
+        &self,
+        what: &'static str,
+        request: Request<M>,
+        credentials: impl FnOnce(&M) -> &[v1::Credential],
+        role: Role,
+    ) -> Result<M, Status> {
+        let (message, identities) = self.callers.open(request, credentials)?;
+        let coordinator = &self.callers.coordinator;
+        self.administration.admit(coordinator, what, &identities, role).await.map_err(refused)?;
+        Ok(message)
+    }
+
+    fn status(&self, link: Link, standing: Option<Standing>, lags: &BTreeMap<String, u64>) -> v1::LinkStatus {
+        let imports = self.callers.coordinator.import_counts(&link.name);
+        let standing = standing.unwrap_or_default();
+        let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
+        v1::LinkStatus {
+            state: match standing.state {
+                State::New => v1::LinkState::Unspecified,
+                State::Connected => v1::LinkState::Connected,
+                State::Silent => v1::LinkState::Silent,
+                State::Refused => v1::LinkState::Refused,
+            }
+            .into(),
+            since_ms: standing.since_ms,
+            endpoint: standing.endpoint,
+            problem: standing.problem,
+            cluster_id: standing.cluster,
+            services: count(imports.services),
+            instances: count(imports.instances),
+            stale_services: count(imports.stale_services),
+            lag_ms: lags.get(&link.name).copied(),
+            link: Some(v1::Link {
+                name: link.name,
+                endpoints: link.endpoints,
+                own_name: link.own_name,
+                authorities: link.authorities,
+                server_name: link.server_name,
+            }),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl v1::links_server::Links for LinksDoor {
+    async fn create(
+        &self,
+        request: Request<v1::CreateLinkRequest>,
+    ) -> Result<Response<v1::CreateLinkResponse>, Status> {
+        let message = self.admit("create_link", request, |message| &message.credentials, Role::Admin).await?;
+        let link = message.link.unwrap_or_default();
+        let link = Link {
+            name: link.name,
+            endpoints: link.endpoints,
+            own_name: link.own_name,
+            authorities: link.authorities,
+            server_name: link.server_name,
+            changed: Zxid(0),
+        };
+        self.callers.coordinator.create_link(link, message.replace).await.map_err(refused)?;
+        Ok(Response::new(v1::CreateLinkResponse {}))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveLinkRequest>,
+    ) -> Result<Response<v1::RemoveLinkResponse>, Status> {
+        let message = self.admit("remove_link", request, |message| &message.credentials, Role::Admin).await?;
+        check_label("name", &message.name).map_err(refused)?;
+        self.callers.coordinator.remove_link(&message.name).await.map_err(refused)?;
+        Ok(Response::new(v1::RemoveLinkResponse {}))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListLinksRequest>,
+    ) -> Result<Response<v1::ListLinksResponse>, Status> {
+        self.admit("list_links", request, |message| &message.credentials, Role::Reader).await?;
+        let coordinator = &self.callers.coordinator;
+        let links = coordinator.links().await.map_err(refused)?;
+        let lags = coordinator.replica().ask_link_lags().await;
+        let mut exports: BTreeMap<String, v1::Exports> = BTreeMap::new();
+        for (to, services) in coordinator.exports() {
+            let names = services.iter().map(|name| format!("{}/{}", name.namespace(), name.service()));
+            exports.entry(to).or_default().services = names.collect();
+        }
+        for (to, names) in coordinator.exported_values() {
+            exports.entry(to).or_default().configuration = names;
+        }
+        let exports = exports.into_iter().map(|(to, exports)| v1::Exports { to, ..exports });
+        Ok(Response::new(v1::ListLinksResponse {
+            links: links.into_iter().map(|(link, standing)| self.status(link, standing, &lags)).collect(),
+            exports: exports.collect(),
+            time_ms: coordinator.replica().time().0,
+        }))
+    }
+
+    async fn export(
+        &self,
+        request: Request<v1::ExportRequest>,
+    ) -> Result<Response<v1::ExportResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let coordinator = &self.callers.coordinator;
+        if !message.configuration.is_empty() {
+            let exporting =
+                coordinator.export_values(&message.configuration, &message.to, message.stop, &identities);
+            exporting.await.map_err(refused)?;
+            return Ok(Response::new(v1::ExportResponse {}));
+        }
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        coordinator.export(&name, &message.to, message.stop, &identities).await.map_err(refused)?;
+        Ok(Response::new(v1::ExportResponse {}))
+    }
+
+    type FollowStream = Pin<Box<dyn Stream<Item = Result<v1::FollowResponse, Status>> + Send>>;
+
+    async fn follow(
+        &self,
+        request: Request<v1::FollowRequest>,
+    ) -> Result<Response<Self::FollowStream>, Status> {
+        let (message, identities) = self.callers.open(request, |_| &[])?;
+        check_label("name", &message.name).map_err(refused)?;
+        let coordinator = self.callers.coordinator.clone();
+        let own = format!("{:032x}", coordinator.replica().cluster());
+        let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
+        // Of another cluster, or of this one before it was restored, versions say nothing.
+        if message.known_cluster_id == own {
+            for known_service in &message.known {
+                let name = ServiceName::new(&known_service.namespace, &known_service.service);
+                known.insert(name.map_err(refused)?, Zxid(known_service.version));
+            }
+            known_values
+                .extend(message.known_values.into_iter().map(|value| (value.name, Zxid(value.version))));
+        }
+        let importer = Importer::new(coordinator.clone(), message.name, identities, known, known_values);
+        let parts = futures_util::stream::unfold(Some((importer, true)), move |state| {
+            let coordinator = coordinator.clone();
+            async move {
+                let (mut importer, is_first) = state?;
+                Some(match importer.next().await {
+                    Ok(exported) => (Ok(messages(&coordinator, exported, is_first)), Some((importer, false))),
+                    Err(error) => (Err(refused(error)), None),
+                })
+            }
+        });
+        let messages = futures_util::StreamExt::flat_map(parts, |part| {
+            let messages = match part {
+                Ok(messages) => messages.into_iter().map(Ok).collect(),
+                Err(status) => vec![Err(status)],
+            };
+            futures_util::stream::iter(messages)
+        });
+        Ok(Response::new(Box::pin(messages)))
+    }
+}
+
+/// What changed, in messages that every client takes. Nothing makes one, too: it shows that this cluster lives.
+fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
+    let former = coordinator.local().with_state(|state| state.cluster().came_from.clone());
+    let empty = || v1::FollowResponse {
+        cluster_id: format!("{:032x}", coordinator.replica().cluster()),
+        former_cluster_ids: former.iter().map(|id| format!("{id:032x}")).collect(),
+        time_ms: coordinator.replica().time().0,
+        ..v1::FollowResponse::default()
+    };
+    let service = |name: &ServiceName, version: Zxid| v1::ServiceVersion {
+        namespace: name.namespace().into(),
+        service: name.service().into(),
+        version: version.0,
+    };
+    let unchanged = exported.unchanged.iter().map(|(name, version)| v1::ExportedService {
+        service: Some(service(name, *version)),
+        unchanged: true,
+        instances: Vec::new(),
+    });
+    let put = exported.put.iter().map(|(name, version, entries)| v1::ExportedService {
+        service: Some(service(name, *version)),
+        unchanged: false,
+        instances: entries.iter().map(|entry| entry.as_ref().into()).collect(),
+    });
+    let unchanged_values = exported.unchanged_values.iter().map(|(name, version)| v1::ExportedValue {
+        value: Some(v1::ValueVersion { name: name.clone(), version: version.0 }),
+        unchanged: true,
+        revisions: Vec::new(),
+    });
+    let values = exported.values.iter().map(|(name, value)| v1::ExportedValue {
+        value: Some(v1::ValueVersion { name: name.clone(), version: value.version.0 }),
+        unchanged: false,
+        revisions: value
+            .revisions
+            .iter()
+            .map(|(revision, data)| v1::ValueRevision { revision: *revision, data: data.clone() })
+            .collect(),
+    });
+    let (mut messages, mut last, mut filled) = (Vec::new(), empty(), 0);
+    last.removed = exported.removed.iter().map(|name| service(name, Zxid(0))).collect();
+    last.removed_values.clone_from(&exported.removed_values);
+    let mut close_if_full = |last: &mut v1::FollowResponse, bytes: usize| {
+        filled += bytes;
+        if filled > MESSAGE_BYTES {
+            filled = 0;
+            messages.push(std::mem::replace(last, empty()));
+        }
+    };
+    for told in unchanged_values.chain(values) {
+        let bytes = told.encoded_len();
+        last.values.push(told);
+        close_if_full(&mut last, bytes);
+    }
+    for told in unchanged.chain(put) {
+        let bytes = told.encoded_len();
+        last.services.push(told);
+        close_if_full(&mut last, bytes);
+    }
+    last.complete = is_first;
+    messages.push(last);
+    messages
+}

@@ -1,0 +1,239 @@
+//! The gRPC frontend: the services of quorate.v1, health and reflection, on the client port.
+//!
+//! - [`session`]: one stream for each client's session;
+//! - [`znodes`]: the same operations as single calls;
+//! - [`leases`], [`locks`], [`elections`]: locks and leaderships for callers without a stream;
+//! - [`registry`], [`ring`]: services, and owners of keys; [`prober`]: the network of health checks;
+//! - [`links`]: other clusters;
+//! - [`cluster`]: members, digests, snapshots, sessions;
+//! - [`streams`]: ends streams while this member is stale;
+//! - [`counting`]: counts all calls; [`waiting`]: what the port says before the member is part of its cluster; [`refusing`]: what it says to clients without TLS.
+//!
+//! coordinator/ serves the requests.
+
+pub mod apart;
+pub mod caller;
+pub mod cluster;
+pub mod counting;
+pub mod elections;
+mod follower;
+mod large_requests;
+pub mod leases;
+pub mod links;
+pub mod locks;
+pub mod observe;
+pub mod prober;
+pub mod refusing;
+pub mod registry;
+pub mod ring;
+pub mod session;
+mod streams;
+pub mod waiting;
+pub mod znodes;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
+use linkerd2_proxy_api::destination::destination_server::DestinationServer;
+use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPoliciesServer;
+use quorate_proto::keda::external_scaler_server::ExternalScalerServer;
+use quorate_proto::quorate::peer::v1::peer_server::PeerServer;
+use quorate_proto::v1;
+use quorate_proto::xds::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+use tower::util::{MapRequestLayer, MapResponseLayer};
+
+use self::caller::Callers;
+use self::counting::Counting;
+use self::refusing::only_welcome;
+use self::streams::EndStaleStreams;
+use crate::administration::Administration;
+use crate::linkerd::LinkerdDoor;
+use crate::scaler::ScalerDoor;
+use crate::xds::XdsDoor;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::Authenticator;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::grpc_server::PeerListener;
+use quorate_transport::security::socket::Socket;
+
+/// Most bytes of a client's message: the largest request, with room for its frame.
+const MESSAGE_BYTES_MAX: usize = 72 << 20;
+/// A silent connection is probed this often.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// How long a connection to a stale member stays usable for new calls.
+const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
+/// Calls of one connection that were given up before this member, standing still, came to them. Beyond it the
+/// connection ends, with all else that it carries.
+const GIVEN_UP_MAX: usize = 4096;
+/// Streams that one connection may have open.
+const STREAMS_MAX: u32 = 4096;
+/// The names for which health is reported: the whole server, and each service.
+const HEALTH_OF: [&str; 9] = [
+    "",
+    v1::session_server::SERVICE_NAME,
+    v1::znodes_server::SERVICE_NAME,
+    v1::locks_server::SERVICE_NAME,
+    v1::elections_server::SERVICE_NAME,
+    v1::registry_server::SERVICE_NAME,
+    v1::ring_server::SERVICE_NAME,
+    v1::links_server::SERVICE_NAME,
+    v1::cluster_server::SERVICE_NAME,
+];
+
+/// Serves clients until the future is dropped.
+pub async fn serve(
+    arrivals: BoxStream<'static, Socket>,
+    coordinator: Coordinator,
+    authenticator: Authenticator,
+    administration: Administration,
+) {
+    let (health, health_service) = tonic_health::server::health_reporter();
+    // Before anybody can ask: it serves once that is known.
+    report_health(&health, ServingStatus::NotServing).await;
+    let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
+    let counting = Counting::new(coordinator.metrics());
+    let callers = Callers::new(coordinator.clone(), authenticator);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let (reflection_v1, reflection_v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
+        (Ok(v1), Ok(v1alpha)) => (v1, v1alpha),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "the services' descriptors are broken; gRPC is not served");
+            return;
+        }
+    };
+    let linkerd = LinkerdDoor::new(callers.clone());
+    let routes = Routes::default()
+        .add_service(limited!(
+            v1::session_server::SessionServer,
+            session::SessionDoor::new(callers.clone(), administration.clone())
+        ))
+        .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesDoor::new(callers.clone())))
+        .add_service(limited!(v1::locks_server::LocksServer, locks::LocksDoor::new(callers.clone())))
+        .add_service(limited!(
+            v1::elections_server::ElectionsServer,
+            elections::ElectionsDoor::new(callers.clone())
+        ))
+        .add_service(limited!(
+            v1::registry_server::RegistryServer,
+            registry::RegistryDoor::new(callers.clone())
+        ))
+        .add_service(limited!(v1::ring_server::RingServer, ring::RingDoor::new(callers.clone())))
+        .add_service(limited!(
+            AggregatedDiscoveryServiceServer,
+            XdsDoor::new(callers.clone(), administration.xds.clone())
+        ))
+        .add_service(DestinationServer::new(linkerd.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(OutboundPoliciesServer::new(linkerd).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(limited!(ExternalScalerServer, ScalerDoor::new(callers.clone())))
+        .add_service(limited!(
+            v1::links_server::LinksServer,
+            links::LinksDoor::new(callers.clone(), administration.clone())
+        ))
+        .add_service(limited!(
+            v1::cluster_server::ClusterServer,
+            cluster::ClusterDoor::new(callers, administration)
+        ))
+        .add_service(health_service)
+        .add_service(reflection_v1)
+        .add_service(reflection_v1alpha);
+    let mut server = server()
+        .layer(counting)
+        .layer(EndStaleStreams::new(coordinator.clone()))
+        .layer(MapRequestLayer::new(large_requests::let_in))
+        .layer(MapResponseLayer::new(apart::let_out));
+    // A client behind a load balancer, or one that keeps the first address that connects, retries on the same
+    // connection forever. So a stale member sends GOAWAY. tonic does that only when a server shuts down, hence
+    // successive servers share the listener. The calls in flight on the previous ones still complete.
+    let arrivals = Arc::new(Mutex::new(only_welcome(arrivals).boxed()));
+    let mut servers = JoinSet::new();
+    loop {
+        let shared = arrivals.clone();
+        let arrivals = futures_util::stream::poll_fn(move |context| {
+            shared.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
+        });
+        let (retire, retired) = oneshot::channel::<()>();
+        let (stopped, has_stopped) = oneshot::channel::<()>();
+        let shutdown = retired.map(move |_| drop(stopped));
+        servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(arrivals, shutdown));
+        until_clients_should_move(&coordinator).await;
+        drop(retire);
+        // The listener wakes only the task that polled it last, which must be the next server.
+        let _ = has_stopped.await;
+        while let Some(finished) = servers.try_join_next() {
+            if let Ok(Err(error)) = finished {
+                tracing::error!(%error, "the gRPC server failed");
+            }
+        }
+    }
+}
+
+/// Resolves when a current member becomes stale, and periodically while it stays stale.
+async fn until_clients_should_move(coordinator: &Coordinator) {
+    if timeout(GOAWAY_PERIOD, coordinator.until_current()).await.is_ok() {
+        coordinator.until_stale().await;
+    }
+}
+
+/// Lets health say what `/readyz` does.
+async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>) {
+    readiness.mark_changed();
+    while readiness.changed().await.is_ok() {
+        let is_ready = *readiness.borrow_and_update();
+        report_health(&health, if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing })
+            .await;
+    }
+}
+
+async fn report_health(health: &HealthReporter, status: ServingStatus) {
+    for service in HEALTH_OF {
+        health.set_service_status(service, status).await;
+    }
+}
+
+/// Serves other members until the future is dropped.
+pub async fn serve_peers(arrivals: BoxStream<'static, Socket>, service: PeerServer<PeerListener>) {
+    let served = server()
+        .initial_stream_window_size(8 << 20)
+        .initial_connection_window_size(16 << 20)
+        .add_service(service)
+        .serve_with_incoming(only_welcome(arrivals))
+        .await;
+    if let Err(error) = served {
+        tracing::error!(%error, "the port for members has closed");
+    }
+}
+
+fn server() -> Server {
+    Server::builder()
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_MAX))
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(1 << 20)
+        .initial_connection_window_size(4 << 20)
+}
+
+/// Wraps a service with the limit for messages, and with compression for those who ask for it.
+macro_rules! limited {
+    ($server:path, $door:expr) => {{
+        use $server as Service;
+        Service::new($door)
+            .max_decoding_message_size($crate::grpc::MESSAGE_BYTES_MAX)
+            .answer_compressed(tonic::codec::CompressionEncoding::Gzip)
+            .answer_compressed(tonic::codec::CompressionEncoding::Zstd)
+    }};
+}
+use limited;

@@ -1,0 +1,346 @@
+//! The `Registry` service: services and their instances.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{SessionId, Zxid};
+use quorate_core::registry::{Filter, Instance, Service, ServiceName};
+use quorate_core::request::Consistency;
+use quorate_proto::convert::consistency_or_default;
+use quorate_proto::convert::registry::{health, mode};
+use quorate_proto::v1;
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tonic::{Request, Response, Status};
+
+use super::apart::{Streamed, streaming};
+use super::caller::{Callers, refused};
+use super::follower::Follower;
+use super::leases;
+use quorate_coordination::Coordinator;
+use quorate_coordination::registrar::{Lifetime, Registered};
+use quorate_coordination::reports::Report;
+use quorate_runtime::tasks::TaskGuard;
+
+/// Reports of one call.
+const REPORTS_MAX: usize = 1000;
+
+/// The `Registry` service.
+#[derive(Debug)]
+pub struct RegistryDoor {
+    callers: Callers,
+}
+
+impl RegistryDoor {
+    /// On one member.
+    pub fn new(callers: Callers) -> RegistryDoor {
+        RegistryDoor { callers }
+    }
+
+    async fn register_one(
+        &self,
+        request: Request<v1::RegisterRequest>,
+    ) -> Result<v1::RegisterResponse, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let instance = message.instance.ok_or_else(|| missing("instance"))?;
+        let instance = Instance::try_from(instance).map_err(refused)?;
+        let lifetime = match (&message.lease, message.ttl_ms) {
+            (Some(lease), _) => {
+                let (session, password) = leases::key(Some(lease)).map_err(refused)?;
+                Lifetime::Shared { session, password }
+            }
+            (None, 0) => Lifetime::Lasting,
+            (None, ttl_ms) => Lifetime::Leased { ttl_ms },
+        };
+        let request = message.request_id.map(TryInto::try_into).transpose().map_err(refused)?;
+        let path = service.instance_path(&instance.id);
+        let registered =
+            self.callers.coordinator.register(&service, instance, lifetime, request, identities).await;
+        Ok(show_registered(registered.map_err(refused)?, path))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::registry_server::Registry for RegistryDoor {
+    async fn register(
+        &self,
+        request: Request<v1::RegisterRequest>,
+    ) -> Result<Response<v1::RegisterResponse>, Status> {
+        Ok(Response::new(self.register_one(request).await?))
+    }
+
+    type KeepStream = Streamed<v1::KeepResponse>;
+
+    async fn keep(
+        &self,
+        request: Request<v1::RegisterRequest>,
+    ) -> Result<Response<Self::KeepStream>, Status> {
+        let message = request.get_ref();
+        if message.lease.is_none() && message.ttl_ms == 0 {
+            return Err(refused(Error::new(
+                ErrorKind::BadArguments,
+                "ttl_ms: a stream keeps leased instances only",
+            )));
+        }
+        let registered = self.register_one(request).await?;
+        let first = v1::KeepResponse { lease: registered.lease, zxid: registered.zxid };
+        let keeper = Keeper::new(self.callers.coordinator.clone(), first).map_err(refused)?;
+        Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(keeper), |keeper| async move {
+            let mut keeper = keeper?;
+            match keeper.next().await {
+                Ok(news) => Some((Ok(news), Some(keeper))),
+                Err(error) => Some((Err(refused(error)), None)),
+            }
+        }))))
+    }
+
+    async fn heartbeat(
+        &self,
+        request: Request<v1::HeartbeatRequest>,
+    ) -> Result<Response<v1::HeartbeatResponse>, Status> {
+        let lease = request.into_inner().lease;
+        let (session, password) = leases::key(lease.as_ref()).map_err(refused)?;
+        let ttl_ms = self.callers.coordinator.keep_alive(session, password).await.map_err(refused)?;
+        Ok(Response::new(v1::HeartbeatResponse { ttl_ms }))
+    }
+
+    async fn deregister(
+        &self,
+        request: Request<v1::DeregisterRequest>,
+    ) -> Result<Response<v1::DeregisterResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let coordinator = &self.callers.coordinator;
+        let zxid = if message.service.is_empty() {
+            leases::release(coordinator, message.lease).await
+        } else {
+            let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+            coordinator.deregister(&service, &message.instance_id, &identities).await
+        };
+        Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(refused)?.0 }))
+    }
+
+    async fn set_mode(
+        &self,
+        request: Request<v1::SetModeRequest>,
+    ) -> Result<Response<v1::SetModeResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let mode = mode(message.mode, message.drain_window_ms).map_err(refused)?;
+        let coordinator = &self.callers.coordinator;
+        let zxid = coordinator.set_mode(&service, &message.instance_id, mode, &identities).await;
+        Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(refused)?.0 }))
+    }
+
+    async fn list_services(
+        &self,
+        request: Request<v1::ListServicesRequest>,
+    ) -> Result<Response<v1::ListServicesResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let coordinator = &self.callers.coordinator;
+        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
+        let zxid = coordinator.wait_directory(consistency).await.map_err(refused)?;
+        let services = coordinator.services_open_to(&identities);
+        let wanted = services.iter().filter(|service| {
+            let namespace = service.name().namespace();
+            message.namespace.is_empty() || message.namespace == namespace
+        });
+        let is_shown = |service: &&Arc<Service>| {
+            let entries = service.entries();
+            entries.is_empty() || !coordinator.visible(service.name(), entries, &identities).is_empty()
+        };
+        let services = wanted.filter(is_shown).map(|service| v1::ServiceSummary::from(service.as_ref()));
+        Ok(Response::new(v1::ListServicesResponse { services: services.collect(), zxid: zxid.0 }))
+    }
+
+    async fn discover(
+        &self,
+        request: Request<v1::DiscoverRequest>,
+    ) -> Result<Response<v1::DiscoverResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let coordinator = &self.callers.coordinator;
+        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
+        let zxid = coordinator.wait_directory(consistency).await.map_err(refused)?;
+        let service = coordinator.service(&name);
+        let filter: Filter = message.filter.unwrap_or_default().into();
+        let visible = coordinator.visible(&name, service.filtered(&filter), &identities);
+        Ok(Response::new(v1::DiscoverResponse {
+            instances: visible.into_iter().map(|entry| entry.as_ref().into()).collect(),
+            version: service.version().0,
+            zxid: zxid.0,
+            policy: policy(coordinator, &service, &identities),
+            panicking: service.serving().1,
+        }))
+    }
+
+    type WatchServiceStream = Streamed<v1::WatchServiceResponse>;
+
+    async fn watch_service(
+        &self,
+        request: Request<v1::WatchServiceRequest>,
+    ) -> Result<Response<Self::WatchServiceStream>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let coordinator = self.callers.coordinator.clone();
+        let since = message.since_version.filter(|version| *version > 0).map(Zxid);
+        let fresh = since.map_or(Consistency::Linearizable, Consistency::AtLeast);
+        coordinator.wait_directory(fresh).await.map_err(refused)?;
+        let filter = message.filter.unwrap_or_default().into();
+        let follower = Follower::new(coordinator, name, filter, identities, since);
+        Ok(streaming(futures_util::stream::unfold(follower, |mut follower| async move {
+            let news = follower.next().await?;
+            Some((Ok(news), follower))
+        })))
+    }
+
+    async fn report(
+        &self,
+        request: Request<v1::ReportRequest>,
+    ) -> Result<Response<v1::ReportResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        if message.reports.len() > REPORTS_MAX {
+            let detail = format!("reports: {} entries, at most {REPORTS_MAX}", message.reports.len());
+            return Err(refused(Error::new(ErrorKind::TooLarge, detail)));
+        }
+        let reports = message.reports.into_iter().map(|report| {
+            let health = report.health.map(health).transpose().map_err(refused)?;
+            let health = health.map(|health| (health, report.reason));
+            Ok(Report { id: report.instance_id, health, load: report.load })
+        });
+        let reports = reports.collect::<Result<Vec<Report>, Status>>()?;
+        let coordinator = &self.callers.coordinator;
+        let known = coordinator.service(&service);
+        if reports.iter().any(|report| known.entry(&report.id).is_none()) {
+            // It may have registered through another member a moment ago.
+            coordinator.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
+        }
+        let unknown = coordinator.report(&service, reports, &identities).map_err(refused)?;
+        Ok(Response::new(v1::ReportResponse { unknown }))
+    }
+
+    async fn report_demand(
+        &self,
+        request: Request<v1::ReportDemandRequest>,
+    ) -> Result<Response<v1::ReportDemandResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let coordinator = &self.callers.coordinator;
+        let noted = coordinator.report_demand(&service, &message.caller, message.waiting, &identities).await;
+        noted.map_err(refused)?;
+        Ok(Response::new(v1::ReportDemandResponse {}))
+    }
+
+    async fn get_policy(
+        &self,
+        request: Request<v1::GetPolicyRequest>,
+    ) -> Result<Response<v1::GetPolicyResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let coordinator = &self.callers.coordinator;
+        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
+        coordinator.wait_directory(consistency).await.map_err(refused)?;
+        let service = coordinator.service(&name);
+        let entry = service.policy_entry().filter(|_| coordinator.may_read_policy(&name, &identities));
+        match entry {
+            Some(entry) => Ok(Response::new(v1::GetPolicyResponse {
+                policy: Some(entry.policy.clone().into()),
+                version: entry.version,
+                changed_zxid: entry.changed.0,
+            })),
+            None => Err(refused(Error::new(ErrorKind::NoNode, format!("{name} has no policy")))),
+        }
+    }
+
+    async fn set_policy(
+        &self,
+        request: Request<v1::SetPolicyRequest>,
+    ) -> Result<Response<v1::SetPolicyResponse>, Status> {
+        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let policy = message.policy.map(TryInto::try_into).transpose().map_err(refused)?;
+        let coordinator = &self.callers.coordinator;
+        let zxid = coordinator.set_policy(&name, policy.as_ref(), message.version, &identities).await;
+        Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(refused)?.0 }))
+    }
+}
+
+fn show_registered(registered: Registered, path: String) -> v1::RegisterResponse {
+    let lease = registered.lease.map(|(session, password, ttl_ms)| v1::Lease {
+        session_id: session.0,
+        password: Bytes::copy_from_slice(&password),
+        path,
+        token: registered.zxid.0,
+        ttl_ms,
+    });
+    v1::RegisterResponse { lease, zxid: registered.zxid.0 }
+}
+
+/// A service's policy, for those who may read it.
+pub(super) fn policy(
+    coordinator: &Coordinator,
+    service: &Service,
+    identities: &[Identity],
+) -> Option<v1::Policy> {
+    let entry = service.policy_entry()?;
+    coordinator.may_read_policy(service.name(), identities).then(|| entry.policy.clone().into())
+}
+
+fn missing(field: &str) -> Status {
+    refused(Error::new(ErrorKind::BadArguments, format!("{field} is missing")))
+}
+
+/// Keeps a lease while its stream is open, whether its answers are read or not. When the stream breaks the lease lives on
+/// for its time, so that the client can go on elsewhere.
+struct Keeper {
+    first: Option<v1::KeepResponse>,
+    told: v1::KeepResponse,
+    /// The transaction at the last heartbeat, or why there are no more.
+    beats: watch::Receiver<Result<Zxid, Error>>,
+    _task: TaskGuard,
+}
+
+impl Keeper {
+    fn new(coordinator: Coordinator, first: v1::KeepResponse) -> Result<Keeper, Error> {
+        let (session, password) = leases::key(first.lease.as_ref())?;
+        let pause =
+            Duration::from_millis(u64::from(first.lease.as_ref().map_or(0, |lease| lease.ttl_ms)) / 3);
+        let (told, beats) = watch::channel(Ok(Zxid(first.zxid)));
+        let task = TaskGuard::spawn("keeper of a lease", async move {
+            let end = loop {
+                sleep(pause).await;
+                match beat(&coordinator, session, password).await {
+                    Ok(()) => drop(told.send_replace(Ok(coordinator.local().progress_now().zxid))),
+                    Err(error) => break error,
+                }
+            };
+            drop(told.send_replace(Err(end)));
+        });
+        Ok(Keeper { first: Some(first.clone()), told: first, beats, _task: task })
+    }
+
+    async fn next(&mut self) -> Result<v1::KeepResponse, Error> {
+        if let Some(first) = self.first.take() {
+            return Ok(first);
+        }
+        let stopping = |_| Error::new(ErrorKind::Unavailable, "this member is stopping");
+        self.beats.changed().await.map_err(stopping)?;
+        let zxid = self.beats.borrow_and_update().clone()?;
+        Ok(v1::KeepResponse { zxid: zxid.0, ..self.told.clone() })
+    }
+}
+
+async fn beat(coordinator: &Coordinator, session: SessionId, password: [u8; 16]) -> Result<(), Error> {
+    loop {
+        match coordinator.keep_alive(session, password).await {
+            Ok(_) => return Ok(()),
+            // There is no leader now, so no leader counts the timeout either.
+            Err(error) if error.kind.is_retryable() => sleep(Duration::from_millis(100)).await,
+            Err(error) => return Err(error),
+        }
+    }
+}

@@ -1,0 +1,289 @@
+//! `Session.Open`: the stream of a client's session.
+//!
+//! The reading half decodes frames and puts requests into the session's inbox, in order. When the inbox is
+//! full it stops reading, and HTTP/2's flow control slows the client. The writing half empties the outbox:
+//! everything that waits goes into one frame.
+
+use std::pin::Pin;
+
+use futures_util::Stream;
+use prometheus::Histogram;
+use quorate_core::acl::Identity;
+use quorate_core::command::Operation;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
+use quorate_core::request::ReadRequest;
+use quorate_core::roles::Role;
+use quorate_proto::convert::results::connected;
+use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write};
+use quorate_proto::v1;
+use tonic::{Request, Response, Status, Streaming};
+
+use super::apart::streaming;
+use super::caller::{Callers, caller_of, credentials_in, refused};
+use super::large_requests::Requests;
+use crate::administration::Administration;
+use crate::requests::Answers;
+use quorate_coordination::auth::gather;
+use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_state::sessions::inbox::{InboxSender, Incoming};
+use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing};
+
+/// Messages in one frame.
+const FRAME_MESSAGES: usize = 256;
+
+/// The `Session` service.
+#[derive(Debug)]
+pub struct SessionDoor {
+    callers: Callers,
+    administration: Administration,
+    answers: Answers,
+}
+
+impl SessionDoor {
+    /// On one member.
+    pub fn new(callers: Callers, administration: Administration) -> SessionDoor {
+        let answers = Answers::new(callers.coordinator.metrics(), "session");
+        SessionDoor { callers, administration, answers }
+    }
+}
+
+type Frames = Pin<Box<dyn Stream<Item = Result<v1::ServerFrame, Status>> + Send>>;
+
+#[tonic::async_trait]
+impl v1::session_server::Session for SessionDoor {
+    type OpenStream = Frames;
+
+    async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
+        let caller = caller_of(&request);
+        let in_headers = credentials_in(request.metadata());
+        let mut incoming = Requests::of(request);
+        let Some(first) = incoming.message().await? else {
+            return Err(Status::invalid_argument("connect: the first frame must carry it"));
+        };
+        let Some(hello) = first.connect else {
+            return Err(Status::invalid_argument("connect: the first frame must carry it"));
+        };
+        let greeted = async {
+            let identities = self.callers.identities(&caller, &[in_headers?, hello.credentials].concat())?;
+            let resume = match hello.resume {
+                None => None,
+                Some(resume) => Some((
+                    SessionId(resume.session_id),
+                    bytes16(&resume.password, "connect.resume.password")?,
+                )),
+            };
+            let connect = Connect {
+                resume,
+                timeout_ms: hello.timeout_ms,
+                last_zxid_seen: Zxid(hello.last_zxid_seen),
+                acknowledged: WriteNumber(first.acknowledged),
+                identities: identities.clone(),
+            };
+            self.callers.coordinator.connect(connect).await.map(|connection| (connection, identities))
+        };
+        let (connection, identities): (Connection, _) = match greeted.await {
+            Ok(greeted) => greeted,
+            Err(error) => {
+                let greeting = Some(v1::server_frame::Greeting::Refused(error.into()));
+                let frame = v1::ServerFrame { greeting, messages: Vec::new() };
+                return Ok(Response::new(Box::pin(futures_util::stream::once(async move { Ok(frame) }))));
+            }
+        };
+        let greeting = connected(connection.attachment, self.callers.coordinator.member(), connection.zxid);
+        let reader = Reader {
+            callers: self.callers.clone(),
+            administration: self.administration.clone(),
+            identities,
+            session: connection.attachment.session,
+            epoch: connection.attachment.epoch,
+            acknowledged: first.acknowledged,
+            inbox: connection.inbox,
+            closer: connection.closer,
+        };
+        let writer = Writer {
+            greeting: Some(v1::server_frame::Greeting::Connected(greeting)),
+            outbox: connection.outbox,
+            delivery: self.callers.coordinator.metrics().delivery.clone(),
+            answers: self.answers.clone(),
+            _reader: TaskGuard::spawn(
+                "session reader",
+                reader.run(first.requests, first.heartbeat, incoming),
+            ),
+            _connection: connection.guard,
+        };
+        let frames = futures_util::stream::unfold(Some(writer), |writer| async move {
+            let mut writer = writer?;
+            match writer.next_frame().await {
+                Ok(Some(frame)) => Some((Ok(frame), Some(writer))),
+                Ok(None) => None,
+                Err(reason) => Some((Err(refused(reason)), None)),
+            }
+        });
+        Ok(streaming(frames))
+    }
+}
+
+/// The reading half.
+struct Reader {
+    callers: Callers,
+    administration: Administration,
+    /// What the client has proved so far.
+    identities: Vec<Identity>,
+    session: SessionId,
+    epoch: AttachEpoch,
+    acknowledged: u64,
+    inbox: InboxSender,
+    closer: Outbox,
+}
+
+/// The connection ends.
+struct Ended;
+
+impl Reader {
+    async fn run(
+        mut self,
+        requests: Vec<v1::Request>,
+        heartbeat: Option<v1::Heartbeat>,
+        mut incoming: Requests<v1::ClientFrame>,
+    ) {
+        let mut served = self.take(requests, heartbeat).await;
+        while served.is_ok() {
+            match incoming.message().await {
+                Ok(Some(frame)) => {
+                    self.acknowledged = self.acknowledged.max(frame.acknowledged);
+                    served = self.take(frame.requests, frame.heartbeat).await;
+                }
+                Ok(None) => return, // goodbye: the inbox closes with this task
+                Err(status) => {
+                    self.closer.close(Error::new(ErrorKind::Unavailable, status.message()));
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn take(
+        &mut self,
+        requests: Vec<v1::Request>,
+        heartbeat: Option<v1::Heartbeat>,
+    ) -> Result<(), Ended> {
+        if let Some(heartbeat) = heartbeat {
+            // The client no longer takes answers, so its session is not kept alive.
+            if self.closer.is_closed() {
+                return Err(Ended);
+            }
+            // Heartbeats do not wait for requests: they only show that the leader has heard of the session.
+            self.callers.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
+        }
+        for request in requests {
+            let Some(mut incoming) = self.understand(request) else { continue };
+            if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
+                && let Err(error) = Box::pin(self.admit_operator()).await
+            {
+                incoming = Incoming::Refused { xid, error };
+            }
+            self.inbox.send(incoming).await.map_err(|_| Ended)?;
+        }
+        Ok(())
+    }
+
+    /// The list of all sessions needs the same role here as in `Cluster.ListSessions`.
+    async fn admit_operator(&self) -> Result<(), Error> {
+        self.administration
+            .admit(&self.callers.coordinator, "list_sessions", &self.identities, Role::Operator)
+            .await
+    }
+
+    fn understand(&mut self, request: v1::Request) -> Option<Incoming> {
+        let (xid, number) = (request.xid, request.write_number);
+        let acknowledged = WriteNumber(self.acknowledged);
+        let operations = match &request.operation {
+            Some(v1::request::Operation::Multi(multi)) => multi.operations.len(),
+            Some(v1::request::Operation::MultiRead(multi)) => multi.reads.len(),
+            _ => 0,
+        };
+        let understood = match self.callers.coordinator.limits().check_operations(operations) {
+            Ok(()) => SessionRequest::from_wire(request, self.session).map_err(Error::from),
+            Err(error) => Err(error),
+        };
+        match understood {
+            Ok(SessionRequest::Write { number, operation }) => {
+                Some(Incoming::Write { number, acknowledged, operation })
+            }
+            Ok(SessionRequest::Read { xid, request, consistency }) => {
+                Some(Incoming::Read { xid, request, consistency })
+            }
+            Ok(SessionRequest::Auth { xid, scheme, credential }) => {
+                match self.callers.prove(&scheme, &credential) {
+                    Ok(identities) => Some(match gather(&mut self.identities, &identities) {
+                        Ok(()) => Incoming::Identified { xid, identities },
+                        Err(error) => Incoming::Refused { xid, error },
+                    }),
+                    Err(error) => {
+                        self.closer.push(Outgoing::Read {
+                            xid,
+                            reply: quorate_core::reply::ReadReply {
+                                zxid: Zxid(0),
+                                result: Err(error.clone()),
+                            },
+                        });
+                        self.closer.close(error);
+                        None
+                    }
+                }
+            }
+            // A write that cannot be understood still fills its number, so that later ones follow.
+            Err(error) if number > 0 => Some(Incoming::Write {
+                number: WriteNumber(number),
+                acknowledged,
+                operation: Operation::Refused(error),
+            }),
+            Err(error) => Some(Incoming::Refused { xid, error }),
+        }
+    }
+}
+
+/// The writing half; dropping it detaches the session.
+struct Writer {
+    greeting: Option<v1::server_frame::Greeting>,
+    outbox: OutboxReader,
+    delivery: Histogram,
+    answers: Answers,
+    _reader: TaskGuard,
+    _connection: ConnectionGuard,
+}
+
+impl Writer {
+    /// The next frame; `None` when the connection has ended in good order.
+    async fn next_frame(&mut self) -> Result<Option<v1::ServerFrame>, Error> {
+        if let Some(greeting) = self.greeting.take() {
+            return Ok(Some(v1::ServerFrame { greeting: Some(greeting), messages: Vec::new() }));
+        }
+        let taken = self.outbox.take(FRAME_MESSAGES).await?;
+        if taken.is_empty() {
+            return Ok(None);
+        }
+        let _timer = self.delivery.start_timer();
+        taken.iter().for_each(|outgoing| self.answers.note(outgoing));
+        let messages = taken.into_iter().map(message).collect();
+        Ok(Some(v1::ServerFrame { greeting: None, messages }))
+    }
+}
+
+fn message(outgoing: Outgoing) -> v1::ServerMessage {
+    match outgoing {
+        Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
+        Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
+        Outgoing::Event(event) => (&event).into(),
+        Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
+            let answer = v1::HeartbeatAnswer {
+                sequence,
+                zxid: zxid.0,
+                delivered_through: Some(delivered_through.into()),
+            };
+            v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(answer)) }
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Ends response streams with `UNAVAILABLE` when this member becomes stale, and rejects new ones until it is current.
+//!
+//! This is a layer around all services, so a new streaming method is covered without doing anything. Unary methods
+//! are exempt: each has a consistency level of its own, and some deliberately work without a quorum.
+
+use std::collections::BTreeSet;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either};
+use http::{Request, Response};
+use http_body::Frame;
+use tonic::Status;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use super::caller::refused;
+use super::counting::methods;
+use quorate_consensus::serving::StaleReason;
+use quorate_coordination::Coordinator;
+
+/// Streams that work on a stale member: probes, and finite responses whose consistency the caller chooses. The
+/// coordinator ends a session's stream as soon as the session needs more than the local state.
+const EXEMPT_STREAMS: [&str; 6] = [
+    "/quorate.v1.Session/Open",
+    "/grpc.health.v1.Health/Watch",
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    "/quorate.v1.Cluster/Snapshot",
+    "/quorate.v1.Znodes/List",
+];
+/// Unary methods that are not in Quorate's own descriptors.
+const EXEMPT_UNARY: [&str; 1] = ["/grpc.health.v1.Health/Check"];
+
+/// The layer.
+#[derive(Clone)]
+pub(super) struct EndStaleStreams {
+    coordinator: Coordinator,
+    exempt: Arc<BTreeSet<String>>,
+}
+
+impl EndStaleStreams {
+    pub(super) fn new(coordinator: Coordinator) -> EndStaleStreams {
+        let unary = methods().into_iter().filter(|method| !method.is_streaming).map(|method| method.path);
+        let listed = EXEMPT_STREAMS.into_iter().chain(EXEMPT_UNARY).map(str::to_owned);
+        EndStaleStreams { coordinator, exempt: Arc::new(unary.chain(listed).collect()) }
+    }
+}
+
+impl<S> Layer<S> for EndStaleStreams {
+    type Service = Guarded<S>;
+
+    fn layer(&self, inner: S) -> Guarded<S> {
+        Guarded { inner, layer: self.clone() }
+    }
+}
+
+/// Services whose streams last only while this member is current.
+#[derive(Clone)]
+pub(super) struct Guarded<S> {
+    inner: S,
+    layer: EndStaleStreams,
+}
+
+impl<S, B> Service<Request<B>> for Guarded<S>
+where
+    S: Service<Request<B>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        if self.layer.exempt.contains(request.uri().path()) {
+            return Either::Left(self.inner.call(request));
+        }
+        let (coordinator, response) = (self.layer.coordinator.clone(), self.inner.call(request));
+        Either::Right(Box::pin(async move {
+            if let Err(error) = coordinator.ensure_serving().await {
+                return Ok(refused(error).into_http());
+            }
+            let stale = Some(async move { coordinator.until_stale().await }.boxed());
+            Ok(response.await?.map(|body| Body::new(GuardedBody { body, stale })))
+        }))
+    }
+}
+
+struct GuardedBody {
+    body: Body,
+    /// `None` once the stream has been ended.
+    stale: Option<BoxFuture<'static, StaleReason>>,
+}
+
+impl http_body::Body for GuardedBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(stale) = &mut self.stale else { return Poll::Ready(None) };
+        // tonic puts whole messages into each frame, so the trailers may follow any frame.
+        let Poll::Ready(reason) = stale.poll_unpin(context) else {
+            return Pin::new(&mut self.body).poll_frame(context);
+        };
+        (self.stale, self.body) = (None, Body::empty());
+        let mut trailers = http::HeaderMap::new();
+        let added = refused(quorate_core::error::Error::from(reason)).add_header(&mut trailers);
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}

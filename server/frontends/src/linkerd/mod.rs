@@ -1,0 +1,291 @@
+//! Linkerd's Destination API, on the clients' port: a preview.
+//!
+//! It tells a Linkerd proxy which instances a service has, and how to call them. It is no control plane: it has no identities,
+//! and no policies for inbound traffic. [`names`]: what a proxy asks for; [`policies`]: how it should call.
+//!
+//! The first answer of a stream has all instances, since it replaces what the proxy had before it reconnected.
+
+pub mod names;
+pub mod policies;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+
+use futures_util::stream::{BoxStream, unfold};
+use linkerd2_proxy_api::destination::destination_server::Destination;
+use linkerd2_proxy_api::destination::update::Update as Change;
+use linkerd2_proxy_api::destination::{
+    AddrSet, DestinationProfile, GetDestination, NoEndpoints, Update, WeightedAddr, WeightedAddrSet,
+};
+use linkerd2_proxy_api::net::TcpAddress;
+use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPolicies;
+use linkerd2_proxy_api::outbound::{OutboundPolicy, TrafficSpec, traffic_spec};
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::nearness::{Locale, serving};
+use quorate_core::registry::{Instance, Policy, Service, ServiceName};
+use quorate_core::request::Consistency;
+use tokio::sync::watch;
+use tonic::{Request, Response, Status};
+
+use self::names::Target;
+use self::policies::{Way, outbound};
+use crate::grpc::caller::{Callers, refused};
+
+/// What Linkerd's own control plane gives an endpoint of weight 1.
+const WEIGHT: u32 = 10_000;
+
+/// Both services. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct LinkerdDoor {
+    callers: Callers,
+}
+
+/// The instances that serve now, with their weights.
+type Endpoints = BTreeMap<SocketAddr, u32>;
+
+/// A service as one caller follows it.
+struct Followed {
+    door: LinkerdDoor,
+    name: ServiceName,
+    identities: Vec<Identity>,
+    services: watch::Receiver<Arc<Service>>,
+}
+
+impl LinkerdDoor {
+    /// On one member.
+    pub fn new(callers: Callers) -> LinkerdDoor {
+        LinkerdDoor { callers }
+    }
+
+    /// Follows a service from now on. An unknown one has no instances yet.
+    fn follow(&self, name: ServiceName, identities: Vec<Identity>) -> Followed {
+        let services = self.callers.coordinator.follow_service(&name);
+        Followed { door: self.clone(), name, identities, services }
+    }
+
+    /// Waits until this member knows all services: an empty answer of one that is behind would stop traffic.
+    async fn wait_current(&self) -> Result<(), Status> {
+        let waited = self.callers.coordinator.wait_directory(Consistency::Linearizable).await;
+        waited.map(drop).map_err(refused)
+    }
+
+    fn policy(&self, name: &ServiceName, identities: &[Identity]) -> Policy {
+        let coordinator = &self.callers.coordinator;
+        match coordinator.may_read_policy(name, identities) {
+            true => coordinator.service(name).policy(),
+            false => Policy::default(),
+        }
+    }
+
+    /// The instance at an address, if a caller may know it.
+    fn instance_at(&self, address: SocketAddr, identities: &[Identity]) -> Option<(ServiceName, u32)> {
+        let coordinator = &self.callers.coordinator;
+        coordinator.services().into_iter().find_map(|service| {
+            let policy = self.policy(service.name(), identities);
+            let entries = coordinator.visible(service.name(), service.entries(), identities);
+            let weight = entries.iter().find_map(|entry| {
+                (endpoint(&entry.instance, &policy) == Some(address)).then_some(entry.instance.weight)
+            });
+            weight.map(|weight| (service.name().clone(), weight))
+        })
+    }
+
+    /// Where calls to a target go; `None` if nothing is known of an address.
+    fn way(&self, target: Target, path: &str, identities: &[Identity]) -> Option<Way> {
+        match target {
+            Target::Service(name) => Some(Way::Service(name, path.to_owned())),
+            Target::Address(address) => {
+                let (name, weight) = self.instance_at(address, identities)?;
+                Some(Way::Instance(name, Box::new(weighted(address, weight))))
+            }
+        }
+    }
+
+    fn outbound(&self, request: Request<TrafficSpec>) -> Result<(Way, Vec<Identity>), Status> {
+        let (asked, identities) = self.callers.open(request, |_| &[])?;
+        let (target, path) = match asked.target {
+            Some(traffic_spec::Target::Authority(authority)) => {
+                (Target::parse(&authority).map_err(refused)?, authority)
+            }
+            Some(traffic_spec::Target::Addr(address)) => {
+                let address = address_of(&address)?;
+                (Target::Address(address), address.to_string())
+            }
+            None => return Err(refused(Error::new(ErrorKind::BadArguments, "target: it is missing"))),
+        };
+        // The proxy then goes by the profile.
+        let way = self.way(target, &path, &identities);
+        way.map(|way| (way, identities))
+            .ok_or_else(|| Status::not_found(format!("nothing is registered at {path}")))
+    }
+}
+
+impl Followed {
+    /// The endpoints of the nearest instances that serve.
+    fn endpoints(&mut self) -> Endpoints {
+        let service = self.services.borrow_and_update().clone();
+        let coordinator = &self.door.callers.coordinator;
+        let policy = self.door.policy(&self.name, &self.identities);
+        let seen = coordinator.visible(&self.name, service.entries(), &self.identities);
+        let tiers = serving(&service, &policy, &Locale::default(), seen);
+        let nearest = tiers.into_iter().next().unwrap_or_default();
+        let known = nearest.into_iter().map(|entry| &entry.instance);
+        known.filter_map(|instance| Some((endpoint(instance, &policy)?, instance.weight))).collect()
+    }
+
+    /// What is to be said after `told`; `None` if nothing has changed.
+    fn change(&mut self, told: Option<&Endpoints>) -> (Endpoints, Option<Change>) {
+        let now = self.endpoints();
+        let Some(told) = told else {
+            let change = if now.is_empty() { none() } else { self.add(now.clone()) };
+            return (now, Some(change));
+        };
+        let is_same = |(address, weight): &(&SocketAddr, &u32)| told.get(address) == Some(weight);
+        let new: Endpoints =
+            now.iter().filter(|one| !is_same(one)).map(|(address, weight)| (*address, *weight)).collect();
+        let gone: Vec<TcpAddress> = told
+            .keys()
+            .filter(|address| !now.contains_key(address))
+            .map(|address| (*address).into())
+            .collect();
+        let change = match (new.is_empty(), gone.is_empty()) {
+            (true, true) => None,
+            _ if now.is_empty() => Some(none()),
+            (false, _) => Some(self.add(new)),
+            (true, false) => Some(Change::Remove(AddrSet { addrs: gone })),
+        };
+        // Added first: what has gone is said with the next look, and nothing is left out.
+        let said = match &change {
+            Some(Change::Add(_)) => {
+                told.iter().chain(&now).map(|(address, weight)| (*address, *weight)).collect()
+            }
+            _ => now,
+        };
+        (said, change)
+    }
+
+    fn add(&self, endpoints: Endpoints) -> Change {
+        let addrs = endpoints.into_iter().map(|(address, weight)| weighted(address, weight)).collect();
+        let labels = [("service", self.name.service()), ("namespace", self.name.namespace())];
+        let metric_labels = labels.map(|(label, value)| (label.to_owned(), value.to_owned())).into();
+        Change::Add(WeightedAddrSet { addrs, metric_labels })
+    }
+}
+
+/// A service that has no instances exists: an unknown one would be called by its DNS name.
+fn none() -> Change {
+    Change::NoEndpoints(NoEndpoints { exists: true })
+}
+
+fn weighted(address: SocketAddr, weight: u32) -> WeightedAddr {
+    WeightedAddr {
+        addr: Some(address.into()),
+        weight: weight.saturating_mul(WEIGHT),
+        ..WeightedAddr::default()
+    }
+}
+
+/// Proxies take only IP addresses.
+fn endpoint(instance: &Instance, policy: &Policy) -> Option<SocketAddr> {
+    let address: IpAddr = instance.address.parse().ok()?;
+    Some(SocketAddr::new(address, instance.port(&policy.port)?))
+}
+
+fn address_of(address: &TcpAddress) -> Result<SocketAddr, Status> {
+    let ip = address.ip.and_then(|ip| IpAddr::try_from(ip).ok());
+    let port = u16::try_from(address.port).ok();
+    let both = ip.zip(port).map(SocketAddr::from);
+    both.ok_or_else(|| refused(Error::new(ErrorKind::BadArguments, "target.addr: it is no address")))
+}
+
+#[tonic::async_trait]
+impl Destination for LinkerdDoor {
+    type GetStream = BoxStream<'static, Result<Update, Status>>;
+
+    async fn get(&self, request: Request<GetDestination>) -> Result<Response<Self::GetStream>, Status> {
+        let (asked, identities) = self.callers.open(request, |_| &[])?;
+        let Target::Service(name) = Target::parse(&asked.path).map_err(refused)? else {
+            let detail = format!("path: {:?} is an address; ask for its profile", asked.path);
+            return Err(refused(Error::new(ErrorKind::BadArguments, detail)));
+        };
+        self.wait_current().await?;
+        let followed = self.follow(name, identities);
+        let changes =
+            unfold((followed, None), |(mut followed, mut told): (Followed, Option<Endpoints>)| async move {
+                loop {
+                    let (said, change) = followed.change(told.as_ref());
+                    told = Some(said);
+                    if let Some(change) = change {
+                        return Some((Ok(Update { update: Some(change) }), (followed, told)));
+                    }
+                    // The member stops.
+                    followed.services.changed().await.ok()?;
+                }
+            });
+        Ok(Response::new(Box::pin(changes)))
+    }
+
+    type GetProfileStream = BoxStream<'static, Result<DestinationProfile, Status>>;
+
+    async fn get_profile(
+        &self,
+        request: Request<GetDestination>,
+    ) -> Result<Response<Self::GetProfileStream>, Status> {
+        let (asked, identities) = self.callers.open(request, |_| &[])?;
+        let target = Target::parse(&asked.path).map_err(refused)?;
+        self.wait_current().await?;
+        let profile = match self.way(target, &asked.path, &identities) {
+            Some(Way::Service(name, _)) => DestinationProfile {
+                fully_qualified_name: format!("{}.{}.svc", name.service(), name.namespace()),
+                ..DestinationProfile::default()
+            },
+            Some(Way::Instance(_, address)) => {
+                DestinationProfile { endpoint: Some(*address), ..DestinationProfile::default() }
+            }
+            None => DestinationProfile::default(),
+        };
+        // A profile does not change; the proxy takes an end for a fault.
+        let stays = futures_util::StreamExt::chain(
+            futures_util::stream::once(async { Ok(profile) }),
+            futures_util::stream::pending(),
+        );
+        Ok(Response::new(Box::pin(stays)))
+    }
+}
+
+#[tonic::async_trait]
+impl OutboundPolicies for LinkerdDoor {
+    async fn get(&self, request: Request<TrafficSpec>) -> Result<Response<OutboundPolicy>, Status> {
+        self.wait_current().await?;
+        let (way, identities) = self.outbound(request)?;
+        let (Way::Service(name, _) | Way::Instance(name, _)) = &way;
+        Ok(Response::new(outbound(&way, &self.policy(name, &identities))))
+    }
+
+    type WatchStream = BoxStream<'static, Result<OutboundPolicy, Status>>;
+
+    async fn watch(&self, request: Request<TrafficSpec>) -> Result<Response<Self::WatchStream>, Status> {
+        self.wait_current().await?;
+        let (way, identities) = self.outbound(request)?;
+        let (Way::Service(name, _) | Way::Instance(name, _)) = &way;
+        let followed = self.follow(name.clone(), identities);
+        let policies =
+            unfold((followed, None), move |(mut followed, mut told): (Followed, Option<OutboundPolicy>)| {
+                let way = way.clone();
+                async move {
+                    loop {
+                        followed.services.borrow_and_update();
+                        let now = outbound(&way, &followed.door.policy(&followed.name, &followed.identities));
+                        if told.as_ref() != Some(&now) {
+                            told = Some(now.clone());
+                            return Some((Ok(now), (followed, told)));
+                        }
+                        followed.services.changed().await.ok()?;
+                    }
+                }
+            });
+        Ok(Response::new(Box::pin(policies)))
+    }
+}

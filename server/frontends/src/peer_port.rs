@@ -1,0 +1,46 @@
+//! The door for other members: frames ([`quorate_transport::frames`]), and gRPC for members of release 0.1.0.
+
+use futures_util::StreamExt;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::grpc::serve_peers;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::frames::server::answer;
+use quorate_transport::grpc_server::peer_server;
+use quorate_transport::listener::Arrivals;
+use quorate_transport::peer::PeerSwitch;
+
+/// Connections on their way to the gRPC server.
+const ON_THE_WAY: usize = 16;
+
+/// Serves other members until the future is dropped.
+pub async fn serve(mut arrivals: Arrivals, switch: PeerSwitch) {
+    let (grpc, others) = mpsc::channel(ON_THE_WAY);
+    let others = ReceiverStream::new(others).boxed();
+    let _grpc = TaskGuard::spawn("grpc for members", serve_peers(others, peer_server(switch.clone())));
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            arrival = arrivals.next() => {
+                let (switch, grpc) = (switch.clone(), grpc.clone());
+                connections.spawn(async move {
+                    // gRPC has the words to tell a member that it lacks TLS.
+                    let other = match arrival.lacks_tls {
+                        true => Some(arrival),
+                        false => answer(arrival, &switch).await.map(|(mut socket, read)| {
+                            socket.put_back(&read);
+                            socket
+                        }),
+                    };
+                    if let Some(other) = other {
+                        // Fails only if the port closes.
+                        let _ = grpc.send(other).await;
+                    }
+                });
+            }
+            Some(_) = connections.join_next(), if !connections.is_empty() => {}
+        }
+    }
+}

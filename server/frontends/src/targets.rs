@@ -1,0 +1,86 @@
+//! Instances as Prometheus' HTTP service discovery takes them: one target each, and what is known of it as labels.
+//!
+//! Callers prove nothing here, so they see what everybody may read. While the member does not know whether it is up to
+//! date, it answers with an error: Prometheus then keeps the targets that it has.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use quorate_core::registry::Instance;
+use quorate_core::request::Consistency;
+use serde::{Deserialize, Serialize};
+
+use crate::http::Door;
+
+/// Which instances.
+#[derive(Debug, Default, Deserialize)]
+pub struct Wanted {
+    /// Of this namespace only.
+    namespace: Option<String>,
+    /// Of this service only.
+    service: Option<String>,
+    /// This port of each; without it, the main one.
+    #[serde(default)]
+    port: String,
+}
+
+/// One target.
+#[derive(Debug, Serialize)]
+pub struct Target {
+    targets: [String; 1],
+    labels: BTreeMap<String, String>,
+}
+
+/// All targets that were asked for.
+pub async fn targets(
+    State(door): State<Door>,
+    Query(wanted): Query<Wanted>,
+) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
+    let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
+    let coordinator = door
+        .coordinator
+        .get()
+        .ok_or_else(|| unavailable("this member is not part of its cluster yet".into()))?;
+    coordinator
+        .wait_directory(Consistency::Linearizable)
+        .await
+        .map_err(|error| unavailable(error.to_string()))?;
+    let is = |asked: &Option<String>, own: &str| asked.as_ref().is_none_or(|asked| asked == own);
+    let mut found = Vec::new();
+    for service in coordinator.services() {
+        let name = service.name();
+        if !is(&wanted.namespace, name.namespace()) || !is(&wanted.service, name.service()) {
+            continue;
+        }
+        for entry in coordinator.visible(name, service.entries(), &[]) {
+            let instance = &entry.instance;
+            if instance.port(&wanted.port).is_none() {
+                continue;
+            }
+            let mut labels = labels(instance);
+            labels.insert("__meta_quorate_namespace".into(), name.namespace().into());
+            labels.insert("__meta_quorate_service".into(), name.service().into());
+            found.push(Target { targets: [instance.endpoint(&wanted.port)], labels });
+        }
+    }
+    Ok(Json(found))
+}
+
+fn labels(instance: &Instance) -> BTreeMap<String, String> {
+    let own = [
+        ("instance", instance.id.as_str()),
+        ("status", instance.status().name()),
+        ("version", &instance.version),
+        ("region", &instance.locality.region),
+        ("zone", &instance.locality.zone),
+        ("protocol", &instance.protocol),
+    ];
+    let own = own.into_iter().map(|(key, value)| (format!("__meta_quorate_{key}"), value.to_owned()));
+    // A label's name has letters, digits and _.
+    let plain = |key: &str| key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+    let metadata = instance.metadata.iter();
+    own.chain(metadata.map(|(key, value)| (format!("__meta_quorate_metadata_{}", plain(key)), value.clone())))
+        .collect()
+}

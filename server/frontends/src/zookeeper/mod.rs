@@ -1,0 +1,248 @@
+//! The ZooKeeper frontend: serves unmodified ZooKeeper clients.
+//!
+//! - [`connection`]: one client, from its greeting to its end; [`read_only`]: one that is content with
+//!   a member that has no quorum;
+//! - [`gate`]: withholds responses that would let a client trust its session for too long;
+//! - [`requests`] and [`replies`]: from the wire to the core's words and back; the encoding itself is
+//!   [`quorate_proto::zookeeper`];
+//! - [`reconfig`]: the members, changed in ZooKeeper's words;
+//! - [`four_letter`]: `ruok`, `srvr` and their like; [`traffic`]: what they count.
+//!
+//! The core has the rules and coordinator/ the sessions, so gRPC clients see the same nodes.
+
+pub mod connection;
+pub mod four_letter;
+mod gate;
+mod notes;
+pub mod read_only;
+pub mod reconfig;
+pub mod replies;
+pub mod requests;
+pub mod traffic;
+pub mod waiting;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::administration::Administration;
+use crate::requests::Answers;
+use crate::zookeeper::traffic::Traffic;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::{Authenticator, gather};
+use quorate_transport::connection_limit::Admission;
+use quorate_transport::security::acceptor::Gate;
+use quorate_transport::security::socket::Caller;
+
+/// What every connection holds; cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Door {
+    coordinator: Coordinator,
+    authenticator: Authenticator,
+    administration: Administration,
+    connections: Connections,
+    /// Of all connections there ever were.
+    traffic: Arc<Traffic>,
+    answers: Answers,
+    may_reconfigure: bool,
+    /// Whether this connection is, each of which has a door of its own.
+    is_encrypted: bool,
+}
+
+impl Door {
+    /// One for all its listeners.
+    pub fn new(
+        coordinator: Coordinator,
+        authenticator: Authenticator,
+        administration: Administration,
+        per_address_max: usize,
+        may_reconfigure: bool,
+    ) -> Door {
+        let answers = Answers::new(coordinator.metrics(), "zookeeper");
+        Door {
+            coordinator,
+            authenticator,
+            administration,
+            connections: Connections { per_address_max, shared: Arc::default() },
+            traffic: Arc::default(),
+            answers,
+            may_reconfigure,
+            is_encrypted: false,
+        }
+    }
+
+    /// What a client proves by `auth`. What was not known of it yet is from now on.
+    fn prove(
+        &self,
+        known: &mut Vec<Identity>,
+        scheme: &str,
+        credential: &[u8],
+    ) -> Result<Vec<Identity>, Error> {
+        if scheme == "ip" {
+            // The address was proved by the connection itself.
+            return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
+        }
+        let proved = self.authenticator.prove(scheme, credential)?;
+        // Clients know one way in which an `auth` fails.
+        gather(known, &proved).map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
+        Ok(proved)
+    }
+}
+
+/// Serves clients, with TLS if there is a gate for it, until the future is dropped.
+pub async fn serve(door: Door, listener: TcpListener, gate: Option<Gate>) {
+    let admission = Admission::of_process();
+    let mut serving = JoinSet::new();
+    loop {
+        tokio::select! {
+            (stream, address, place) = admission.accept(&listener) => {
+                if let Some(counted) = door.connections.count(address.ip()) {
+                    let served = admit(door.clone(), stream, address, gate.clone());
+                    serving.spawn(async move {
+                        let _counted = (counted, place);
+                        served.await;
+                    });
+                } else {
+                    tracing::warn!(%address, limit = door.connections.per_address_max, "too many connections from one address");
+                }
+            }
+            Some(_) = serving.join_next(), if !serving.is_empty() => {}
+        }
+    }
+}
+
+/// Serves one connection, after its TLS handshake if it has one.
+async fn admit(door: Door, stream: TcpStream, address: SocketAddr, gate: Option<Gate>) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, %address, "the socket cannot be set up");
+        return;
+    }
+    let plain = Caller { address: Some(address), ..Caller::default() };
+    let Some(gate) = gate else {
+        let identities = door.authenticator.welcome(&plain);
+        let (reader, writer) = stream.into_split();
+        return serve_connection(door, Box::new(reader), Box::new(writer), address, identities).await;
+    };
+    if let Some(socket) = gate.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
+        let identities = door.authenticator.welcome(socket.caller());
+        let door = Door { is_encrypted: socket.is_encrypted(), ..door };
+        let (reader, writer) = tokio::io::split(socket);
+        serve_connection(door, Box::new(reader), Box::new(writer), address, identities).await;
+    }
+}
+
+/// Boxed, so that the protocol is compiled once, not once with TLS and once without.
+async fn serve_connection(
+    door: Door,
+    reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
+    writer: Box<dyn AsyncWrite + Unpin + Send>,
+    address: SocketAddr,
+    identities: Vec<Identity>,
+) {
+    connection::serve(door, reader, writer, address, identities).await;
+}
+
+/// Who is connected through this door.
+#[derive(Clone, Debug)]
+pub struct Connections {
+    per_address_max: usize,
+    shared: Arc<Mutex<Known>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    by_address: BTreeMap<IpAddr, usize>,
+    listed: BTreeMap<u64, Listed>,
+    last: u64,
+}
+
+/// A connection with a session.
+#[derive(Clone, Debug)]
+pub struct Listed {
+    /// The client's.
+    pub address: SocketAddr,
+    /// Its session.
+    pub session: SessionId,
+    /// The session's timeout.
+    pub timeout_ms: u32,
+    /// When it connected.
+    pub since: Instant,
+    /// What it sent and was sent.
+    pub traffic: Arc<Traffic>,
+}
+
+/// Counts a connection until dropped.
+#[derive(Debug)]
+pub struct Counted {
+    connections: Connections,
+    address: IpAddr,
+}
+
+/// Lists a connection until dropped.
+#[derive(Debug)]
+pub struct Listing {
+    connections: Connections,
+    key: u64,
+}
+
+impl Connections {
+    /// Counts one more; `None` if this address has as many as it may.
+    fn count(&self, address: IpAddr) -> Option<Counted> {
+        let mut known = self.lock();
+        let count = known.by_address.entry(address).or_default();
+        if *count >= self.per_address_max {
+            return None;
+        }
+        *count += 1;
+        Some(Counted { connections: self.clone(), address })
+    }
+
+    fn list(
+        &self,
+        address: SocketAddr,
+        session: SessionId,
+        timeout_ms: u32,
+        traffic: Arc<Traffic>,
+    ) -> Listing {
+        let mut known = self.lock();
+        known.last += 1;
+        let key = known.last;
+        known.listed.insert(key, Listed { address, session, timeout_ms, since: Instant::now(), traffic });
+        Listing { connections: self.clone(), key }
+    }
+
+    /// All connections with a session, in the order of their coming.
+    pub fn all(&self) -> Vec<Listed> {
+        self.lock().listed.values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Known> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        let mut known = self.connections.lock();
+        if let Some(count) = known.by_address.get_mut(&self.address) {
+            *count -= 1;
+            if *count == 0 {
+                known.by_address.remove(&self.address);
+            }
+        }
+    }
+}
+
+impl Drop for Listing {
+    fn drop(&mut self) {
+        self.connections.lock().listed.remove(&self.key);
+    }
+}

@@ -1,0 +1,336 @@
+//! This member's copy of the state, its watches, and the clients that wait for answers.
+//!
+//! One lock guards all of it. Under the lock, an apply changes the state, fires the watches and then answers
+//! the writer, all into outboxes. So on every connection events and replies are in zxid order, and no reply
+//! overtakes an event for the change that it shows. A read registers its watch under the same lock. Nothing
+//! here waits for a client.
+//!
+//! Invariants:
+//! - the state changes only in [`LocalState::apply`], only by committed commands, in log order;
+//! - a session is attached here only between the apply of its Attach and its end or its next Attach;
+//! - the lock is never held across an await: every method is synchronous.
+//!
+//! [`subscribers`] knows the waiting clients, and [`watches`] reads and fires watches. replica/ replicates the
+//! commands, and coordinator/ makes them from requests.
+
+mod subscribers;
+mod watches;
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::acl::Identity;
+use quorate_core::breaks::{Break, is_broken};
+use quorate_core::command::{Command, Stamp};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{MemberId, SessionId, Timestamp, Zxid};
+use quorate_core::reply::ReadReply;
+use quorate_core::request::ReadRequest;
+use quorate_core::state::{Applied, QuotaUse, State};
+use quorate_core::tenants::Tenants;
+use quorate_core::watches::{WatcherId, Watches};
+use rustc_hash::FxHashMap;
+use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
+
+use self::subscribers::{Attached, PendingCall};
+pub use self::subscribers::{Attaching, CallResult};
+use self::watches::Watcher;
+use crate::sessions::outbox::Outbox;
+
+/// How far this member has applied.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The last applied log index.
+    pub index: u64,
+    /// The last transaction.
+    pub zxid: Zxid,
+}
+
+/// Told of every apply, under the lock, before anybody else is: the simulator's invariants. It sees
+/// everything and must change nothing.
+pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
+    /// A command of the entry at `index` was applied.
+    fn command(&self, member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied);
+    /// A log entry was applied to its end, or a snapshot that stands at it was installed.
+    fn entry(&self, member: MemberId, state: &State, index: u64);
+    /// A client has read something, or was refused.
+    fn read(
+        &self,
+        _session: Option<SessionId>,
+        _caller: &[Identity],
+        _request: &ReadRequest,
+        _reply: &ReadReply,
+    ) {
+    }
+}
+
+/// A member's copy of everything replicated, and its local audience.
+#[derive(Debug)]
+pub struct LocalState {
+    member: MemberId,
+    observer: Option<Arc<dyn ApplyObserver>>,
+    inner: Mutex<Inner>,
+    progress: watch::Sender<Progress>,
+    tenants: watch::Sender<Arc<Tenants>>,
+    sleepers: Notify,
+}
+
+#[derive(Debug)]
+struct Inner {
+    state: State,
+    watches: Watches,
+    attached: FxHashMap<SessionId, Attached>,
+    watchers: FxHashMap<WatcherId, Watcher>,
+    watcher_last: u64,
+    calls: FxHashMap<u64, PendingCall>,
+    applied_index: u64,
+    /// When the state's time was last what it is.
+    timed: Instant,
+    gap_seen: bool,
+    /// Applied commands that were submitted at this member.
+    completed_writes: u64,
+    /// The digest at each of the last marks.
+    marks: VecDeque<(u64, u128)>,
+    /// Outboxes with an event whose readers must still be woken; see [`LocalState::run_wakes`].
+    sleepers: VecDeque<Outbox>,
+}
+
+/// Marks whose digest is remembered.
+const MARKS: usize = 64;
+
+/// Sizes, for gauges.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sizes {
+    /// Of the replicated state.
+    pub state: quorate_core::state::Counts,
+    /// Of the local watches.
+    pub watches: quorate_core::watches::WatchCounts,
+    /// Sessions attached here.
+    pub attached: usize,
+    /// Their writes not applied yet.
+    pub in_flight: usize,
+    /// Unary calls waiting.
+    pub calls: usize,
+    /// Writes and calls submitted at this member that have been applied since it started.
+    pub completed_writes: u64,
+    /// Messages waiting in all outboxes.
+    pub outbox_messages: usize,
+}
+
+impl LocalState {
+    /// A member's local state around what was loaded from disk.
+    pub fn new(member: MemberId, state: State, applied_index: u64) -> LocalState {
+        let progress = Progress { index: applied_index, zxid: state.zxid() };
+        let tenants = state.tenants().clone();
+        let mut watches = Watches::new();
+        watches.limit(&tenants);
+        LocalState {
+            member,
+            observer: None,
+            tenants: watch::Sender::new(tenants),
+            inner: Mutex::new(Inner {
+                state,
+                watches,
+                attached: FxHashMap::default(),
+                watchers: FxHashMap::default(),
+                watcher_last: 0,
+                calls: FxHashMap::default(),
+                applied_index,
+                timed: Instant::now(),
+                gap_seen: false,
+                completed_writes: 0,
+                marks: VecDeque::new(),
+                sleepers: VecDeque::new(),
+            }),
+            progress: watch::Sender::new(progress),
+            sleepers: Notify::new(),
+        }
+    }
+
+    /// The same, observed.
+    pub fn observed_by(mut self, observer: Option<Arc<dyn ApplyObserver>>) -> LocalState {
+        self.observer = observer;
+        self
+    }
+
+    /// Follows the progress of applies.
+    pub fn progress(&self) -> watch::Receiver<Progress> {
+        self.progress.subscribe()
+    }
+
+    /// Follows which paths have quotas.
+    pub fn tenants(&self) -> watch::Receiver<Arc<Tenants>> {
+        self.tenants.subscribe()
+    }
+
+    /// What is used of the quotas, on this member where each counts for itself.
+    pub fn quotas(&self) -> Vec<QuotaUse> {
+        let inner = self.lock();
+        let mut quotas = inner.state.quotas();
+        for quota in quotas.iter_mut().filter(|quota| quota.kind == "watches") {
+            quota.used = inner.watches.used(&quota.path);
+        }
+        quotas
+    }
+
+    /// Goes by the quotas as they are now.
+    fn follow_tenants(&self, inner: &mut Inner) {
+        if !Arc::ptr_eq(inner.state.tenants(), &self.tenants.borrow()) {
+            let tenants = inner.state.tenants().clone();
+            inner.watches.limit(&tenants);
+            self.tenants.send_replace(tenants);
+        }
+    }
+
+    /// Waits until the log entry at `index` has applied here.
+    ///
+    /// # Errors
+    /// `Unavailable`: this member is stopping.
+    ///
+    /// # Cancel safety
+    /// Nothing is lost.
+    pub async fn wait_applied(&self, index: u64) -> Result<(), Error> {
+        match self.progress().wait_for(|progress| progress.index >= index).await {
+            Ok(_) => Ok(()),
+            Err(_) => Err(Error::new(ErrorKind::Unavailable, "this member is stopping")),
+        }
+    }
+
+    /// The last applied index and transaction.
+    pub fn progress_now(&self) -> Progress {
+        *self.progress.borrow()
+    }
+
+    /// Runs `look` on the state. Keep it short: applies wait for it.
+    pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
+        look(&self.lock().state)
+    }
+
+    /// The digest of content that this member had at a mark (the call's ticket), if it has applied it.
+    pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
+        self.lock().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
+    }
+
+    /// Runs `look` on the state and the log index it stands at.
+    pub fn with_applied_state<T>(&self, look: impl FnOnce(u64, &State) -> T) -> T {
+        let inner = self.lock();
+        look(inner.applied_index, &inner.state)
+    }
+
+    /// Runs `change` on the state's storage side (freezing, draining a frozen view).
+    pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        change(&mut self.lock().state)
+    }
+
+    /// Applies one log entry's commands.
+    pub fn apply(&self, index: u64, stamp: &Stamp, commands: &[Command]) {
+        let mut inner = self.lock();
+        inner.state.prefetch(commands);
+        let mut stamp = *stamp;
+        if is_broken(Break::TimeByMember) {
+            stamp.time.0 += self.member.0 as i64;
+        }
+        let before = inner.state.time();
+        for command in commands {
+            let applied = inner.state.apply(&stamp, command);
+            if let Some(observer) = &self.observer {
+                observer.command(self.member, index, &inner.state, command, &applied);
+            }
+            if let Some(session) = inner.publish(self.member, command, applied) {
+                self.read_behind_writes(&mut inner, session);
+            }
+        }
+        self.follow_tenants(&mut inner);
+        inner.applied_index = index;
+        if inner.state.time() > before {
+            inner.timed = Instant::now();
+        }
+        self.observe_entry(&inner);
+        let progress = Progress { index, zxid: inner.state.zxid() };
+        let anyone_sleeps = !inner.sleepers.is_empty();
+        drop(inner);
+        if anyone_sleeps {
+            self.sleepers.notify_one();
+        }
+        self.progress.send_replace(progress);
+    }
+
+    /// Moves past an entry that carries no commands.
+    pub fn apply_nothing(&self, index: u64) {
+        let mut inner = self.lock();
+        inner.applied_index = index;
+        self.observe_entry(&inner);
+        drop(inner);
+        self.progress.send_modify(|progress| progress.index = index);
+    }
+
+    /// Replaces the state by an installed snapshot. Every connection ends first, retryably.
+    pub fn install(&self, state: State, applied_index: u64) {
+        let mut inner = self.lock();
+        inner.end_everything(&Error::new(
+            ErrorKind::Unavailable,
+            "this member installed a snapshot; reconnect and resume",
+        ));
+        inner.state = state;
+        self.follow_tenants(&mut inner);
+        inner.timed = Instant::now();
+        inner.applied_index = applied_index;
+        self.observe_entry(&inner);
+        let progress = Progress { index: applied_index, zxid: inner.state.zxid() };
+        drop(inner);
+        self.progress.send_replace(progress);
+    }
+
+    /// Ends every connection and pending call with this reason (a member that stops).
+    pub fn end_everything(&self, reason: &Error) {
+        self.lock().end_everything(reason);
+    }
+
+    /// The state's time, and when it came to be that.
+    pub fn time(&self) -> (Timestamp, Instant) {
+        let inner = self.lock();
+        (inner.state.time(), inner.timed)
+    }
+
+    /// Sizes, for gauges.
+    pub fn sizes(&self) -> Sizes {
+        let inner = self.lock();
+        Sizes {
+            state: inner.state.counts(),
+            watches: inner.watches.counts(),
+            attached: inner.attached.len(),
+            in_flight: inner.attached.values().map(|attached| attached.in_flight.len()).sum(),
+            calls: inner.calls.len(),
+            completed_writes: inner.completed_writes,
+            outbox_messages: inner.watchers.values().map(|watcher| watcher.outbox.depth()).sum(),
+        }
+    }
+
+    fn observe_entry(&self, inner: &Inner) {
+        if let Some(observer) = &self.observer {
+            observer.entry(self.member, &inner.state, inner.applied_index);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Inner {
+    /// Fires watches, then answers the client that waits for this command here. Returns a session whose reads are due
+    /// now.
+    fn publish(&mut self, member: MemberId, command: &Command, mut applied: Applied) -> Option<SessionId> {
+        let changes = std::mem::take(&mut applied.changes);
+        if is_broken(Break::WatchesAfterReplies) {
+            let reader = self.answer(member, command, applied);
+            self.fire(&changes);
+            reader
+        } else {
+            self.fire(&changes);
+            self.answer(member, command, applied)
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! Everything that a member keeps on disk. docs/formats.md describes the files.
+//!
+//! - [`log_store`]: the Raft log, in segments;
+//! - [`checkpoint`]: the state as of one log index, in sled; [`snapshot_store`]: the same as a file to transfer;
+//! - [`data_dir`], [`bootstrap_file`], [`boot_counter_file`]: the data directory's lock and identity;
+//! - [`files`]: the file system interface, which the simulator replaces; [`types`]: our openraft type configuration.
+
+pub mod boot_counter_file;
+pub mod bootstrap_file;
+pub mod checkpoint;
+pub mod data_dir;
+pub mod files;
+pub mod log_store;
+pub mod snapshot_store;
+pub mod types;

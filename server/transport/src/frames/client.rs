@@ -1,0 +1,248 @@
+//! The calling side of [`super`].
+//!
+//! Calls take a connection on which no answer is awaited, or open one. A stream has a connection to itself. A
+//! connection fails with its call, so that a late answer is never taken for that of the next one.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, SinkExt, StreamExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, timeout};
+use tokio_util::codec::Framed;
+
+use super::stream::{Counters, Options, split};
+use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose, closed, unreachable};
+use crate::grpc_client::GrpcTransport;
+use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
+use crate::security::dialer::Dialer;
+
+/// A stream fails when nothing arrives for this long, not even a keepalive.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a connection may take to come up, and again to be answered.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A connection that no call has used for so long is closed.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// After this time a member that knew no frames is asked again: it may be of a newer release by now.
+const ASK_AGAIN: Duration = Duration::from_secs(10);
+
+type Connection = Framed<Box<dyn ByteStream>, Codec>;
+
+/// Opens connections to peers.
+pub trait Connector: Send + Sync + fmt::Debug + 'static {
+    /// Connects to `HOST:PORT`.
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>>;
+}
+
+impl Connector for Dialer {
+    fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
+        let (dialer, address) = (self.clone(), address.to_owned());
+        Box::pin(async move { Ok(Box::new(dialer.dial(&address).await?) as Box<dyn ByteStream>) })
+    }
+}
+
+/// Connections to other members.
+#[derive(Clone)]
+pub struct FrameTransport {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    connector: Arc<dyn Connector>,
+    /// The transport for peers of older releases.
+    fallback: Arc<dyn PeerTransport>,
+    /// By peer address. An entry is dropped after a failure.
+    known: Mutex<BTreeMap<String, Known>>,
+    /// By peer address and kind of stream. These outlive failures.
+    counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
+}
+
+#[derive(Default)]
+struct Known {
+    /// Connections without a call in flight, and since when.
+    idle: Vec<(Instant, Connection)>,
+    /// When the peer was found to need the fallback.
+    knows_none_since: Option<Instant>,
+}
+
+impl FrameTransport {
+    /// Creates a transport over real sockets.
+    pub fn new(dialer: Dialer) -> FrameTransport {
+        FrameTransport::over(Arc::new(dialer.clone()), Arc::new(GrpcTransport::new(dialer)))
+    }
+
+    /// Creates a transport over any byte streams. `fallback` is used for peers that do not repeat the opening.
+    pub fn over(connector: Arc<dyn Connector>, fallback: Arc<dyn PeerTransport>) -> FrameTransport {
+        let shared = Shared { connector, fallback, known: Mutex::default(), counters: Mutex::default() };
+        FrameTransport { shared: Arc::new(shared) }
+    }
+}
+
+impl Default for FrameTransport {
+    fn default() -> FrameTransport {
+        FrameTransport::new(Dialer::default())
+    }
+}
+
+impl fmt::Debug for FrameTransport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("FrameTransport").field("connector", &self.shared.connector).finish_non_exhaustive()
+    }
+}
+
+impl PeerTransport for FrameTransport {
+    fn call(
+        &self,
+        address: &str,
+        request: Bytes,
+        patience: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        let (shared, address) = (self.shared.clone(), address.to_owned());
+        Box::pin(async move {
+            let answer = timeout(patience, shared.ask(&address, request, patience)).await;
+            let answer = answer.unwrap_or(Err(PeerError::Timeout(patience)));
+            if !matches!(answer, Ok(_) | Err(PeerError::Refused(_))) {
+                shared.forget(&address);
+            }
+            answer
+        })
+    }
+
+    fn stream(
+        &self,
+        address: &str,
+        kind: StreamKind,
+        input: Outbound,
+    ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
+        let (shared, address) = (self.shared.clone(), address.to_owned());
+        Box::pin(async move {
+            let opened = shared.converse(&address, kind, input).await;
+            if opened.is_err() {
+                shared.forget(&address);
+            }
+            opened
+        })
+    }
+
+    fn progress(&self, address: &str, kind: StreamKind) -> StreamProgress {
+        self.shared.counters(address, kind).get()
+    }
+}
+
+impl Shared {
+    async fn ask(&self, address: &str, request: Bytes, patience: Duration) -> Result<Bytes, PeerError> {
+        let mut connection = match self.idle(address) {
+            Some(connection) => connection,
+            None => match self.open(address, Purpose::Calls).await? {
+                Some(socket) => Framed::new(socket, Codec::new()),
+                None => return self.fallback.call(address, request, patience).await,
+            },
+        };
+        connection.send(Frame::Message(request)).await.map_err(|error| unreachable(&error))?;
+        let answer = match connection.next().await {
+            Some(Ok(Frame::Message(answer))) => Ok(answer),
+            Some(Ok(Frame::Failed(error))) => Err(error),
+            Some(Err(error)) => return Err(unreachable(&error)),
+            Some(Ok(Frame::End | Frame::Keepalive { .. })) | None => return Err(closed()),
+        };
+        self.keep(address, connection);
+        answer
+    }
+
+    async fn converse(&self, address: &str, kind: StreamKind, input: Outbound) -> Result<Inbound, PeerError> {
+        let Some(socket) = self.open(address, Purpose::Stream(kind)).await? else {
+            return self.fallback.stream(address, kind, input).await;
+        };
+        let options = Options {
+            timeout: Some(STREAM_TIMEOUT),
+            counters: self.counters(address, kind),
+            on_partial_message: Box::new(|| {}),
+        };
+        let (mut answers, sender) = split(socket, options);
+        // An empty first response accepts the stream.
+        answers.next().await.ok_or_else(closed)??;
+        let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
+        let mut is_sending = true;
+        // The task that waits for answers also sends: a task of its own would cost each message a switch.
+        Ok(Box::pin(futures_util::stream::poll_fn(move |context| {
+            if is_sending && let Poll::Ready(sent) = sending.as_mut().poll(context) {
+                is_sending = false;
+                if let Err(error) = sent {
+                    return Poll::Ready(Some(Err(unreachable(&error))));
+                }
+            }
+            answers.poll_next_unpin(context)
+        })))
+    }
+
+    /// Opens a connection. `None` if the member knows no frames.
+    async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
+        let known = self.known().get(address).and_then(|known| known.knows_none_since);
+        if known.is_some_and(|since| since.elapsed() < ASK_AGAIN) {
+            return Ok(None);
+        }
+        let dialed = timeout(CONNECT_TIMEOUT, self.connector.connect(address)).await;
+        let mut socket = match dialed {
+            Ok(Ok(socket)) => socket,
+            Ok(Err(error)) => return Err(unreachable(&error)),
+            Err(_) => return Err(PeerError::Timeout(CONNECT_TIMEOUT)),
+        };
+        let greeting = async {
+            socket.write_all(&purpose.opening()).await?;
+            let mut answer = [0; OPENING_BYTES];
+            socket.read_exact(&mut answer).await?;
+            std::io::Result::Ok(answer)
+        };
+        match timeout(CONNECT_TIMEOUT, greeting).await {
+            Ok(Ok(answer)) if answer == purpose.opening() => Ok(Some(socket)),
+            // An HTTP/2 server sends its settings before it reads anything.
+            Ok(Ok(_)) => {
+                self.known().entry(address.to_owned()).or_default().knows_none_since = Some(Instant::now());
+                Ok(None)
+            }
+            Ok(Err(error)) => Err(unreachable(&error)),
+            Err(_) => Err(PeerError::Timeout(CONNECT_TIMEOUT)),
+        }
+    }
+
+    /// A connection that is open and on which no answer is awaited.
+    fn idle(&self, address: &str) -> Option<Connection> {
+        let mut known = self.known();
+        let idle = &mut known.get_mut(address)?.idle;
+        while let Some((since, mut connection)) = idle.pop() {
+            // The other side sends nothing unasked: what can be read here is the connection's end.
+            if since.elapsed() < IDLE_MAX && connection.next().now_or_never().is_none() {
+                return Some(connection);
+            }
+        }
+        None
+    }
+
+    fn keep(&self, address: &str, connection: Connection) {
+        let mut known = self.known();
+        for known in known.values_mut() {
+            known.idle.retain(|(since, _)| since.elapsed() < IDLE_MAX);
+        }
+        known.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
+    }
+
+    /// After a failure: the member's connections are broken as well, or it starts again with another release.
+    fn forget(&self, address: &str) {
+        self.known().remove(address);
+    }
+
+    fn counters(&self, address: &str, kind: StreamKind) -> Arc<Counters> {
+        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        counters.entry((address.to_owned(), kind)).or_default().clone()
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,225 @@
+//! The peer protocol's framing.
+//!
+//! A frame is a length, a kind and a body (docs/formats.md). A connection carries either calls, one after the
+//! other, or one [`stream`] of a [`StreamKind`]. Its first bytes say which, and the accepting side repeats them.
+//!
+//! [`client`] dials and [`server`] accepts. Both fall back to gRPC for older releases: 0.1.0 has no frames, and
+//! 0.2.0 has no keepalives in its streams.
+
+pub mod client;
+pub mod server;
+mod stream;
+
+use std::io;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
+
+use crate::grpc_client::MESSAGE_BYTES_MAX;
+use crate::peer::{PeerError, StreamKind};
+
+/// A connection that can carry frames: a socket, or the simulator's substitute.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
+
+/// The first bytes of every connection with frames; one that names its purpose follows.
+const GREETING: &[u8; 7] = b"quorate";
+/// The length of [`GREETING`] and the purpose.
+const OPENING_BYTES: usize = GREETING.len() + 1;
+/// The kinds of [`Frame`] on the wire.
+const MESSAGE: u8 = 0;
+const END: u8 = 1;
+const FAILED: u8 = 2;
+const KEEPALIVE: u8 = 3;
+
+/// What a connection carries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    /// Requests, each sent after the response to the previous one.
+    Calls,
+    /// One stream.
+    Stream(StreamKind),
+    /// One stream of frame format 1, opened by release 0.2.0.
+    StreamWithoutKeepalives(StreamKind),
+}
+
+impl Purpose {
+    const ALL: [Purpose; 7] = [
+        Purpose::Calls,
+        Purpose::Stream(StreamKind::Append),
+        Purpose::Stream(StreamKind::Propose),
+        Purpose::Stream(StreamKind::Snapshot),
+        Purpose::StreamWithoutKeepalives(StreamKind::Append),
+        Purpose::StreamWithoutKeepalives(StreamKind::Propose),
+        Purpose::StreamWithoutKeepalives(StreamKind::Snapshot),
+    ];
+
+    fn opening(self) -> [u8; OPENING_BYTES] {
+        let letter = |kind| match kind {
+            StreamKind::Append => b'a',
+            StreamKind::Propose => b'p',
+            StreamKind::Snapshot => b's',
+        };
+        let purpose = match self {
+            Purpose::Calls => b'c',
+            Purpose::Stream(kind) => letter(kind).to_ascii_uppercase(),
+            Purpose::StreamWithoutKeepalives(kind) => letter(kind),
+        };
+        let mut opening = [purpose; OPENING_BYTES];
+        opening[..GREETING.len()].copy_from_slice(GREETING);
+        opening
+    }
+
+    /// Returns `None` for the first bytes of another protocol.
+    fn of(opening: [u8; OPENING_BYTES]) -> Option<Purpose> {
+        Purpose::ALL.into_iter().find(|purpose| purpose.opening() == opening)
+    }
+}
+
+/// One frame.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Frame {
+    /// A message, in its envelope.
+    Message(Bytes),
+    /// The sender has said all that it had to say in this stream.
+    End,
+    /// The answering side cannot answer, or not any further.
+    Failed(PeerError),
+    /// The sender is alive, and has received this many bytes of this stream's messages.
+    Keepalive { received: u64 },
+}
+
+impl From<Result<Bytes, PeerError>> for Frame {
+    fn from(answer: Result<Bytes, PeerError>) -> Frame {
+        answer.map_or_else(Frame::Failed, Frame::Message)
+    }
+}
+
+/// Reads and writes frames.
+#[derive(Debug)]
+struct Codec {
+    lengths: LengthDelimitedCodec,
+}
+
+impl Codec {
+    fn new() -> Codec {
+        let lengths = LengthDelimitedCodec::builder().max_frame_length(MESSAGE_BYTES_MAX).new_codec();
+        Codec { lengths }
+    }
+}
+
+impl Decoder for Codec {
+    type Item = Frame;
+    type Error = io::Error;
+
+    fn decode(&mut self, received: &mut BytesMut) -> io::Result<Option<Frame>> {
+        let Some(mut frame) = self.lengths.decode(received)? else { return Ok(None) };
+        let malformed = |what| io::Error::new(io::ErrorKind::InvalidData, what);
+        if frame.is_empty() {
+            return Err(malformed("a frame without a kind"));
+        }
+        let kind = frame.split_to(1)[0];
+        match kind {
+            MESSAGE => Ok(Some(Frame::Message(frame.freeze()))),
+            END => Ok(Some(Frame::End)),
+            KEEPALIVE => <[u8; 8]>::try_from(&frame[..])
+                .map(|count| Some(Frame::Keepalive { received: u64::from_be_bytes(count) }))
+                .map_err(|_| malformed("a keepalive without its byte count")),
+            FAILED => postcard::from_bytes(&frame)
+                .map(|error| Some(Frame::Failed(error)))
+                .map_err(|_| malformed("a failure that cannot be read")),
+            _ => Err(malformed("a frame of an unknown kind")),
+        }
+    }
+}
+
+impl Encoder<Frame> for Codec {
+    type Error = io::Error;
+
+    fn encode(&mut self, frame: Frame, to: &mut BytesMut) -> io::Result<()> {
+        let (kind, body) = match frame {
+            Frame::Message(body) => (MESSAGE, body),
+            Frame::End => (END, Bytes::new()),
+            Frame::Keepalive { received } => (KEEPALIVE, Bytes::copy_from_slice(&received.to_be_bytes())),
+            Frame::Failed(error) => (FAILED, postcard::to_allocvec(&error).map_err(io::Error::other)?.into()),
+        };
+        to.put_slice(&head(kind, &body)?);
+        to.put_slice(&body);
+        Ok(())
+    }
+}
+
+/// Returns what stands before a frame's body: its length and its kind.
+fn head(kind: u8, body: &[u8]) -> io::Result<[u8; 5]> {
+    let length = 1 + body.len();
+    let counted = u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX);
+    let counted = counted.ok_or_else(|| {
+        let limit = format!("a message of {} bytes; the limit is {MESSAGE_BYTES_MAX}", body.len());
+        io::Error::new(io::ErrorKind::InvalidInput, limit)
+    })?;
+    let [a, b, c, d] = counted.to_be_bytes();
+    Ok([a, b, c, d, kind])
+}
+
+/// What the messages in these bytes say, up to the first frame that is broken or incomplete.
+pub fn messages_in(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
+    let (mut codec, mut rest) = (Codec::new(), BytesMut::from(bytes));
+    std::iter::from_fn(move || codec.decode(&mut rest).ok()?).filter_map(|frame| match frame {
+        Frame::Message(message) => Some(message),
+        Frame::End | Frame::Failed(_) | Frame::Keepalive { .. } => None,
+    })
+}
+
+fn unreachable(error: &io::Error) -> PeerError {
+    PeerError::Unreachable(error.to_string())
+}
+
+fn closed() -> PeerError {
+    PeerError::Unreachable("the connection was closed".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frames_are_read_as_they_were_written_however_they_arrive() {
+        let sent = [
+            Frame::Message(Bytes::from_static(b"one")),
+            Frame::Message(Bytes::new()),
+            Frame::Failed(PeerError::Refused("no".to_owned())),
+            Frame::Keepalive { received: 1 << 40 },
+            Frame::End,
+        ];
+        let (mut codec, mut written) = (Codec::new(), BytesMut::new());
+        for frame in sent.clone() {
+            codec.encode(frame, &mut written).expect("small frames");
+        }
+        assert_eq!(written[..8], *b"\0\0\0\x04\0one", "docs/formats.md");
+        let (mut arrived, mut read) = (BytesMut::new(), Vec::new());
+        for byte in written {
+            arrived.put_u8(byte);
+            read.extend(codec.decode(&mut arrived).expect("whole frames"));
+        }
+        assert_eq!(read, sent);
+    }
+
+    #[test]
+    fn broken_frames_are_refused_and_take_no_memory() {
+        for broken in [&b"\0\0\0\0"[..], b"\0\0\0\x01\x09", b"\0\0\0\x02\x02\xff", b"\xff\xff\xff\xff\0"] {
+            let mut arrived = BytesMut::from(broken);
+            Codec::new().decode(&mut arrived).expect_err("a broken frame");
+            assert!(arrived.capacity() < 1 << 10, "{broken:?} took {} bytes", arrived.capacity());
+        }
+    }
+
+    #[test]
+    fn each_purpose_has_its_own_opening_and_http_has_none() {
+        for purpose in Purpose::ALL {
+            assert_eq!(Purpose::of(purpose.opening()), Some(purpose));
+        }
+        assert_eq!(Purpose::of(*b"PRI * HT"), None);
+    }
+}

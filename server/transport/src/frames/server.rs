@@ -1,0 +1,79 @@
+//! The accepting side of [`super`]. `quorate_consensus::peer_service` handles the requests.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{SinkExt, StreamExt, stream};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
+use tokio_util::codec::Framed;
+
+use super::stream::{Options, split};
+use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose};
+use crate::peer::PeerSwitch;
+use crate::peer::StreamKind;
+
+/// How long a connection may take to send its opening.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection without a call for this long is closed. The dialing side uses none that is half as old.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// A stream fails when nothing arrives for this long. It is longer than the dialing side's, which drives recovery:
+/// this direction carries the bulk data, so congestion delays it first.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Serves a connection until it ends. Returns one that speaks another protocol, with the bytes already read from it.
+pub async fn answer<S: ByteStream>(mut socket: S, switch: &PeerSwitch) -> Option<(S, [u8; OPENING_BYTES])> {
+    let mut opening = [0; OPENING_BYTES];
+    timeout(HANDSHAKE_TIMEOUT, socket.read_exact(&mut opening)).await.ok()?.ok()?;
+    let Some(purpose) = Purpose::of(opening) else { return Some((socket, opening)) };
+    let served = async {
+        socket.write_all(&opening).await?;
+        match purpose {
+            Purpose::Calls => serve_calls(Framed::new(socket, Codec::new()), switch).await,
+            Purpose::Stream(kind) => serve_stream(socket, kind, Some(STREAM_TIMEOUT), switch).await,
+            Purpose::StreamWithoutKeepalives(kind) => serve_stream(socket, kind, None, switch).await,
+        }
+    };
+    if let Err(error) = served.await {
+        tracing::debug!(%error, ?purpose, "a peer connection failed");
+    }
+    None
+}
+
+async fn serve_calls(mut calls: Framed<impl ByteStream, Codec>, switch: &PeerSwitch) -> io::Result<()> {
+    loop {
+        let request = match timeout(IDLE_TIMEOUT, calls.next()).await {
+            Ok(Some(Ok(Frame::Message(request)))) => request,
+            Ok(Some(Err(error))) => return Err(error),
+            Ok(_) | Err(_) => return Ok(()),
+        };
+        let response = async { switch.current()?.call(request).await };
+        let response = tokio::select! {
+            biased;
+            response = response => response,
+            // The caller sends nothing before it has the response, so it has given up.
+            _ = calls.next() => return Ok(()),
+        };
+        calls.send(response.into()).await?;
+    }
+}
+
+async fn serve_stream(
+    socket: impl ByteStream,
+    kind: StreamKind,
+    timeout: Option<Duration>,
+    switch: &PeerSwitch,
+) -> io::Result<()> {
+    let handler = match switch.current() {
+        Ok(handler) => handler,
+        Err(error) => return Framed::new(socket, Codec::new()).send(Frame::Failed(error)).await,
+    };
+    let notified = handler.clone();
+    let on_partial_message = Box::new(move || notified.message_arriving(kind));
+    let (requests, sender) = split(socket, Options { timeout, counters: Arc::default(), on_partial_message });
+    // An empty first response accepts the stream.
+    let responses = stream::iter([Ok(Bytes::new())]).chain(handler.stream(kind, Box::pin(requests)));
+    sender.send_all(responses.map(Frame::from)).await
+}

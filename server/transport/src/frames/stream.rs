@@ -1,0 +1,297 @@
+//! Both directions of one stream, with keepalives.
+//!
+//! Each side sends a keepalive twice a second, which reports how many message bytes it has received. A side fails
+//! the stream when no byte at all arrives for its timeout. So a dropped connection is noticed, while a large message
+//! on a slow link may take as long as it needs.
+//!
+//! Timeouts count keepalive periods, not elapsed time: a process that was paused, or did not read because of
+//! backpressure, does not blame its peer.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures_util::{FutureExt, SinkExt, Stream, StreamExt};
+use quorate_core::breaks::{Break, is_broken};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::time::{Instant, Sleep, sleep};
+use tokio_util::codec::{FramedRead, FramedWrite};
+
+use super::{Codec, Frame, MESSAGE, closed, head, unreachable};
+use crate::peer::{PeerError, StreamProgress};
+
+/// The period of keepalives.
+const KEEPALIVE: Duration = Duration::from_millis(500);
+/// A larger message is written from its own buffer, without a copy into the connection's.
+const BUFFERED_MAX: usize = 64 << 10;
+
+/// Counts message bytes across the successive streams of one kind to one peer.
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    sent: AtomicU64,
+    acknowledged: AtomicU64,
+}
+
+impl Counters {
+    pub(super) fn get(&self) -> StreamProgress {
+        let acknowledged = self.acknowledged.load(Ordering::Relaxed);
+        let in_flight = self.sent.load(Ordering::Relaxed).saturating_sub(acknowledged);
+        StreamProgress { acknowledged, in_flight }
+    }
+}
+
+/// The settings of one side of a stream.
+pub(super) struct Options {
+    /// How long the peer may send nothing. `None` for frame format 1, which has no keepalives.
+    pub timeout: Option<Duration>,
+    pub counters: Arc<Counters>,
+    /// Called when more of a still incomplete message has arrived.
+    pub on_partial_message: Box<dyn Fn() + Send>,
+}
+
+/// Splits a connection whose handshake is complete.
+pub(super) fn split<S: AsyncRead + AsyncWrite>(
+    socket: S,
+    options: Options,
+) -> (Receiver<ReadHalf<S>>, Sender<WriteHalf<S>>) {
+    let (reader, writer) = tokio::io::split(socket);
+    let (counters, received) = (options.counters.clone(), Arc::new(AtomicU64::new(0)));
+    // What an earlier stream left in flight will never be acknowledged.
+    counters.sent.store(counters.get().acknowledged, Ordering::Relaxed);
+    let sender = Sender {
+        frames: FramedWrite::new(writer, Codec::new()),
+        keepalive: options.timeout.map(|_| Period::start()),
+        counters,
+        received: received.clone(),
+    };
+    let receiver = Receiver {
+        frames: FramedRead::new(reader, Codec::new()),
+        options,
+        period: Period::start(),
+        idle_periods: 0,
+        complete_bytes: 0,
+        partial_bytes: 0,
+        received,
+        acknowledged: 0,
+        has_ended: false,
+    };
+    (receiver, sender)
+}
+
+/// Elapses once per [`KEEPALIVE`], and does not catch up on missed periods.
+struct Period(Pin<Box<Sleep>>);
+
+impl Period {
+    fn start() -> Period {
+        Period(Box::pin(sleep(KEEPALIVE)))
+    }
+
+    fn has_elapsed(&mut self, context: &mut Context<'_>) -> bool {
+        let has_elapsed = self.0.as_mut().poll(context).is_ready();
+        if has_elapsed {
+            self.0.as_mut().reset(Instant::now() + KEEPALIVE);
+        }
+        has_elapsed
+    }
+}
+
+/// The incoming messages. A connection that closes before the peer has ended the stream is an error.
+pub(super) struct Receiver<R> {
+    frames: FramedRead<R, Codec>,
+    options: Options,
+    period: Period,
+    /// Periods that have ended since a byte last arrived.
+    idle_periods: u32,
+    complete_bytes: u64,
+    partial_bytes: usize,
+    /// Complete and partial bytes, shared with the sender for its keepalives.
+    received: Arc<AtomicU64>,
+    /// The count in the peer's last keepalive.
+    acknowledged: u64,
+    has_ended: bool,
+}
+
+impl<R: AsyncRead + Unpin> Receiver<R> {
+    fn poll_message(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, PeerError>>> {
+        while let Poll::Ready(frame) = self.frames.poll_next_unpin(context) {
+            (self.idle_periods, self.partial_bytes) = (0, 0);
+            return Poll::Ready(match frame {
+                Some(Ok(Frame::Message(message))) => {
+                    self.complete_bytes += message.len() as u64;
+                    self.received.fetch_max(self.complete_bytes, Ordering::Relaxed);
+                    Some(Ok(message))
+                }
+                Some(Ok(Frame::Keepalive { received })) => {
+                    let new = received.saturating_sub(self.acknowledged);
+                    self.acknowledged += new;
+                    self.options.counters.acknowledged.fetch_add(new, Ordering::Relaxed);
+                    continue;
+                }
+                Some(Ok(Frame::End)) => None,
+                Some(Ok(Frame::Failed(error))) => Some(Err(error)),
+                Some(Err(error)) => Some(Err(unreachable(&error))),
+                None => Some(Err(closed())),
+            });
+        }
+        self.record_partial_message();
+        self.poll_timeout(context).map(|error| Some(Err(error)))
+    }
+
+    fn record_partial_message(&mut self) {
+        let buffered = self.frames.read_buffer().len();
+        if buffered != self.partial_bytes {
+            (self.idle_periods, self.partial_bytes) = (0, buffered);
+            self.received.fetch_max(self.complete_bytes + buffered as u64, Ordering::Relaxed);
+            (self.options.on_partial_message)();
+        }
+    }
+
+    fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<PeerError> {
+        let timeout = self.options.timeout.filter(|_| !is_broken(Break::NoPeerIdleTimeout));
+        let Some(timeout) = timeout else { return Poll::Pending };
+        while self.period.has_elapsed(context) {
+            self.idle_periods += 1;
+            if KEEPALIVE * self.idle_periods >= timeout {
+                return Poll::Ready(PeerError::Timeout(timeout));
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl<R: AsyncRead + Unpin> Stream for Receiver<R> {
+    type Item = Result<Bytes, PeerError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let message = std::task::ready!(self.poll_message(context));
+        self.has_ended = !matches!(message, Some(Ok(_)));
+        Poll::Ready(message)
+    }
+}
+
+/// The outgoing direction.
+pub(super) struct Sender<W> {
+    frames: FramedWrite<W, Codec>,
+    keepalive: Option<Period>,
+    counters: Arc<Counters>,
+    received: Arc<AtomicU64>,
+}
+
+impl<W: AsyncWrite + Unpin> Sender<W> {
+    /// Sends all frames, with keepalives between them, and then [`Frame::End`]. Frames that are ready together
+    /// share one write.
+    pub(super) async fn send_all(mut self, frames: impl Stream<Item = Frame>) -> io::Result<()> {
+        let mut frames = std::pin::pin!(frames);
+        let (mut keepalive, received) = (self.keepalive.take(), self.received.clone());
+        let mut frames = futures_util::stream::poll_fn(|context| {
+            if keepalive.as_mut().is_some_and(|period| period.has_elapsed(context)) {
+                return Poll::Ready(Some(Frame::Keepalive { received: received.load(Ordering::Relaxed) }));
+            }
+            frames.as_mut().poll_next(context)
+        });
+        loop {
+            let ready = match frames.next().now_or_never() {
+                Some(ready) => ready,
+                None => {
+                    self.frames.flush().await?;
+                    frames.next().await
+                }
+            };
+            if let Some(Frame::Message(body)) = &ready {
+                self.counters.sent.fetch_add(body.len() as u64, Ordering::Relaxed);
+            }
+            match ready {
+                Some(Frame::Message(body)) if body.len() > BUFFERED_MAX => {
+                    self.frames.flush().await?;
+                    let head = head(MESSAGE, &body)?;
+                    self.frames.get_mut().write_all_buf(&mut head.chain(body)).await?;
+                }
+                Some(frame) => self.frames.feed(frame).await?,
+                None => return self.frames.send(Frame::End).await,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+    use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+    use tokio::time::timeout;
+
+    use super::*;
+    use quorate_runtime::tasks::TaskGuard;
+
+    const TIMEOUT: Duration = Duration::from_secs(2);
+
+    /// Sends the messages and keeps the stream open.
+    fn open(
+        socket: DuplexStream,
+        messages: Vec<Bytes>,
+    ) -> (Receiver<ReadHalf<DuplexStream>>, Arc<Counters>, TaskGuard) {
+        let counters = Arc::new(Counters::default());
+        let options = Options {
+            timeout: Some(TIMEOUT),
+            counters: counters.clone(),
+            on_partial_message: Box::new(|| {}),
+        };
+        let (receiver, sender) = split(socket, options);
+        let frames = stream::iter(messages).map(Frame::Message).chain(stream::pending());
+        (receiver, counters, TaskGuard::spawn("sender", sender.send_all(frames).map(drop)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_messages_keep_their_order_among_small_ones() {
+        let sizes = [1, BUFFERED_MAX + 1, 0, 2, 1 << 20, BUFFERED_MAX + 2, BUFFERED_MAX, 3];
+        let sent = sizes.map(|size| (0..size).map(|at| at as u8).collect::<Bytes>());
+        let (near, far) = duplex(4096);
+        let (_near, far) = (open(near, sent.to_vec()), open(far, Vec::new()));
+        assert_eq!(far.0.take(sent.len()).collect::<Vec<_>>().await, sent.map(Ok));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_stream_stays_open_and_fails_when_the_peer_stops_sending() {
+        let (near, far) = duplex(4096);
+        let ((mut receiver, _, _sender), (_unread, _, peer)) = (open(near, vec![]), open(far, vec![]));
+        assert!(timeout(10 * TIMEOUT, receiver.next()).await.is_err());
+        drop(peer);
+        assert_eq!(receiver.next().await, Some(Err(PeerError::Timeout(TIMEOUT))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_message_on_a_slow_link_takes_as_long_as_it_needs_and_reports_progress() {
+        let ((near, link_near), (link_far, far)) = (duplex(1024), duplex(1024));
+        let (mut from_near, mut to_near) = tokio::io::split(link_near);
+        let (mut from_far, mut to_far) = tokio::io::split(link_far);
+        let _back = TaskGuard::spawn("back", async move {
+            tokio::io::copy(&mut from_far, &mut to_near).await.expect("the link is open");
+        });
+        let _forth = TaskGuard::spawn("1 KiB a second", async move {
+            let mut piece = [0; 1024];
+            while let Ok(length @ 1..) = from_near.read(&mut piece).await {
+                to_far.write_all(&piece[..length]).await.expect("the link is open");
+                sleep(Duration::from_secs(1)).await;
+            }
+        });
+        let message = Bytes::from(vec![7; 100 << 10]);
+        let (mut near, counters, _sender) = open(near, vec![message.clone()]);
+        let (mut far, _, _peer) = open(far, vec![]);
+        let mut arrival = std::pin::pin!(async {
+            tokio::select! {
+                failure = near.next() => panic!("{failure:?}"),
+                message = far.next() => message,
+            }
+        });
+        assert!(timeout(10 * TIMEOUT, &mut arrival).await.is_err());
+        let progress = counters.get();
+        assert!(progress.acknowledged > 10 << 10 && progress.in_flight > 70 << 10, "{progress:?}");
+        assert_eq!(arrival.await, Some(Ok(message)));
+    }
+}

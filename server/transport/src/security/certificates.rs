@@ -1,0 +1,280 @@
+//! The certificates in force. Their files are read again while the member runs.
+//!
+//! Files are compared, not watched: Kubernetes swaps a link above them, of which file events say nothing. New
+//! connections use new certificates. A set that cannot be taken changes nothing.
+
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::time::Duration;
+
+use quorate_core::id::Timestamp;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::UnixTime;
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig, WantsVerifier, WantsVersions,
+};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::ClientAuth;
+use super::files::{Contents, Material, TlsError, TlsFiles};
+use super::member_names::{MemberNames, OnlyMembers, ToMembers};
+use super::metrics::CertificateMeters;
+use super::names::Names;
+use quorate_runtime::environment::Environment;
+
+/// How often the files are read.
+const LOOK: Duration = Duration::from_secs(10);
+/// Whoever renews certificates does it earlier than this before their end.
+const LATE: i64 = 7 * 24 * 3600;
+
+/// Who needs certificates.
+#[derive(Clone, Debug)]
+pub struct Uses {
+    /// Clients connect with TLS, by gRPC or ZooKeeper.
+    pub clients: bool,
+    /// Members connect with TLS; these are their names.
+    pub members: Option<MemberNames>,
+}
+
+/// The certificates in force. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Certificates {
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    files: TlsFiles,
+    uses: Uses,
+    in_force: RwLock<Arc<InForce>>,
+    /// Why the files' present contents are not.
+    fault: Mutex<Option<String>>,
+    meters: CertificateMeters,
+    environment: Environment,
+}
+
+/// What connections begin with, from one reading of the files.
+#[derive(Debug)]
+pub struct InForce {
+    contents: Contents,
+    /// For gRPC clients.
+    pub grpc: Arc<ServerConfig>,
+    /// For ZooKeeper clients.
+    pub zookeeper: Arc<ServerConfig>,
+    /// For metrics and health: probes and scrapers have no certificates.
+    pub http: Arc<ServerConfig>,
+    /// For the console: it shows what clients may read, so it asks for their certificates.
+    pub console: Arc<ServerConfig>,
+    /// For members.
+    pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    /// The member's own, to show elsewhere.
+    pub own: Arc<CertifiedKey>,
+    /// Who signs for others.
+    pub authorities: Option<Arc<RootCertStore>>,
+    /// When the member's own certificate ends, in seconds since 1970.
+    pub ends: i64,
+    /// When the next certificate of an authority ends; if all have ended, the last.
+    authority_ends: Option<i64>,
+    /// What the member's own certificate says.
+    names: Names,
+}
+
+impl Certificates {
+    /// Reads the files for the first time.
+    ///
+    /// # Errors
+    /// Names the file, the fault and the remedy.
+    pub fn load(
+        files: TlsFiles,
+        uses: Uses,
+        meters: CertificateMeters,
+        environment: Environment,
+    ) -> Result<Certificates, TlsError> {
+        let in_force = build(&files, &uses, files.read()?, environment.wall_clock())?;
+        meters.show(in_force.ends, in_force.authority_ends);
+        let shared = Shared {
+            files,
+            uses,
+            in_force: RwLock::new(Arc::new(in_force)),
+            fault: Mutex::default(),
+            meters,
+            environment,
+        };
+        Ok(Certificates { shared: Arc::new(shared) })
+    }
+
+    /// What new connections begin with.
+    pub fn in_force(&self) -> Arc<InForce> {
+        self.shared.in_force.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// What an operator must see to: files that cannot be taken, an end that is near.
+    pub fn problems(&self) -> Vec<String> {
+        let fault = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (in_force, now) = (self.in_force(), self.shared.environment.wall_clock().0 / 1000);
+        let ends = [
+            ("its certificate", Some(in_force.ends)),
+            ("an authority's certificate", in_force.authority_ends),
+        ];
+        let end = ends.into_iter().filter_map(|(what, end)| match end? - now {
+            ..0 => Some(format!("{what} has expired")),
+            left @ 0..LATE => Some(format!("{what} ends in {} hours", left / 3600)),
+            _ => None,
+        });
+        let fault = fault.map(|fault| format!("{fault}; the former certificate stays in force"));
+        fault.into_iter().chain(end).collect()
+    }
+
+    /// Takes up what changes in the files, for as long as the member runs.
+    pub async fn run_renewal(self) {
+        loop {
+            sleep(LOOK).await;
+            let looking = self.clone();
+            // On a thread of its own: a file system that hangs must not hold the member up.
+            let Ok(looked) = spawn_blocking(move || looking.look()).await else { return };
+            self.shared.meters.is_refused.set(looked.is_err().into());
+            let fault = looked.err().map(|error| error.to_string());
+            let mut known = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(fault) = fault.as_ref().filter(|_| fault != *known) {
+                tracing::error!("{fault}; the former certificate stays in force");
+            }
+            *known = fault;
+        }
+    }
+
+    /// Reads the files again.
+    ///
+    /// # Errors
+    /// What they hold cannot be taken. What was in force still is.
+    pub fn look(&self) -> Result<(), TlsError> {
+        let contents = self.shared.files.read()?;
+        if contents == self.in_force().contents {
+            return Ok(());
+        }
+        let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
+        // One that is not valid yet is taken by a later look.
+        if files.check_time(&self.in_force().names, now).is_ok() {
+            files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
+        }
+        let next = build(files, &self.shared.uses, contents, now)?;
+        self.shared.meters.show(next.ends, next.authority_ends);
+        tracing::info!(ends = next.ends, "a new certificate, key or list of authorities is in force");
+        *self.shared.in_force.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        Ok(())
+    }
+}
+
+fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> Result<InForce, TlsError> {
+    let provider = Arc::new(ring::default_provider());
+    let material = files.parse(&contents, &provider)?;
+    for complaint in files.complaints(&material.names, now) {
+        tracing::warn!("{complaint}");
+    }
+    let of_clients = match (files.client_auth, &material.authorities) {
+        (ClientAuth::None, _) => None,
+        (_, None) if uses.clients => {
+            return Err(TlsError::NoAuthority(
+                "tls_client_ca: missing, and clients show certificates: name the file of the authorities that sign them, or \
+                 set tls_client_auth = \"none\"",
+            ));
+        }
+        (_, None) => None,
+        (client_auth, Some(authorities)) => {
+            Some(verifier(authorities, &provider, client_auth == ClientAuth::Want)?)
+        }
+    };
+    let members = match (&uses.members, &material.authorities) {
+        (None, _) => None,
+        (Some(_), None) => {
+            return Err(TlsError::NoAuthority(
+                "tls_client_ca: missing, and members prove to each other who they are: name the file of the authorities that \
+                 sign their certificates",
+            ));
+        }
+        (Some(names), Some(authorities)) => {
+            let chain = verifier(authorities, &provider, false)?;
+            let accepting = OnlyMembers { names: names.clone(), chain };
+            if files.check_time(&material.names, now).is_ok() {
+                warn_if_refused(&accepting, &material.own, files, now);
+            }
+            let calling = ToMembers {
+                names: names.clone(),
+                authorities: authorities.clone(),
+                provider: provider.clone(),
+            };
+            let mut client = versions(ClientConfig::builder_with_provider(provider.clone()))?
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(calling))
+                .with_client_cert_resolver(Arc::new(own(&material)));
+            client.alpn_protocols = vec![b"h2".to_vec()];
+            let server = server(&material, &provider, Some(Arc::new(accepting)), &[b"h2"])?;
+            Some((server, Arc::new(client)))
+        }
+    };
+    // Lists of authorities often keep some that ended long ago.
+    let ends = || material.authorities_end.iter().copied();
+    let authority_ends = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
+    Ok(InForce {
+        grpc: server(&material, &provider, of_clients.clone(), &[b"h2"])?,
+        zookeeper: server(&material, &provider, of_clients.clone(), &[])?,
+        console: server(&material, &provider, of_clients, &[b"http/1.1"])?,
+        http: server(&material, &provider, None, &[b"http/1.1"])?,
+        members,
+        own: material.own.clone(),
+        authorities: material.authorities.clone(),
+        ends: material.names.valid.1,
+        authority_ends,
+        names: material.names,
+        contents,
+    })
+}
+
+/// Judges the member's own certificate as members with the same settings will.
+fn warn_if_refused(accepting: &OnlyMembers, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
+    let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
+    if let Err(error) = accepting.verify_client_cert(&own.cert[0], &own.cert[1..], now) {
+        tracing::warn!(
+            "{}: other members will refuse it ({error}): use a member's certificate of an authority in tls_client_ca",
+            files.certificate.display()
+        );
+    }
+}
+
+fn verifier(
+    authorities: &Arc<RootCertStore>,
+    provider: &Arc<CryptoProvider>,
+    may_lack: bool,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    let verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
+    let verifier = if may_lack { verifier.allow_unauthenticated() } else { verifier };
+    verifier.build().map_err(|error| TlsError::Refused(error.to_string()))
+}
+
+fn server(
+    material: &Material,
+    provider: &Arc<CryptoProvider>,
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    protocols: &[&[u8]],
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let builder = versions(ServerConfig::builder_with_provider(provider.clone()))?;
+    let builder = match verifier {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(own(material)));
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    Ok(Arc::new(config))
+}
+
+fn own(material: &Material) -> SingleCertAndKey {
+    SingleCertAndKey::from((*material.own).clone())
+}
+
+fn versions<Side: ConfigSide>(
+    builder: ConfigBuilder<Side, WantsVersions>,
+) -> Result<ConfigBuilder<Side, WantsVerifier>, TlsError> {
+    builder.with_safe_default_protocol_versions().map_err(|error| TlsError::Refused(error.to_string()))
+}

@@ -1,0 +1,191 @@
+//! A connection that a gate has let in, whatever it speaks, with what its other end has proved.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::acl::Identity;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Sleep, sleep};
+use tokio_rustls::TlsStream;
+
+use super::names::Names;
+
+/// Who is at the other end. Every call of a connection carries it.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    /// Where it calls from.
+    pub address: Option<SocketAddr>,
+    /// What its certificate proves.
+    pub proved: Arc<[Identity]>,
+}
+
+/// See the file's comment.
+#[derive(Debug)]
+pub struct Socket {
+    stream: Stream,
+    caller: Caller,
+    /// It speaks plain text where TLS is required, and is to be told so.
+    pub lacks_tls: bool,
+    /// A client's, among as many as there is room for.
+    pub place: Option<OwnedSemaphorePermit>,
+    /// A connection ends with the certificate that opened it.
+    end: Option<Pin<Box<Sleep>>>,
+    /// Bytes that were read and are to be read again.
+    put_back: Bytes,
+}
+
+#[derive(Debug)]
+enum Stream {
+    Plain(TcpStream),
+    Tls(Box<TlsStream<TcpStream>>),
+    Local(UnixStream),
+}
+
+impl Socket {
+    /// One in plain text.
+    pub fn plain(stream: TcpStream, address: Option<SocketAddr>) -> Socket {
+        let caller = Caller { address, proved: Arc::default() };
+        Socket {
+            stream: Stream::Plain(stream),
+            caller,
+            lacks_tls: false,
+            place: None,
+            end: None,
+            put_back: Bytes::new(),
+        }
+    }
+
+    /// One with TLS.
+    pub fn tls(stream: TlsStream<TcpStream>, address: Option<SocketAddr>) -> Socket {
+        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let names = shown.map(|certificate| Names::of(certificate).unwrap_or_default());
+        let proved = names.as_ref().map(Names::identities).unwrap_or_default().into();
+        let left = names.map(|names| names.left.unwrap_or(Duration::ZERO));
+        Socket {
+            stream: Stream::Tls(Box::new(stream)),
+            caller: Caller { address, proved },
+            lacks_tls: false,
+            place: None,
+            end: left.map(|left| Box::pin(sleep(left))),
+            put_back: Bytes::new(),
+        }
+    }
+
+    /// One from this machine, whose caller is the superuser.
+    pub fn of_superuser(stream: UnixStream) -> Socket {
+        let proved = [Identity::superuser()].into();
+        let caller = Caller { address: None, proved };
+        Socket {
+            stream: Stream::Local(stream),
+            caller,
+            lacks_tls: false,
+            place: None,
+            end: None,
+            put_back: Bytes::new(),
+        }
+    }
+
+    /// Whether it speaks TLS.
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self.stream, Stream::Tls(_))
+    }
+
+    /// Lets the next reader begin with these bytes, which another has read.
+    pub fn put_back(&mut self, bytes: &[u8]) {
+        self.put_back = Bytes::copy_from_slice(bytes);
+    }
+
+    /// Who is at the other end.
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+}
+
+impl tonic::transport::server::Connected for Socket {
+    type ConnectInfo = Caller;
+
+    fn connect_info(&self) -> Caller {
+        self.caller().clone()
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Some(end) = &mut self.end
+            && end.as_mut().poll(context).is_ready()
+        {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the certificate has expired")));
+        }
+        if !self.put_back.is_empty() {
+            let length = self.put_back.len().min(buffer.remaining());
+            buffer.put_slice(&self.put_back.split_to(length));
+            return Poll::Ready(Ok(()));
+        }
+        match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Local(stream) => Pin::new(stream).poll_read(context, buffer),
+        }
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
+            Stream::Local(stream) => Pin::new(stream).poll_write(context, bytes),
+        }
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
+            Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
+            Stream::Local(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
+        }
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        match &self.stream {
+            Stream::Plain(stream) => stream.is_write_vectored(),
+            Stream::Tls(stream) => stream.is_write_vectored(),
+            Stream::Local(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_flush(context),
+            Stream::Local(stream) => Pin::new(stream).poll_flush(context),
+        }
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match &mut self.stream {
+            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Tls(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Local(stream) => Pin::new(stream).poll_shutdown(context),
+        }
+    }
+}
