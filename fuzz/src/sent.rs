@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use quorate_consensus::handshake;
 use quorate_consensus::messages::{self, Envelope, PeerRequest};
-use quorate_coordination::links::record::Link;
 use quorate_core::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::id::SessionId;
 use quorate_core::registry::{Import, Imported, Instance, Policy};
 use quorate_core::tenants::Limits;
 use quorate_core::{roles, rules};
+use quorate_discovery::links::record::Link;
 use quorate_frontends::dns::names;
 use quorate_frontends::hosts::Hosts;
 use quorate_frontends::zookeeper::{reconfig, requests};

@@ -13,8 +13,9 @@ use crate::config::Settings;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
-use crate::server::{self, ServerError};
+use crate::error::ServerError;
 use crate::stdout::say;
+use crate::{process, server};
 use quorate_transport::security::development::Development;
 use quorate_transport::security::{AdminAccess, TlsMode};
 
@@ -124,7 +125,7 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
     runtime.block_on(async {
-        let mut stop = std::pin::pin!(server::stop_signal());
+        let mut stop = std::pin::pin!(process::stop_signal());
         // Wait for all at once, because a member that cannot start keeps the others from being ready.
         tokio::select! {
             all = try_join_all(readies) => if all.is_ok() {

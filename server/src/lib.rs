@@ -1,19 +1,20 @@
-//! The server: a member of a cluster.
+//! `quorated`: configuration and wiring of one member. The layers are the crates below `server/`; ARCHITECTURE.md
+//! shows how they fit together.
 //!
-//! Each module imports only those to its right:
-//!
-//! ```text
-//! main ▶ server ▶ frontends ▶ coordinator ▶ replica ▶ local_state ▶ sessions ▶ core
-//! ```
-//!
-//! Replies do not travel back through them: they leave by the session's outbox. Any module may use
-//! `beat`, `check_targets`, `config`, `environment`, `limits`, `metrics`, `security` and `tasks`.
-
-pub mod dev;
-pub mod server;
+//! - [`config`], [`zoo_cfg`]: settings from flags, the environment and files;
+//! - [`process`], [`dev`], [`restore`], [`recovery`]: the subcommands;
+//! - [`server`] runs a member: it binds the [`listeners`], builds the [`member`] and starts its [`frontends`].
 
 pub mod config;
+pub mod dev;
+pub mod error;
+mod frontends;
+mod listeners;
+pub mod member;
+pub mod process;
 pub mod recovery;
+pub mod restore;
+pub mod server;
 pub mod stdout;
-pub mod systemd;
+mod systemd;
 pub mod zoo_cfg;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::{Parser, Subcommand};
 use quorate_server::config::{DEFAULT_FILE, Settings};
 use quorate_server::stdout::say;
-use quorate_server::{dev, recovery, server};
+use quorate_server::{dev, process, recovery, restore};
 use quorate_storage::checkpoint;
 
 #[global_allocator]
@@ -108,7 +108,7 @@ enum Command {
 fn main() -> ExitCode {
     checkpoint::abort_on_panic();
     quorate_allocator::configure();
-    server::raise_file_limit();
+    process::raise_file_limit();
     let result = match Arguments::parse().command {
         Command::Dev { members, data_dir, port, zookeeper_port, dns_port, tls } => {
             let default = if port == DEV_PORT { ZOOKEEPER_PORT } else { 0 };
@@ -119,9 +119,9 @@ fn main() -> ExitCode {
             };
             dev::run(members, data_dir, ports, tls)
         }
-        Command::Serve { config, zoo_cfg, settings } => server::run(config, zoo_cfg, *settings),
+        Command::Serve { config, zoo_cfg, settings } => process::run(config, zoo_cfg, *settings),
         Command::Restore { snapshot, json, config, settings } => {
-            server::restore(&snapshot, json, config, *settings)
+            restore::run(&snapshot, json, config, *settings)
         }
         Command::Recover { from, dry_run, json, config, settings } => {
             recovery::run(&from, dry_run, json, config, *settings)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use quorate_core::id::MemberId;
 
 use crate::config::{Config, Settings};
-use crate::server::ServerError;
+use crate::error::ServerError;
 use crate::stdout::say;
 use quorate_consensus::recover::{Reach, survivor};
 use quorate_consensus::restore;

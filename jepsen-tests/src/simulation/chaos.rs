@@ -339,7 +339,7 @@ impl Chaos {
         let change = MembershipChange::Replace {
             lost: self.hosts[lost].node,
             member: node,
-            address: self.spare.setup.config(node, true).advertise,
+            address: self.spare.setup.config(node, true).replica.advertise,
         };
         let mut open = self.hosts.iter().filter(|host| host.is_open());
         let through = open.find_map(|host| host.with_rooms(|rooms| rooms.replica.clone()));
@@ -462,7 +462,7 @@ impl Chaos {
 
     fn coordinator(&self, one: Node) -> Option<Coordinator> {
         let host = self.hosts.iter().find(|host| host.node == one)?;
-        host.with_rooms(|rooms| rooms.coordinator.clone())
+        host.with_rooms(|rooms| rooms.backend.coordinator.clone())
     }
 
     /// One that hears nobody is not heard any more either. What the others had answered before comes late: after

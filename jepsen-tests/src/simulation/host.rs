@@ -11,7 +11,8 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_server::config::{Config, Settings};
-use quorate_server::server::{Ground, Rooms, ServerError, found, open_rooms};
+use quorate_server::error::ServerError;
+use quorate_server::member::{Member, Platform, bootstrap};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::PeerTransport;
@@ -111,7 +112,7 @@ struct Loss {
 struct Running {
     life: Life,
     wire: Arc<Tripwire>,
-    rooms: Arc<Mutex<Option<Rooms>>>,
+    rooms: Arc<Mutex<Option<Member>>>,
 }
 
 impl Host {
@@ -159,7 +160,7 @@ impl Host {
             true => grpc,
             false => Arc::new(FrameTransport::over(Arc::new(Sockets { network, life: life.clone() }), grpc)),
         };
-        let ground = Ground {
+        let platform = Platform {
             environment: Environment::new(self.clock.clone()),
             transport,
             switch: PeerSwitch::default(),
@@ -168,11 +169,11 @@ impl Host {
         };
         self.shared.network.trace.note(format_args!("start {}", self.node));
         let reachable =
-            Reachable { life: life.clone(), peers: ground.switch.clone(), clients: None, is_released };
+            Reachable { life: life.clone(), peers: platform.switch.clone(), clients: None, is_released };
         self.shared.network.listen(reachable);
         let boot = Boot {
             config: self.config.clone(),
-            ground,
+            platform,
             life: life.clone(),
             shared: self.shared.clone(),
             rooms: rooms.clone(),
@@ -195,7 +196,7 @@ impl Host {
         // One crash in three loses all that was not synced, as a cut of power does with most disks.
         let spared = [0, 50, 90][random.usize(..3)];
         self.platter.crash(|| random.u32(..100) < spared);
-        let Some(Rooms { replica, tasks, .. }) = lock(&rooms).take() else { return };
+        let Some(Member { replica, tasks, .. }) = lock(&rooms).take() else { return };
         drop(tasks);
         // What is left of it is fenced off from the world; this only gives its memory back.
         self.shared.network.carry(async move { replica.shut_down().await });
@@ -241,7 +242,7 @@ impl Host {
     }
 
     /// Runs `look` on the parts of the running member.
-    pub fn with_rooms<T>(&self, look: impl FnOnce(&Rooms) -> T) -> Option<T> {
+    pub fn with_rooms<T>(&self, look: impl FnOnce(&Member) -> T) -> Option<T> {
         let running = self.running.as_ref()?;
         let rooms = lock(&running.rooms);
         rooms.as_ref().map(look)
@@ -273,10 +274,10 @@ impl Host {
 /// A member on its way up.
 struct Boot {
     config: Config,
-    ground: Ground,
+    platform: Platform,
     life: Life,
     shared: Shared,
-    rooms: Arc<Mutex<Option<Rooms>>>,
+    rooms: Arc<Mutex<Option<Member>>>,
     lost: Arc<Loss>,
     is_released: bool,
 }
@@ -284,12 +285,12 @@ struct Boot {
 impl Boot {
     /// Starts the member: what `server::serve` does, without its ports. Ends with it.
     async fn run(self) {
-        let Boot { config, ground, life, shared, rooms: slot, lost, is_released } = self;
+        let Boot { config, platform, life, shared, rooms: slot, lost, is_released } = self;
         let node = life.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
-            let founded = found(&config, &ground).await?;
-            open_rooms(&config, &ground, founded, Metrics::new()).await
+            let founded = bootstrap(&config, &platform).await?;
+            Member::start(&config, &platform, founded, Metrics::new()).await
         };
         let mut rooms = match opened.await {
             _ if !life.is_alive() => return,
@@ -311,12 +312,12 @@ impl Boot {
                 .violated("lost disk", format_args!("member {node} takes part although its disk was lost"));
         }
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
-        rooms.tasks.push(TaskGuard::spawn("links", rooms.coordinator.clone().run_links(linked)));
+        rooms.tasks.push(TaskGuard::spawn("links", rooms.backend.links.clone().run_links(linked)));
         let replica = rooms.replica.clone();
         shared.network.listen(Reachable {
             life: life.clone(),
-            peers: ground.switch.clone(),
-            clients: Some(rooms.coordinator.clone()),
+            peers: platform.switch.clone(),
+            clients: Some(rooms.backend.coordinator.clone()),
             is_released,
         });
         shared.network.trace.note(format_args!("open {node}"));

@@ -8,9 +8,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use quorate_coordination::Coordinator;
-use quorate_coordination::links::record::Link;
-use quorate_coordination::links::stream::{End, LinkConnector, Responses};
 use quorate_core::registry::Instance;
+use quorate_discovery::links::record::Link;
+use quorate_discovery::links::stream::{End, LinkConnector, Responses};
+use quorate_discovery::{Discovery, Links};
 use quorate_proto::v1;
 use tokio::time::sleep;
 
@@ -44,7 +45,8 @@ pub fn current_version(network: &Network) -> u64 {
 pub async fn create_link(coordinator: Coordinator) {
     let endpoints = vec![format!("{NODE}:7400")];
     let link = Link { name: LINK.into(), own_name: "east".into(), endpoints, ..Link::default() };
-    while coordinator.create_link(link.clone(), true).await.is_err() {
+    let links = Links::new(Discovery::new(coordinator));
+    while links.create_link(link.clone(), true).await.is_err() {
         sleep(PERIOD).await;
     }
 }

@@ -255,7 +255,8 @@ async fn tell(
         return;
     }
     // Members of release 0.1.0 do not support links.
-    let importer = chaos.hosts[0].with_rooms(|rooms| rooms.coordinator.clone()).filter(|_| !setup.is_mixed);
+    let importer =
+        chaos.hosts[0].with_rooms(|rooms| rooms.backend.coordinator.clone()).filter(|_| !setup.is_mixed);
     let is_linked = importer.is_some();
     if let Some(importer) = importer
         && !within(chaos, create_link(importer)).await
@@ -354,7 +355,7 @@ async fn each_member_serves(chaos: &mut Chaos, verdicts: &Verdicts) -> bool {
         }
         let node = chaos.hosts[index].node;
         let coordinator = loop {
-            match chaos.hosts[index].with_rooms(|rooms| rooms.coordinator.clone()) {
+            match chaos.hosts[index].with_rooms(|rooms| rooms.backend.coordinator.clone()) {
                 Some(coordinator) => break coordinator,
                 None if Instant::now() >= deadline => {
                     verdicts.violated("healing", format_args!("member {node} does not open"));

@@ -63,7 +63,7 @@ impl Cluster {
 
     fn follower(&self) -> (Coordinator, Replica) {
         let follower = self.hosts.iter().find(|host| !host.leads()).expect("one of three leads");
-        let rooms = follower.with_rooms(|rooms| (rooms.coordinator.clone(), rooms.replica.clone()));
+        let rooms = follower.with_rooms(|rooms| (rooms.backend.coordinator.clone(), rooms.replica.clone()));
         rooms.expect("it is open")
     }
 
@@ -152,7 +152,7 @@ async fn a_follower_that_lags_for_good_does_not_keep_the_others_logs() {
     let leads = |host: &&Host| host.leads();
     let leader = cluster.hosts.iter().find(leads).expect("one of three leads");
     let late = cluster.hosts.iter().find(|host| !host.leads()).expect("two of three follow");
-    let rooms = leader.with_rooms(|rooms| (rooms.coordinator.clone(), rooms.replica.clone()));
+    let rooms = leader.with_rooms(|rooms| (rooms.backend.coordinator.clone(), rooms.replica.clone()));
     let (coordinator, replica) = rooms.expect("it is open");
     // It has what is sent to it at once. The leader hears of that several checkpoints later.
     cluster.network.lengthen(late.node, leader.node, Duration::from_millis(1_800));

@@ -19,7 +19,7 @@ const BARRIER_RETRY: Duration = Duration::from_millis(100);
 
 impl Coordinator {
     /// Returns a handle that is fenced by the current term, if this member is the leader.
-    pub(super) fn as_leader(&self) -> Option<Coordinator> {
+    pub fn as_leader(&self) -> Option<Coordinator> {
         let Leadership { leader, term } = *self.shared.replica.leadership().borrow();
         (leader == Some(self.shared.member))
             .then(|| Coordinator { shared: self.shared.clone(), fence: Some(term) })
@@ -27,7 +27,7 @@ impl Coordinator {
 
     /// Runs `task` with a fenced handle in every term in which this member is the leader, and cancels it when the term
     /// ends. The task starts once all entries of earlier terms are applied.
-    pub(super) async fn while_leader<F: Future<Output = ()>>(&self, task: impl Fn(Coordinator) -> F) {
+    pub async fn while_leader<F: Future<Output = ()>>(&self, task: impl Fn(Coordinator) -> F) {
         let mut leadership = self.shared.replica.leadership();
         loop {
             leadership.mark_unchanged();

@@ -1,50 +1,33 @@
-//! The coordinator: serves the requests of all frontends. They use no other part of the server.
+//! Sessions, reads, writes and watches: the [`Coordinator`] serves them for every frontend.
 //!
 //! - [`connection`]: opens and resumes sessions, and serves a session's requests in order;
-//! - [`write`](mod@write): turns a request into a command and keeps it until it has applied here;
-//! - [`read`]: waits until this member's state is fresh enough; [`serving`]: what a stale member does with its clients;
-//! - [`heartbeat`]: gathers heartbeats and passes them to the leader;
-//! - [`expiry`]: the leader's timers, which end sessions and remove nodes through the log; [`deadlines`]: which
-//!   sessions are silent;
-//! - [`directory`]: the registry on this member; [`registrar`]: registers and removes instances; [`reports`]:
-//!   what instances report of themselves; [`checks`]: the leader's health checks;
-//! - [`links`]: services of other clusters; `leader`: fences leader-only work by term;
-//! - [`locks`]: locks and elections, for people who look at them; [`operators`]: what these do to a running cluster;
-//! - [`digests`], [`publication`], [`resource_guard`]: regular tasks of the leader;
-//! - [`upgrade`]: raises the rules of the whole cluster; [`backup`]: the log for `quorate backup`;
-//! - [`auth`]: turns credentials into identities; [`gauges`]: sizes for the metrics; [`health`]: the cluster monitor.
-//!
-//! frontends/ speaks the protocols, replica/ replicates commands, and local_state/ holds the state.
+//! - [`write`](mod@write): turns a request into a command and tracks it until it has applied here;
+//! - [`read`]: waits until this member's state is fresh enough; [`view`]: local reads without a wait;
+//! - [`watcher`]: watches without a session; [`locks`]: lists locks and elections;
+//! - [`serving`]: what a stale member does with its clients;
+//! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions and nodes;
+//! - [`leader`]: fences leader-only work by term; [`system_nodes`]: nodes that the server maintains;
+//! - [`auth`]: turns credentials into identities; [`limits`], [`check_targets`]: what a request may contain.
 
-pub mod audit;
 pub mod auth;
-pub mod backup;
 pub mod check_targets;
-pub mod checks;
 pub mod connection;
 pub mod deadlines;
-pub mod demand;
-pub mod digests;
-pub mod directory;
 pub mod expiry;
-pub mod gauges;
-pub mod health;
+mod first_upgrade;
 pub mod heartbeat;
 mod leader;
 pub mod limits;
-pub mod links;
 pub mod locks;
 mod next_due;
-pub mod operators;
-pub mod publication;
 pub mod read;
-pub mod registrar;
-pub mod reports;
-pub mod resource_guard;
 pub mod serving;
-mod status_node;
-pub mod upgrade;
+mod system_nodes;
+pub mod view;
+pub mod watcher;
 pub mod write;
+
+pub use quorate_state::sessions::{inbox, outbox};
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -76,13 +59,8 @@ struct Shared {
     heartbeats: Heartbeats,
     deadlines: Arc<Deadlines>,
     metrics: Metrics,
-    comparisons: digests::Meters,
-    directory: directory::Directory,
-    damper: registrar::Damper,
-    reports: reports::Reports,
     /// Whether this member is ready for clients.
     is_ready: watch::Sender<bool>,
-    monitor: health::Monitor,
     /// Allows one long read of the tree at a time.
     long_read: Semaphore,
     /// The last ticket given; starts at a random point so that a restarted member never answers
@@ -109,12 +87,7 @@ impl Coordinator {
             limits,
             heartbeats: Heartbeats::default(),
             deadlines,
-            comparisons: digests::Meters::new(&metrics),
-            monitor: health::Monitor::new(&metrics),
             metrics,
-            directory: Default::default(),
-            damper: Default::default(),
-            reports: Default::default(),
             is_ready: watch::Sender::new(false),
             long_read: Semaphore::new(1),
             ticket: AtomicU64::new(first_ticket),
@@ -132,12 +105,12 @@ impl Coordinator {
         &self.shared.limits
     }
 
-    /// The replica: shows and changes the members.
+    /// Returns the replica. For discovery and administration; frontends do not use it.
     pub fn replica(&self) -> &Replica {
         &self.shared.replica
     }
 
-    /// This member's local state.
+    /// Returns the local state. For discovery and administration; frontends use [`view`].
     pub fn local(&self) -> &Arc<LocalState> {
         &self.shared.local
     }
@@ -147,7 +120,8 @@ impl Coordinator {
         &self.shared.metrics
     }
 
-    fn next_ticket(&self) -> u64 {
+    /// Returns a new ticket, which identifies one call of this member in the log.
+    pub fn next_ticket(&self) -> u64 {
         self.shared.ticket.fetch_add(1, Ordering::Relaxed) + 1
     }
 }

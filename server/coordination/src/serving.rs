@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::Coordinator;
-use quorate_consensus::serving::{Serving, StaleReason};
+pub use quorate_consensus::serving::{Serving, StaleReason};
 use quorate_runtime::log_throttle::StateLog;
 
 /// How long a stale member holds a request before rejecting it. It bridges the end of an outage, and slows down

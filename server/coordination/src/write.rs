@@ -75,7 +75,7 @@ impl Coordinator {
     }
 
     /// Proposes a call and waits until it has applied here.
-    pub(super) async fn call(
+    pub async fn call(
         &self,
         ticket: u64,
         identities: Vec<Identity>,
@@ -128,7 +128,7 @@ impl Coordinator {
     }
 
     /// Proposes a command without waiting for its answer.
-    pub(super) fn propose_for_nobody(&self, operation: Operation) -> Result<(), Error> {
+    pub fn propose_for_nobody(&self, operation: Operation) -> Result<(), Error> {
         let origin = Origin::Call { member: self.shared.member, ticket: self.next_ticket(), request: None };
         self.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }

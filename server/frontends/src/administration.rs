@@ -6,8 +6,8 @@ use quorate_core::request::Consistency;
 use quorate_core::roles::Role;
 
 use crate::xds::clients::Clients;
+use quorate_admin::audit::Audit;
 use quorate_coordination::Coordinator;
-use quorate_coordination::audit::Audit;
 use quorate_transport::security::AdminAccess;
 
 /// How a member lets others look after it.
@@ -75,7 +75,7 @@ impl Administration {
             // A right that was taken away counts no more. Without a quorum nothing could be changed anyway.
             coordinator.wait_fresh(Consistency::Linearizable).await?;
         }
-        if coordinator.local().with_state(|state| state.has_role(identities, role)) {
+        if coordinator.with_state(|state| state.has_role(identities, role)) {
             return Ok(());
         }
         let detail =

@@ -17,9 +17,9 @@ use axum::routing::get;
 use axum::{Router, middleware};
 use tokio::sync::watch;
 
+use crate::Backend;
 use crate::hosts::{self, Hosts};
 use crate::targets;
-use quorate_coordination::Coordinator;
 use quorate_runtime::metrics::Metrics;
 use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
@@ -30,7 +30,7 @@ pub struct Door {
     /// The member's meters.
     pub metrics: Metrics,
     /// Empty until the member is part of its cluster.
-    pub coordinator: Arc<OnceLock<Coordinator>>,
+    pub backend: Arc<OnceLock<Backend>>,
     /// Says for whom the member waits until then.
     pub switch: PeerSwitch,
     /// True once the member stops; so it does when the sender has gone.
@@ -58,8 +58,8 @@ async fn zookeeper_ruok() -> impl IntoResponse {
 }
 
 async fn metrics(State(door): State<Door>) -> impl IntoResponse {
-    if let Some(coordinator) = door.coordinator.get() {
-        coordinator.refresh_gauges();
+    if let Some(backend) = door.backend.get() {
+        backend.monitor.refresh_gauges();
     }
     let text = door.metrics.show();
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
@@ -81,8 +81,8 @@ impl Door {
         if *self.stopping.borrow() || self.stopping.has_changed().is_err() {
             return Err("this member is stopping".to_owned());
         }
-        match self.coordinator.get() {
-            Some(coordinator) => coordinator.check_ready().map_err(|error| error.to_string()),
+        match self.backend.get() {
+            Some(backend) => backend.coordinator.check_ready().map_err(|error| error.to_string()),
             None => Err(format!("this member is not part of its cluster yet: {}", self.switch.waits_for())),
         }
     }

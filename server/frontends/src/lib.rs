@@ -1,8 +1,10 @@
-//! Frontends: one wire protocol each, translated to the core's types.
+//! Frontends: each translates one wire protocol into calls on the [`Backend`].
 //!
-//! A frontend uses the coordinator and nothing behind it, and frontends do not use each other. A new one
-//! needs a folder here and one line in server.rs. [`connection_limit`] bounds how many clients connect to all of them,
-//! [`administration`] says who may look after the cluster, and [`requests`] counts what clients ask.
+//! - [`grpc`] serves the native API, and hosts [`xds`], [`linkerd`] and [`scaler`] (KEDA) on the same port;
+//! - [`zookeeper`], [`dns`], [`http`] (metrics and probes) and [`console`] have their own ports;
+//! - [`peer_port`] accepts other members; [`administration`] authorises operators; [`requests`] counts requests.
+//!
+//! Frontends do not depend on consensus, storage or the local state.
 
 pub mod administration;
 pub mod console;
@@ -17,3 +19,36 @@ pub mod scaler;
 pub mod targets;
 pub mod xds;
 pub mod zookeeper;
+
+use quorate_admin::{Backups, ClusterAdmin, Monitor};
+use quorate_coordination::Coordinator;
+use quorate_discovery::{Discovery, Links};
+
+/// The components of a running member that frontends call. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Backend {
+    /// Sessions, reads, writes and watches.
+    pub coordinator: Coordinator,
+    /// The service registry.
+    pub discovery: Discovery,
+    /// Links to other clusters.
+    pub links: Links,
+    /// The log and snapshots for backups.
+    pub backups: Backups,
+    /// Membership changes and other administrative operations.
+    pub admin: ClusterAdmin,
+    /// Status and health.
+    pub monitor: Monitor,
+}
+
+impl Backend {
+    /// Builds the components on top of a coordinator, without starting their tasks.
+    pub fn new(coordinator: Coordinator) -> Backend {
+        let discovery = Discovery::new(coordinator.clone());
+        let links = Links::new(discovery.clone());
+        let backups = Backups::new(coordinator.clone());
+        let admin = ClusterAdmin::new(coordinator.clone());
+        let monitor = Monitor::new(admin.clone(), links.clone(), backups.clone());
+        Backend { coordinator, discovery, links, backups, admin, monitor }
+    }
+}

@@ -7,8 +7,8 @@ use prometheus::{IntCounter, IntCounterVec};
 use quorate_core::error::Error;
 use quorate_proto::convert::errors::{code, name_of};
 
+use quorate_coordination::outbox::Outgoing;
 use quorate_runtime::metrics::Metrics;
-use quorate_state::sessions::outbox::Outgoing;
 
 /// Counts what the clients of one door's sessions are answered.
 #[derive(Clone, Debug)]

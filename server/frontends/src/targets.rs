@@ -39,22 +39,23 @@ pub async fn targets(
     Query(wanted): Query<Wanted>,
 ) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
     let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
-    let coordinator = door
-        .coordinator
+    let discovery = door
+        .backend
         .get()
+        .map(|backend| &backend.discovery)
         .ok_or_else(|| unavailable("this member is not part of its cluster yet".into()))?;
-    coordinator
+    discovery
         .wait_directory(Consistency::Linearizable)
         .await
         .map_err(|error| unavailable(error.to_string()))?;
     let is = |asked: &Option<String>, own: &str| asked.as_ref().is_none_or(|asked| asked == own);
     let mut found = Vec::new();
-    for service in coordinator.services() {
+    for service in discovery.services() {
         let name = service.name();
         if !is(&wanted.namespace, name.namespace()) || !is(&wanted.service, name.service()) {
             continue;
         }
-        for entry in coordinator.visible(name, service.entries(), &[]) {
+        for entry in discovery.visible(name, service.entries(), &[]) {
             let instance = &entry.instance;
             if instance.port(&wanted.port).is_none() {
                 continue;

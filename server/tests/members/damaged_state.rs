@@ -12,7 +12,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_server::config::Settings;
-use quorate_server::server::{Ground, Rooms, found, open_rooms};
+use quorate_server::member::{Member, Platform, bootstrap};
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
@@ -35,7 +35,7 @@ fn create(path: &str) -> Operation {
 }
 
 /// Three members without doors for clients.
-async fn cluster(folder: &tempfile::TempDir) -> (Vec<Rooms>, Vec<TaskGuard>) {
+async fn cluster(folder: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
     let mut listeners = Vec::new();
     for _ in 0..3 {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("a port"));
@@ -56,7 +56,7 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Rooms>, Vec<TaskGuard>) {
         };
         let config = settings.into_config().expect("complete");
         std::fs::create_dir_all(&config.replica.data_dir).expect("a folder");
-        let ground = Ground {
+        let platform = Platform {
             environment: Environment::system(),
             transport: Arc::new(FrameTransport::default()),
             switch: PeerSwitch::default(),
@@ -66,10 +66,10 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Rooms>, Vec<TaskGuard>) {
         let refusals = Refusals::new(&Metrics::new());
         let gate = Gate::new(Port::Members, TlsMode::Off, None, refusals);
         let peers = Arrivals::of_anybody(listener, gate);
-        doors.push(TaskGuard::spawn("peers", peer_port::serve(peers, ground.switch.clone())));
+        doors.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
         starting.push(async move {
-            let founded = found(&config, &ground).await.expect("a founder");
-            open_rooms(&config, &ground, founded, Metrics::new()).await.expect("it opens")
+            let founded = bootstrap(&config, &platform).await.expect("a founder");
+            Member::start(&config, &platform, founded, Metrics::new()).await.expect("it opens")
         });
     }
     let members = timeout(PATIENCE, futures_util::future::join_all(starting)).await.expect("founded");
@@ -82,7 +82,7 @@ async fn a_member_with_another_state_than_the_majority_stops_and_says_why() {
     let (members, _doors) = cluster(&folder).await;
     members[0].replica.read_barrier().await.expect("a quorum");
     let leading = members[0].replica.leadership().borrow().leader.expect("a quorum has a leader");
-    let leads = |rooms: &&Rooms| std::ptr::eq(*rooms, &members[leading.0 as usize - 1]);
+    let leads = |rooms: &&Member| std::ptr::eq(*rooms, &members[leading.0 as usize - 1]);
     let leader = &members[leading.0 as usize - 1];
     let damaged = members.iter().find(|rooms| !leads(rooms)).expect("two follow");
 

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::{Arrival, Door, Inside};
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::gather;
+use quorate_discovery::Discovery;
 
 /// Somebody who looks: what they may see is theirs by these identities.
 #[derive(Debug)]
@@ -37,7 +38,12 @@ pub struct Visitor {
 impl Visitor {
     /// Serves the reads.
     pub fn coordinator(&self) -> &Coordinator {
-        &self.inside.coordinator
+        &self.inside.backend.coordinator
+    }
+
+    /// Returns the service registry.
+    pub fn discovery(&self) -> &Discovery {
+        &self.inside.backend.discovery
     }
 
     /// The member, as far as this visitor has the role to look after it.
@@ -45,8 +51,8 @@ impl Visitor {
     /// # Errors
     /// `NoAuth` names the role, and the visitor as a grant has to name it.
     pub async fn with_role(&self, what: &'static str, role: Role) -> Result<&Inside, Error> {
-        let Inside { coordinator, administration, .. } = &self.inside;
-        let admitted = administration.admit(coordinator, what, &self.identities, role).await;
+        let Inside { backend, administration, .. } = &self.inside;
+        let admitted = administration.admit(&backend.coordinator, what, &self.identities, role).await;
         admitted.map_err(|error| match error.kind {
             ErrorKind::NoAuth => {
                 let names = self.names().join(", ");

@@ -1,7 +1,7 @@
 //! The page of the cluster: its members as this one last saw them, and what is wrong.
 //!
 //! Every open page requests it every second or two, so it sends no request to other members. It shows the monitor's
-//! last poll ([`quorate_coordination::health`]).
+//! last poll ([`quorate_admin::health`]).
 
 use axum::Json;
 use quorate_core::health::{Evaluation, Finding, MemberState};
@@ -11,8 +11,8 @@ use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 
 use super::asking::{Answer, Nothing, Visitor};
-use quorate_coordination::Coordinator;
-use quorate_coordination::links::record::Standing;
+use crate::Backend;
+use quorate_discovery::links::record::Standing;
 
 /// The cluster at a moment.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -142,7 +142,7 @@ pub struct UpgradeJson {
 /// Makes a member lead.
 pub async fn transfer(visitor: Visitor, Transfer { to }: Transfer) -> Answer<u64> {
     let inside = visitor.with_role("transfer_leader", Role::Admin).await?;
-    let (leader, _) = inside.coordinator.transfer(Some(to)).await?;
+    let (leader, _) = inside.backend.admin.transfer(Some(to)).await?;
     Ok(Json(leader))
 }
 
@@ -158,7 +158,7 @@ pub async fn upgrade(visitor: Visitor, _: Nothing) -> Answer<UpgradeJson> {
 
 async fn change_rules(visitor: &Visitor, is_dry_run: bool) -> Answer<UpgradeJson> {
     let inside = visitor.with_role("upgrade", Role::Admin).await?;
-    let upgrade = inside.coordinator.upgrade(is_dry_run).await?;
+    let upgrade = inside.backend.admin.upgrade(is_dry_run).await?;
     let problems = upgrade.members.into_iter().filter_map(|(_, problem)| problem).collect();
     Ok(Json(UpgradeJson { now: upgrade.now.0, newest: upgrade.newest.0, problems }))
 }
@@ -166,8 +166,7 @@ async fn change_rules(visitor: &Visitor, is_dry_run: bool) -> Answer<UpgradeJson
 /// The cluster, for those who may see it.
 pub async fn cluster(visitor: Visitor, _: Nothing) -> Answer<ClusterJson> {
     let inside = visitor.with_role("status", Role::Reader).await?;
-    let coordinator = &inside.coordinator;
-    let (health, evaluation) = coordinator.last_health();
+    let (health, evaluation) = inside.backend.monitor.last_health();
     let status = health.status.clone().unwrap_or_default();
     let (counts, resources) = (status.counts.unwrap_or_default(), status.resources.unwrap_or_default());
     let terms = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.term));
@@ -191,16 +190,16 @@ pub async fn cluster(visitor: Visitor, _: Nothing) -> Answer<ClusterJson> {
         members: members(status.members, &health, &evaluation),
         id: status.cluster_id,
         backups: status.backups.into_iter().map(backup).collect(),
-        links: links(coordinator),
+        links: links(&inside.backend),
         findings: evaluation.findings,
     }))
 }
 
-fn links(coordinator: &Coordinator) -> Vec<LinkJson> {
+fn links(backend: &Backend) -> Vec<LinkJson> {
     let (links, lags) =
-        (coordinator.known_links().unwrap_or_default().into_iter(), coordinator.last_link_lags());
+        (backend.links.known_links().unwrap_or_default().into_iter(), backend.monitor.last_link_lags());
     let links = links.map(|(link, standing)| {
-        let counts = coordinator.import_counts(&link.name);
+        let counts = backend.links.import_counts(&link.name);
         let counts = [counts.services, counts.instances, counts.stale_services];
         let lag_ms = lags.get(&link.name).copied();
         LinkJson { name: link.name, standing: standing.unwrap_or_default(), counts, lag_ms }

@@ -82,7 +82,7 @@ pub async fn history(visitor: Visitor, wanted: Wanted) -> Answer<HistoryJson> {
     let mut place = wanted.before.as_deref().map_or(Ok(Position::after(Zxid(u64::MAX))), parse)?;
     let (began, mut found, mut looks) = (Instant::now(), Vec::new(), 0);
     let before = loop {
-        let part = visitor.coordinator().local().with_state(|state| {
+        let part = visitor.coordinator().with_state(|state| {
             let may_read = |change: &Change| {
                 state.roles_show(&change.path, &visitor.identities)
                     && acl::permits(&change.acl, Permissions::READ, &visitor.identities)

@@ -46,9 +46,9 @@ use self::asking::{Call, Nothing};
 use self::guard::Guard;
 use self::logins::Logins;
 use self::samples::Samples;
+use crate::Backend;
 use crate::administration::Administration;
 use crate::hosts::Hosts;
-use quorate_coordination::Coordinator;
 use quorate_coordination::auth::Authenticator;
 use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
@@ -76,7 +76,7 @@ pub struct Door {
 #[derive(Clone, Debug)]
 pub struct Inside {
     /// Serves the reads.
-    pub coordinator: Coordinator,
+    pub backend: Backend,
     /// Says who a caller is.
     pub authenticator: Authenticator,
     /// Says who may see the members and the sessions.

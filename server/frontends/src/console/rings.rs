@@ -111,11 +111,11 @@ pub async fn moves(visitor: Visitor, wanted: WantedMoves) -> Answer<MovesJson> {
 
 async fn whole(visitor: &Visitor, namespace: &str, service: &str) -> Result<Arc<Service>, Error> {
     let name = ServiceName::new(namespace, service)?;
-    let coordinator = visitor.coordinator();
-    coordinator.wait_directory(Consistency::Session).await?;
-    let service = coordinator.service(&name);
+    let discovery = visitor.discovery();
+    discovery.wait_directory(Consistency::Session).await?;
+    let service = discovery.service(&name);
     let entries = service.entries();
-    if coordinator.visible(&name, entries, &visitor.identities).len() < entries.len() {
+    if discovery.visible(&name, entries, &visitor.identities).len() < entries.len() {
         let detail = format!("the ring shows all instances of {name}, and you may not see them all");
         return Err(Error::new(ErrorKind::NoAuth, detail));
     }

@@ -49,14 +49,15 @@ struct Totals {
 }
 
 impl Totals {
-    fn now(Inside { coordinator, .. }: &Inside) -> Totals {
+    fn now(inside: &Inside) -> Totals {
+        let coordinator = &inside.backend.coordinator;
         let metrics = coordinator.metrics();
         let all = metrics.requests.collect();
         let counters = all.iter().flat_map(|family| family.get_metric());
         let times = |histogram: &Histogram| (histogram.get_sample_sum(), histogram.get_sample_count());
         Totals {
             at: Instant::now(),
-            zxid: coordinator.local().progress_now().zxid.0,
+            zxid: coordinator.last_zxid().0,
             requests: counters.map(|counter| counter.get_counter().get_value()).sum(),
             write: times(&metrics.proposal),
             disk: times(&metrics.fsync),
@@ -88,7 +89,7 @@ impl Samples {
                 let now = Totals::now(inside);
                 if let Some(before) = before.replace(now) {
                     let mut kept = self.lock();
-                    kept.push_back(now.since(&before, inside.coordinator.replica().time().0));
+                    kept.push_back(now.since(&before, inside.backend.coordinator.cluster_time().0));
                     let surplus = kept.len().saturating_sub(KEPT);
                     kept.drain(..surplus);
                 }

@@ -129,7 +129,7 @@ pub async fn set_mode(visitor: Visitor, wanted: WantedInstance) -> Answer<DoneJs
         other => return Err(bad(format!("mode: {other:?}, must be serving, draining or maintenance")).into()),
     };
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
-    let changed = visitor.coordinator().set_mode(&name, &wanted.instance, mode, &visitor.identities).await?;
+    let changed = visitor.discovery().set_mode(&name, &wanted.instance, mode, &visitor.identities).await?;
     Ok(Json(DoneJson { zxid: changed.0 }))
 }
 
@@ -138,7 +138,7 @@ pub async fn set_weight(visitor: Visitor, wanted: WantedInstance) -> Answer<Done
     let weight = wanted.weight.ok_or_else(|| bad("weight is missing".into()))?;
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
     let changed =
-        visitor.coordinator().set_weight(&name, &wanted.instance, weight, &visitor.identities).await?;
+        visitor.discovery().set_weight(&name, &wanted.instance, weight, &visitor.identities).await?;
     Ok(Json(DoneJson { zxid: changed.0 }))
 }
 
@@ -157,9 +157,9 @@ pub async fn set_policy(visitor: Visitor, wanted: WantedPolicy, changed: Bytes) 
     let balancing = Balancing::ALL.into_iter().find(|known| known.name() == changed.balancing);
     let balancing =
         balancing.ok_or_else(|| bad(format!("balancing: {:?} is not known", changed.balancing)))?;
-    let coordinator = visitor.coordinator();
-    coordinator.wait_directory(Consistency::Linearizable).await?;
-    let standing = coordinator.service(&name);
+    let discovery = visitor.discovery();
+    discovery.wait_directory(Consistency::Linearizable).await?;
+    let standing = discovery.service(&name);
     if standing.policy_entry().map(|entry| entry.version) != changed.version {
         let why = format!("the policy of {name} has another version");
         return Err(Error::new(ErrorKind::BadVersion, why).into());
@@ -171,7 +171,7 @@ pub async fn set_policy(visitor: Visitor, wanted: WantedPolicy, changed: Bytes) 
         is_zone_aware: changed.is_zone_aware,
         ..standing.policy()
     };
-    let changed = coordinator.set_policy(&name, Some(&policy), changed.version, &visitor.identities).await?;
+    let changed = discovery.set_policy(&name, Some(&policy), changed.version, &visitor.identities).await?;
     Ok(Json(DoneJson { zxid: changed.0 }))
 }
 
@@ -181,16 +181,16 @@ fn bad(detail: String) -> Error {
 
 /// A page of the services of which the caller may see an instance.
 pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<ServicesJson> {
-    let coordinator = visitor.coordinator();
-    coordinator.wait_directory(Consistency::Session).await?;
+    let discovery = visitor.discovery();
+    discovery.wait_directory(Consistency::Session).await?;
     let mut found = Vec::new();
-    let mut services = coordinator.services_open_to(&visitor.identities);
+    let mut services = discovery.services_open_to(&visitor.identities);
     services.sort_by(|one, other| one.name().cmp(other.name()));
     let after = wanted.after.split_once('/').unwrap_or_default();
     let is_behind = |name: &ServiceName| (name.namespace(), name.service()) > after;
     for service in services.iter().filter(|service| is_behind(service.name())) {
         let entries = service.entries();
-        let visible = coordinator.visible(service.name(), entries, &visitor.identities);
+        let visible = discovery.visible(service.name(), entries, &visitor.identities);
         if visible.is_empty() && !entries.is_empty() {
             continue;
         }
@@ -214,16 +214,16 @@ pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<Servic
 /// A page of the instances of a service that the caller may see.
 pub async fn service(visitor: Visitor, wanted: WantedService) -> Answer<InstancesJson> {
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
-    let coordinator = visitor.coordinator();
-    coordinator.wait_directory(Consistency::Session).await?;
-    let service = coordinator.service(&name);
-    let visible = coordinator.visible(&name, service.entries(), &visitor.identities);
+    let discovery = visitor.discovery();
+    discovery.wait_directory(Consistency::Session).await?;
+    let service = discovery.service(&name);
+    let visible = discovery.visible(&name, service.entries(), &visitor.identities);
     let mut visible: Vec<&Arc<Entry>> =
         visible.into_iter().filter(|entry| Some(&entry.instance.id) > wanted.after.as_ref()).collect();
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
     visible.truncate(INSTANCES_PAGE);
-    let policy = service.policy_entry().filter(|_| coordinator.may_read_policy(&name, &visitor.identities));
+    let policy = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &visitor.identities));
     Ok(Json(InstancesJson {
         policy: policy.map(|entry| entry.as_ref().into()),
         balancings: Balancing::ALL.map(Balancing::name).into(),

@@ -11,7 +11,7 @@ use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
 use super::asking::{Answer, DoneJson, Visitor, unexpected};
-use quorate_consensus::session_details::SessionFacts;
+use quorate_admin::operators::SessionFacts;
 
 /// Sessions in one answer.
 const PAGE: usize = 500;
@@ -74,7 +74,7 @@ pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJso
     let superuser = [Identity::superuser()];
     let caller = Caller { identities: &superuser, session: Some(session) };
     let request = ReadRequest::Ephemerals { prefix: "/".into() };
-    match inside.coordinator.local().with_state(|state| state.read(&request, &caller))? {
+    match inside.backend.coordinator.with_state(|state| state.read(&request, &caller))? {
         ReadResult::Ephemerals(mut nodes) => {
             let more = nodes.len() > NODES;
             nodes.truncate(NODES);
@@ -87,7 +87,7 @@ pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJso
 /// Ends a session, and with it its nodes.
 pub async fn end(visitor: Visitor, wanted: WantedSession) -> Answer<DoneJson> {
     let inside = visitor.with_role("close_session", Role::Admin).await?;
-    let ended = inside.coordinator.end_session(parse("id", &wanted.id)?).await?;
+    let ended = inside.backend.admin.end_session(parse("id", &wanted.id)?).await?;
     Ok(Json(DoneJson { zxid: ended.0 }))
 }
 
@@ -97,15 +97,15 @@ pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> 
     let after = wanted.after.as_deref().map(|after| parse("after", after)).transpose()?;
     // Whoever was let in may see them all.
     let superuser = [Identity::superuser()];
-    let sessions = match inside.coordinator.look(&superuser, &ReadRequest::Sessions).await? {
+    let sessions = match inside.backend.coordinator.look(&superuser, &ReadRequest::Sessions).await? {
         ReadResult::Sessions(sessions) => sessions,
         other => return Err(unexpected(&other).into()),
     };
     let count = sessions.len();
     let mut rest = sessions.into_iter().filter(|session| Some(session.session) > after);
     let page: Vec<SessionInfo> = rest.by_ref().take(PAGE).collect();
-    let locks = inside.coordinator.local().with_state(|state| locks_of(state, &page));
-    let mut facts = inside.coordinator.session_facts(page.iter().map(|info| info.session).collect()).await;
+    let locks = inside.backend.coordinator.with_state(|state| locks_of(state, &page));
+    let mut facts = inside.backend.admin.session_facts(page.iter().map(|info| info.session).collect()).await;
     let sessions = page.into_iter().zip(locks).map(|(session, locks)| {
         let SessionFacts { identities, silent_ms } = facts.remove(&session.session).unwrap_or_default();
         SessionJson {

@@ -136,8 +136,8 @@ const WATCHERS_MAX: usize = 100;
 
 /// Who watches a node at this member.
 pub async fn watchers(visitor: Visitor, wanted: Wanted) -> Answer<WatchersJson> {
-    let coordinator = visitor.with_role("list_watches", Role::Operator).await?.coordinator.clone();
-    let watchers = coordinator.local().watchers_of(&wanted.path);
+    let coordinator = visitor.with_role("list_watches", Role::Operator).await?.backend.coordinator.clone();
+    let watchers = coordinator.watchers_of(&wanted.path);
     let sessions = watchers.iter().flatten().take(WATCHERS_MAX).map(ToString::to_string).collect();
     Ok(Json(WatchersJson { count: watchers.len(), sessions }))
 }

@@ -20,8 +20,8 @@ use simple_dns::{
 };
 
 use super::names::{Subject, read};
-use quorate_consensus::serving::Serving;
-use quorate_coordination::Coordinator;
+use quorate_coordination::serving::Serving;
+use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
 
 /// An answer over TCP may be so long.
@@ -57,7 +57,7 @@ pub struct DnsSettings {
 /// Answers questions.
 #[derive(Debug)]
 pub struct Answers {
-    coordinator: Coordinator,
+    discovery: Discovery,
     settings: DnsSettings,
     environment: Environment,
 }
@@ -86,8 +86,8 @@ fn address_data(address: IpAddr) -> RData<'static> {
 
 impl Answers {
     /// On one member.
-    pub fn new(coordinator: Coordinator, settings: DnsSettings, environment: Environment) -> Answers {
-        Answers { coordinator, settings, environment }
+    pub fn new(discovery: Discovery, settings: DnsSettings, environment: Environment) -> Answers {
+        Answers { discovery, settings, environment }
     }
 
     /// The answer to a message; `None` for what is no question. Without a length, the message says how long it may be.
@@ -136,8 +136,8 @@ impl Answers {
             *reply.rcode_mut() = RCODE::Refused;
             return reply.build_bytes_vec().ok();
         };
-        if self.coordinator.serving() != Serving::Current {
-            let age = self.coordinator.data_age();
+        if self.discovery.coordinator().serving() != Serving::Current {
+            let age = self.discovery.coordinator().data_age();
             // A member that has not been current since it started may lack services that have long existed.
             if age.is_none_or(|age| self.settings.max_stale.is_some_and(|max| age > max)) {
                 add_extended_error(&mut reply, NOT_READY, age);
@@ -222,8 +222,8 @@ impl Answers {
                 }
             }
             Subject::Instance(service, id) => {
-                let known = self.coordinator.service(service);
-                let visible = self.coordinator.visible(service, known.entry(id), &identities);
+                let known = self.discovery.service(service);
+                let visible = self.discovery.visible(service, known.entry(id), &identities);
                 match visible.first() {
                     Some(entry) => match entry.instance.address.parse::<IpAddr>() {
                         Ok(address) if wants(type_of(address)) => {
@@ -240,9 +240,9 @@ impl Answers {
             }
             Subject::Address(address) => {
                 let text = address.to_string();
-                for service in self.coordinator.services() {
+                for service in self.discovery.services() {
                     let there = service.entries().iter().filter(|entry| entry.instance.address == text);
-                    for entry in self.coordinator.visible(service.name(), there, &identities) {
+                    for entry in self.discovery.visible(service.name(), there, &identities) {
                         reply
                             .answers
                             .push(record(RData::PTR(PTR(self.name_of(service.name(), &entry.instance.id)))));
@@ -259,8 +259,8 @@ impl Answers {
 
     /// Those who serve this caller now, in random order.
     fn nearest(&self, name: &ServiceName, identities: &[Identity]) -> Vec<Arc<Entry>> {
-        let service: Arc<Service> = self.coordinator.service(name);
-        let visible = self.coordinator.visible(name, service.entries(), identities);
+        let service: Arc<Service> = self.discovery.service(name);
+        let visible = self.discovery.visible(name, service.entries(), identities);
         let zone = self.settings.zones.iter().find(|(network, _)| roles::is(network, identities));
         let locale =
             Locale { zone: zone.map_or_else(String::new, |(_, zone)| zone.clone()), cluster: String::new() };
@@ -292,7 +292,7 @@ impl Answers {
         let data = SOA {
             mname: self.server(),
             rname: name(&format!("hostmaster.{}", self.domain())),
-            serial: self.coordinator.local().progress_now().zxid.0 as u32,
+            serial: self.discovery.coordinator().last_zxid().0 as u32,
             refresh: 60,
             retry: 10,
             expire: 3600,

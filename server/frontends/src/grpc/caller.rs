@@ -10,6 +10,7 @@ use tonic::{Code, Request, Status};
 
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{self, Authenticator};
+use quorate_discovery::Discovery;
 use quorate_transport::security::socket::Caller;
 
 const BASIC: &[u8] = b"Basic ";
@@ -19,13 +20,15 @@ const BASIC: &[u8] = b"Basic ";
 pub struct Callers {
     /// Serves the requests.
     pub coordinator: Coordinator,
+    /// The service registry.
+    pub discovery: Discovery,
     authenticator: Authenticator,
 }
 
 impl Callers {
     /// Creates it for one member.
-    pub fn new(coordinator: Coordinator, authenticator: Authenticator) -> Callers {
-        Callers { coordinator, authenticator }
+    pub fn new(discovery: Discovery, authenticator: Authenticator) -> Callers {
+        Callers { coordinator: discovery.coordinator().clone(), discovery, authenticator }
     }
 
     /// The identities that a credential proves.

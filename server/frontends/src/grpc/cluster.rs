@@ -14,23 +14,25 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{Callers, refused};
+use crate::Backend;
 use crate::administration::Administration;
-use quorate_consensus::membership::MembershipChange;
-use quorate_coordination::backup::{LogPart, Reach};
-use quorate_coordination::digests::{self, MemberDigest};
-use quorate_storage::types::MemberAddress;
+use quorate_admin::backup::{LogPart, Reach};
+use quorate_admin::digests::{self, MemberDigest};
+use quorate_admin::membership::MemberAddress;
+use quorate_admin::membership::MembershipChange;
 
 /// The `Cluster` service.
 #[derive(Debug)]
 pub struct ClusterDoor {
     callers: Callers,
+    backend: Backend,
     administration: Administration,
 }
 
 impl ClusterDoor {
     /// On one member.
-    pub fn new(callers: Callers, administration: Administration) -> ClusterDoor {
-        ClusterDoor { callers, administration }
+    pub fn new(callers: Callers, backend: Backend, administration: Administration) -> ClusterDoor {
+        ClusterDoor { callers, backend, administration }
     }
 
     /// Lets a caller in who has the role, and gives its message.
@@ -54,7 +56,7 @@ impl ClusterDoor {
             .change_members(coordinator, what, identities, members, change)
             .await
             .map_err(refused)?;
-        Ok(Response::new(v1::MembershipResponse { members: coordinator.member_list() }))
+        Ok(Response::new(v1::MembershipResponse { members: self.backend.monitor.member_list() }))
     }
 }
 
@@ -65,9 +67,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
         self.admit("status", request, Role::Reader).await?;
-        let coordinator = &self.callers.coordinator;
-        coordinator.refresh_file_gauges();
-        Ok(Response::new(coordinator.status()))
+        self.backend.monitor.refresh_file_gauges();
+        Ok(Response::new(self.backend.monitor.status()))
     }
 
     async fn health(
@@ -75,13 +76,13 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
         let probe = self.admit("health", request, Role::Reader).await?.probe;
-        Ok(Response::new(self.callers.coordinator.check_health(probe).await))
+        Ok(Response::new(self.backend.monitor.check_health(probe).await))
     }
 
     async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
         // Only members that agree know the time: one that starts may have that of its last stop.
         self.callers.coordinator.wait_ready().await.map_err(refused)?;
-        let time_ms = self.callers.coordinator.replica().time().0;
+        let time_ms = self.callers.coordinator.cluster_time().0;
         Ok(Response::new(v1::TimeResponse { time_ms }))
     }
 
@@ -93,11 +94,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         let member = message.id;
         let change = async {
             let address = address(member, message.peer_address, message.client_address)?;
-            self.callers
-                .coordinator
-                .replica()
-                .change_membership(MembershipChange::AddLearner { member, address })
-                .await
+            self.backend.admin.change_membership(MembershipChange::AddLearner { member, address }).await
         };
         self.change("add_learner", &identities, vec![member], change).await
     }
@@ -107,8 +104,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::PromoteRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
         let (message, identities) = self.callers.open(request, |_| &[])?;
-        let replica = self.callers.coordinator.replica();
-        let change = replica.change_membership(MembershipChange::Promote { member: message.id });
+        let admin = &self.backend.admin;
+        let change = admin.change_membership(MembershipChange::Promote { member: message.id });
         self.change("promote", &identities, vec![message.id], change).await
     }
 
@@ -117,8 +114,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
         let (message, identities) = self.callers.open(request, |_| &[])?;
-        let replica = self.callers.coordinator.replica();
-        let change = replica.change_membership(MembershipChange::Remove { member: message.id });
+        let admin = &self.backend.admin;
+        let change = admin.change_membership(MembershipChange::Remove { member: message.id });
         self.change("remove_member", &identities, vec![message.id], change).await
     }
 
@@ -128,12 +125,12 @@ impl v1::cluster_server::Cluster for ClusterDoor {
     ) -> Result<Response<v1::MembershipResponse>, Status> {
         let (message, identities) = self.callers.open(request, |_| &[])?;
         let (lost, member) = (message.old_id, message.new_id);
-        let replica = self.callers.coordinator.replica();
+        let admin = &self.backend.admin;
         let change = async {
             let address = address(member, message.peer_address, message.client_address)?;
             match message.even_if_healthy {
-                true => replica.replace_healthy(lost, member, address).await,
-                false => replica.change_membership(MembershipChange::Replace { lost, member, address }).await,
+                true => admin.replace_healthy(lost, member, address).await,
+                false => admin.change_membership(MembershipChange::Replace { lost, member, address }).await,
             }
         };
         self.change("replace_member", &identities, vec![lost, member], change).await
@@ -144,7 +141,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradeResponse>, Status> {
         let is_dry_run = self.admit("upgrade", request, Role::Admin).await?.dry_run;
-        let upgrade = self.callers.coordinator.upgrade(is_dry_run).await.map_err(refused)?;
+        let upgrade = self.backend.admin.upgrade(is_dry_run).await.map_err(refused)?;
         let members = upgrade.members.into_iter().map(|(member, problem)| v1::MemberRules {
             member_id: member.member.0,
             release: member.release,
@@ -164,7 +161,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
         let message = self.admit("transfer_leader", request, Role::Admin).await?;
-        let (leader_id, term) = self.callers.coordinator.transfer(message.to).await.map_err(refused)?;
+        let (leader_id, term) = self.backend.admin.transfer(message.to).await.map_err(refused)?;
         Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
     }
 
@@ -175,7 +172,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         self.admit("snapshot", request, Role::Operator).await?;
-        let snapshot = self.callers.coordinator.replica().snapshot().await.map_err(refused)?;
+        let snapshot = self.backend.backups.snapshot().await.map_err(refused)?;
         let (applied_index, zxid) = (snapshot.applied_index, snapshot.zxid);
         let part = move |data: Bytes, digest: Bytes| v1::SnapshotChunk {
             applied_index,
@@ -197,11 +194,11 @@ impl v1::cluster_server::Cluster for ClusterDoor {
 
     async fn log(&self, request: Request<v1::LogRequest>) -> Result<Response<Self::LogStream>, Status> {
         let first = self.admit("log", request, Role::Operator).await?.from_index;
-        let coordinator = self.callers.coordinator.clone();
+        let backups = self.backend.backups.clone();
         let parts = futures_util::stream::unfold(Some(first), move |next| {
-            let coordinator = coordinator.clone();
+            let backups = backups.clone();
             async move {
-                match coordinator.log_part(next?).await {
+                match backups.log_part(next?).await {
                     Ok(part) => Some((Ok(log_part(&part)), Some(part.through + 1))),
                     Err(error) => Some((Err(refused(error)), None)),
                 }
@@ -217,7 +214,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         let message = self.admit("report_backup", request, Role::Operator).await?;
         let v1::Backup { name, time_ms, zxid, place } = message.backup.unwrap_or_default();
         let reach = Reach { time_ms, zxid, place };
-        self.callers.coordinator.report_backup(&name, &reach).await.map_err(refused)?;
+        self.backend.backups.report_backup(&name, &reach).await.map_err(refused)?;
         Ok(Response::new(v1::ReportBackupResponse {}))
     }
 
@@ -229,8 +226,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         // The mark that all compare at goes through the log.
         self.callers.coordinator.wait_ready().await.map_err(refused)?;
         let patience = if recompute { digests::THOROUGH } else { digests::QUICK };
-        let compared =
-            self.callers.coordinator.compare_digests(recompute, patience).await.map_err(refused)?;
+        let compared = self.backend.admin.compare_digests(recompute, patience).await.map_err(refused)?;
         let agree = compared.agree();
         let digests = compared.members.into_iter().map(|(member, digest)| match digest {
             Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
@@ -272,7 +268,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::CloseSessionRequest>,
     ) -> Result<Response<v1::CloseSessionResponse>, Status> {
         let session = SessionId(self.admit("close_session", request, Role::Admin).await?.session_id);
-        let ended = self.callers.coordinator.end_session(session).await.map_err(refused)?;
+        let ended = self.backend.admin.end_session(session).await.map_err(refused)?;
         Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
     }
 
@@ -289,7 +285,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::ListQuotasRequest>,
     ) -> Result<Response<v1::ListQuotasResponse>, Status> {
         self.admit("list_quotas", request, Role::Reader).await?;
-        let quotas = self.callers.coordinator.local().quotas().into_iter().map(|quota| v1::QuotaUse {
+        let quotas = self.callers.coordinator.quotas().into_iter().map(|quota| v1::QuotaUse {
             path: quota.path,
             kind: quota.kind.into(),
             used: quota.used,

@@ -10,12 +10,12 @@ use quorate_proto::v1;
 use tokio::sync::watch;
 
 use super::registry::policy;
-use quorate_coordination::Coordinator;
+use quorate_discovery::Discovery;
 
 /// One follower of a service. It is told that an instance has gone only if it knew the instance. It never
 /// learns of instances outside its filter, or of those that it may not read.
 pub(super) struct Follower {
-    coordinator: Coordinator,
+    discovery: Discovery,
     name: ServiceName,
     filter: Filter,
     identities: Vec<Identity>,
@@ -30,15 +30,15 @@ pub(super) struct Follower {
 impl Follower {
     /// One that has the service as it was `since` then, if that can still be told.
     pub(super) fn new(
-        coordinator: Coordinator,
+        discovery: Discovery,
         name: ServiceName,
         filter: Filter,
         identities: Vec<Identity>,
         since: Option<Zxid>,
     ) -> Follower {
-        let following = coordinator.follow_service(&name);
+        let following = discovery.follow_service(&name);
         let mut follower = Follower {
-            coordinator,
+            discovery,
             name,
             filter,
             identities,
@@ -55,8 +55,8 @@ impl Follower {
     /// hidden since. The ACL of an instance that has gone is no longer known, so that follower gets a new
     /// snapshot.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
-        let known = self.coordinator.service_at(&self.name, version).ok()?;
-        let visible = self.coordinator.visible(&self.name, known.entries(), &self.identities);
+        let known = self.discovery.service_at(&self.name, version).ok()?;
+        let visible = self.discovery.visible(&self.name, known.entries(), &self.identities);
         (visible.len() == known.entries().len()).then_some(known)
     }
 
@@ -81,9 +81,9 @@ impl Follower {
             Some(last) => last,
             None => Arc::new(Service::empty(self.name.clone(), Zxid(0))),
         };
-        let delta = self.coordinator.delta(&last, now);
+        let delta = self.discovery.delta(&last, now);
         let mut visible =
-            self.coordinator.visible(&self.name, &delta.put, &self.identities).into_iter().peekable();
+            self.discovery.visible(&self.name, &delta.put, &self.identities).into_iter().peekable();
         let (mut put, mut removed) = (Vec::new(), Vec::new());
         for entry in &delta.put {
             let id = &entry.instance.id;
@@ -103,7 +103,7 @@ impl Follower {
             snapshot,
             put,
             removed,
-            policy: delta.policy.as_ref().and_then(|_| policy(&self.coordinator, now, &self.identities)),
+            policy: delta.policy.as_ref().and_then(|_| policy(&self.discovery, now, &self.identities)),
             policy_removed: !snapshot && delta.policy == Some(None),
             version: now.version().0,
         }

@@ -25,9 +25,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use quorate_coordination::Coordinator;
 use quorate_coordination::connection::{Connect, Connection};
-use quorate_coordination::registrar::Abandon;
-use quorate_state::sessions::inbox::Incoming;
-use quorate_state::sessions::outbox::Outgoing;
+use quorate_coordination::inbox::Incoming;
+use quorate_coordination::outbox::Outgoing;
+use quorate_discovery::registrar::Abandon;
 
 /// How long a contender may take to leave after its wait. Then its session ends by its timeout.
 const LEAVING: Duration = Duration::from_secs(2);

@@ -13,10 +13,11 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{Callers, refused};
+use crate::Backend;
 use crate::administration::Administration;
 use quorate_coordination::Coordinator;
-use quorate_coordination::links::exports::{Exported, Importer};
-use quorate_coordination::links::record::{Link, Standing, State};
+use quorate_discovery::links::exports::{Exported, Importer};
+use quorate_discovery::links::record::{Link, Standing, State};
 
 /// A message is sent once it has so many bytes. Clients take 4 MiB, whatever they are set to.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -25,13 +26,14 @@ const MESSAGE_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct LinksDoor {
     callers: Callers,
+    backend: Backend,
     administration: Administration,
 }
 
 impl LinksDoor {
     /// On one member.
-    pub fn new(callers: Callers, administration: Administration) -> LinksDoor {
-        LinksDoor { callers, administration }
+    pub fn new(callers: Callers, backend: Backend, administration: Administration) -> LinksDoor {
+        LinksDoor { callers, backend, administration }
     }
 
     async fn admit<M>(
@@ -48,7 +50,7 @@ impl LinksDoor {
     }
 
     fn status(&self, link: Link, standing: Option<Standing>, lags: &BTreeMap<String, u64>) -> v1::LinkStatus {
-        let imports = self.callers.coordinator.import_counts(&link.name);
+        let imports = self.backend.links.import_counts(&link.name);
         let standing = standing.unwrap_or_default();
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         v1::LinkStatus {
@@ -94,7 +96,7 @@ impl v1::links_server::Links for LinksDoor {
             server_name: link.server_name,
             changed: Zxid(0),
         };
-        self.callers.coordinator.create_link(link, message.replace).await.map_err(refused)?;
+        self.backend.links.create_link(link, message.replace).await.map_err(refused)?;
         Ok(Response::new(v1::CreateLinkResponse {}))
     }
 
@@ -104,7 +106,7 @@ impl v1::links_server::Links for LinksDoor {
     ) -> Result<Response<v1::RemoveLinkResponse>, Status> {
         let message = self.admit("remove_link", request, |message| &message.credentials, Role::Admin).await?;
         check_label("name", &message.name).map_err(refused)?;
-        self.callers.coordinator.remove_link(&message.name).await.map_err(refused)?;
+        self.backend.links.remove_link(&message.name).await.map_err(refused)?;
         Ok(Response::new(v1::RemoveLinkResponse {}))
     }
 
@@ -114,21 +116,21 @@ impl v1::links_server::Links for LinksDoor {
     ) -> Result<Response<v1::ListLinksResponse>, Status> {
         self.admit("list_links", request, |message| &message.credentials, Role::Reader).await?;
         let coordinator = &self.callers.coordinator;
-        let links = coordinator.links().await.map_err(refused)?;
-        let lags = coordinator.replica().ask_link_lags().await;
+        let links = self.backend.links.links().await.map_err(refused)?;
+        let lags = self.backend.links.fetch_lags().await;
         let mut exports: BTreeMap<String, v1::Exports> = BTreeMap::new();
-        for (to, services) in coordinator.exports() {
+        for (to, services) in self.backend.links.exports() {
             let names = services.iter().map(|name| format!("{}/{}", name.namespace(), name.service()));
             exports.entry(to).or_default().services = names.collect();
         }
-        for (to, names) in coordinator.exported_values() {
+        for (to, names) in self.backend.links.exported_values() {
             exports.entry(to).or_default().configuration = names;
         }
         let exports = exports.into_iter().map(|(to, exports)| v1::Exports { to, ..exports });
         Ok(Response::new(v1::ListLinksResponse {
             links: links.into_iter().map(|(link, standing)| self.status(link, standing, &lags)).collect(),
             exports: exports.collect(),
-            time_ms: coordinator.replica().time().0,
+            time_ms: coordinator.cluster_time().0,
         }))
     }
 
@@ -137,15 +139,18 @@ impl v1::links_server::Links for LinksDoor {
         request: Request<v1::ExportRequest>,
     ) -> Result<Response<v1::ExportResponse>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let coordinator = &self.callers.coordinator;
         if !message.configuration.is_empty() {
-            let exporting =
-                coordinator.export_values(&message.configuration, &message.to, message.stop, &identities);
+            let exporting = self.backend.links.export_values(
+                &message.configuration,
+                &message.to,
+                message.stop,
+                &identities,
+            );
             exporting.await.map_err(refused)?;
             return Ok(Response::new(v1::ExportResponse {}));
         }
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        coordinator.export(&name, &message.to, message.stop, &identities).await.map_err(refused)?;
+        self.backend.links.export(&name, &message.to, message.stop, &identities).await.map_err(refused)?;
         Ok(Response::new(v1::ExportResponse {}))
     }
 
@@ -158,7 +163,7 @@ impl v1::links_server::Links for LinksDoor {
         let (message, identities) = self.callers.open(request, |_| &[])?;
         check_label("name", &message.name).map_err(refused)?;
         let coordinator = self.callers.coordinator.clone();
-        let own = format!("{:032x}", coordinator.replica().cluster());
+        let own = format!("{:032x}", coordinator.cluster_id());
         let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
         // Of another cluster, or of this one before it was restored, versions say nothing.
         if message.known_cluster_id == own {
@@ -169,7 +174,8 @@ impl v1::links_server::Links for LinksDoor {
             known_values
                 .extend(message.known_values.into_iter().map(|value| (value.name, Zxid(value.version))));
         }
-        let importer = Importer::new(coordinator.clone(), message.name, identities, known, known_values);
+        let importer =
+            Importer::new(self.backend.links.clone(), message.name, identities, known, known_values);
         let parts = futures_util::stream::unfold(Some((importer, true)), move |state| {
             let coordinator = coordinator.clone();
             async move {
@@ -193,11 +199,11 @@ impl v1::links_server::Links for LinksDoor {
 
 /// What changed, in messages that every client takes. Nothing makes one, too: it shows that this cluster lives.
 fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
-    let former = coordinator.local().with_state(|state| state.cluster().came_from.clone());
+    let former = coordinator.with_state(|state| state.cluster().came_from.clone());
     let empty = || v1::FollowResponse {
-        cluster_id: format!("{:032x}", coordinator.replica().cluster()),
+        cluster_id: format!("{:032x}", coordinator.cluster_id()),
         former_cluster_ids: former.iter().map(|id| format!("{id:032x}")).collect(),
-        time_ms: coordinator.replica().time().0,
+        time_ms: coordinator.cluster_time().0,
         ..v1::FollowResponse::default()
     };
     let service = |name: &ServiceName, version: Zxid| v1::ServiceVersion {

@@ -55,6 +55,7 @@ use self::caller::Callers;
 use self::counting::Counting;
 use self::refusing::only_welcome;
 use self::streams::EndStaleStreams;
+use crate::Backend;
 use crate::administration::Administration;
 use crate::linkerd::LinkerdDoor;
 use crate::scaler::ScalerDoor;
@@ -92,16 +93,17 @@ const HEALTH_OF: [&str; 9] = [
 /// Serves clients until the future is dropped.
 pub async fn serve(
     arrivals: BoxStream<'static, Socket>,
-    coordinator: Coordinator,
+    backend: Backend,
     authenticator: Authenticator,
     administration: Administration,
 ) {
+    let coordinator = backend.coordinator.clone();
     let (health, health_service) = tonic_health::server::health_reporter();
     // Before anybody can ask: it serves once that is known.
     report_health(&health, ServingStatus::NotServing).await;
     let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
     let counting = Counting::new(coordinator.metrics());
-    let callers = Callers::new(coordinator.clone(), authenticator);
+    let callers = Callers::new(backend.discovery.clone(), authenticator);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
@@ -140,11 +142,11 @@ pub async fn serve(
         .add_service(limited!(ExternalScalerServer, ScalerDoor::new(callers.clone())))
         .add_service(limited!(
             v1::links_server::LinksServer,
-            links::LinksDoor::new(callers.clone(), administration.clone())
+            links::LinksDoor::new(callers.clone(), backend.clone(), administration.clone())
         ))
         .add_service(limited!(
             v1::cluster_server::ClusterServer,
-            cluster::ClusterDoor::new(callers, administration)
+            cluster::ClusterDoor::new(callers, backend, administration)
         ))
         .add_service(health_service)
         .add_service(reflection_v1)

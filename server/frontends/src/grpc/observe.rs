@@ -8,14 +8,13 @@ use quorate_core::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
 use quorate_core::request::{ReadRequest, WatchId, WatchKind};
-use quorate_core::watches::WatcherId;
 use quorate_proto::v1;
 use tonic::Status;
 
 use super::caller::refused;
 use super::leases::holder;
 use quorate_coordination::Coordinator;
-use quorate_state::sessions::outbox::{OutboxReader, outbox};
+use quorate_coordination::watcher::Watcher;
 
 /// A stream of answers.
 pub type Observed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
@@ -31,9 +30,8 @@ pub async fn observe<M: Send + 'static>(
     show: fn(Option<v1::Holder>, Zxid) -> M,
 ) -> Result<Observed<M>, Error> {
     coordinator.limits().check_path(&path)?;
-    let (sender, reader) = outbox(Some(&coordinator.metrics().clients_cut_off));
-    let watcher = coordinator.local().add_watcher(sender, identities.clone());
-    let observer = Observer { coordinator, path, identities, watcher, reader, last: None };
+    let watcher = Watcher::new(&coordinator, identities.clone());
+    let observer = Observer { coordinator, path, identities, watcher, last: None };
     let add = ReadRequest::AddWatch {
         id: WatchId(0),
         path: observer.path.clone(),
@@ -42,7 +40,7 @@ pub async fn observe<M: Send + 'static>(
         with_value: false,
     };
     // Register the watch before the first read, so that no change falls between.
-    observer.coordinator.local().watch(watcher, &add)?;
+    observer.watcher.add(&add)?;
     Ok(Box::pin(futures_util::stream::unfold(Some(observer), move |observer| async move {
         let mut observer = observer?;
         match observer.next().await {
@@ -57,8 +55,7 @@ struct Observer {
     coordinator: Coordinator,
     path: String,
     identities: Vec<Identity>,
-    watcher: WatcherId,
-    reader: OutboxReader,
+    watcher: Watcher,
     last: Option<Option<v1::Holder>>,
 }
 
@@ -66,7 +63,7 @@ impl Observer {
     async fn next(&mut self) -> Result<(Option<v1::Holder>, Zxid), Error> {
         loop {
             if self.last.is_some() {
-                self.reader.take(EVENTS).await?;
+                self.watcher.take(EVENTS).await?;
             }
             let (holder, zxid) = holder(&self.coordinator, &self.path, &self.identities).await?;
             if self.last.as_ref() != Some(&holder) {
@@ -74,11 +71,5 @@ impl Observer {
                 return Ok((holder, zxid));
             }
         }
-    }
-}
-
-impl Drop for Observer {
-    fn drop(&mut self) {
-        self.coordinator.local().remove_watcher(self.watcher);
     }
 }

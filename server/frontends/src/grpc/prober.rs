@@ -28,7 +28,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use quorate_coordination::check_targets::CheckTargets;
-use quorate_coordination::checks::{Finding, Prober};
+use quorate_discovery::checks::{Finding, Prober};
 
 /// So much of an HTTP answer is read: its status line is in it.
 const HEAD_BYTES: usize = 1024;

@@ -20,9 +20,9 @@ use super::apart::{Streamed, streaming};
 use super::caller::{Callers, refused};
 use super::follower::Follower;
 use super::leases;
-use quorate_coordination::Coordinator;
-use quorate_coordination::registrar::{Lifetime, Registered};
-use quorate_coordination::reports::Report;
+use quorate_discovery::Discovery;
+use quorate_discovery::registrar::{Lifetime, Registered};
+use quorate_discovery::reports::Report;
 use quorate_runtime::tasks::TaskGuard;
 
 /// Reports of one call.
@@ -59,7 +59,7 @@ impl RegistryDoor {
         let request = message.request_id.map(TryInto::try_into).transpose().map_err(refused)?;
         let path = service.instance_path(&instance.id);
         let registered =
-            self.callers.coordinator.register(&service, instance, lifetime, request, identities).await;
+            self.callers.discovery.register(&service, instance, lifetime, request, identities).await;
         Ok(show_registered(registered.map_err(refused)?, path))
     }
 }
@@ -88,7 +88,7 @@ impl v1::registry_server::Registry for RegistryDoor {
         }
         let registered = self.register_one(request).await?;
         let first = v1::KeepResponse { lease: registered.lease, zxid: registered.zxid };
-        let keeper = Keeper::new(self.callers.coordinator.clone(), first).map_err(refused)?;
+        let keeper = Keeper::new(self.callers.discovery.clone(), first).map_err(refused)?;
         Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(keeper), |keeper| async move {
             let mut keeper = keeper?;
             match keeper.next().await {
@@ -113,12 +113,12 @@ impl v1::registry_server::Registry for RegistryDoor {
         request: Request<v1::DeregisterRequest>,
     ) -> Result<Response<v1::DeregisterResponse>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let coordinator = &self.callers.coordinator;
+        let discovery = &self.callers.discovery;
         let zxid = if message.service.is_empty() {
-            leases::release(coordinator, message.lease).await
+            leases::release(discovery.coordinator(), message.lease).await
         } else {
             let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-            coordinator.deregister(&service, &message.instance_id, &identities).await
+            discovery.deregister(&service, &message.instance_id, &identities).await
         };
         Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(refused)?.0 }))
     }
@@ -130,8 +130,8 @@ impl v1::registry_server::Registry for RegistryDoor {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
         let mode = mode(message.mode, message.drain_window_ms).map_err(refused)?;
-        let coordinator = &self.callers.coordinator;
-        let zxid = coordinator.set_mode(&service, &message.instance_id, mode, &identities).await;
+        let discovery = &self.callers.discovery;
+        let zxid = discovery.set_mode(&service, &message.instance_id, mode, &identities).await;
         Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(refused)?.0 }))
     }
 
@@ -140,17 +140,17 @@ impl v1::registry_server::Registry for RegistryDoor {
         request: Request<v1::ListServicesRequest>,
     ) -> Result<Response<v1::ListServicesResponse>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let coordinator = &self.callers.coordinator;
+        let discovery = &self.callers.discovery;
         let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        let zxid = coordinator.wait_directory(consistency).await.map_err(refused)?;
-        let services = coordinator.services_open_to(&identities);
+        let zxid = discovery.wait_directory(consistency).await.map_err(refused)?;
+        let services = discovery.services_open_to(&identities);
         let wanted = services.iter().filter(|service| {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace
         });
         let is_shown = |service: &&Arc<Service>| {
             let entries = service.entries();
-            entries.is_empty() || !coordinator.visible(service.name(), entries, &identities).is_empty()
+            entries.is_empty() || !discovery.visible(service.name(), entries, &identities).is_empty()
         };
         let services = wanted.filter(is_shown).map(|service| v1::ServiceSummary::from(service.as_ref()));
         Ok(Response::new(v1::ListServicesResponse { services: services.collect(), zxid: zxid.0 }))
@@ -162,17 +162,17 @@ impl v1::registry_server::Registry for RegistryDoor {
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let coordinator = &self.callers.coordinator;
+        let discovery = &self.callers.discovery;
         let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        let zxid = coordinator.wait_directory(consistency).await.map_err(refused)?;
-        let service = coordinator.service(&name);
+        let zxid = discovery.wait_directory(consistency).await.map_err(refused)?;
+        let service = discovery.service(&name);
         let filter: Filter = message.filter.unwrap_or_default().into();
-        let visible = coordinator.visible(&name, service.filtered(&filter), &identities);
+        let visible = discovery.visible(&name, service.filtered(&filter), &identities);
         Ok(Response::new(v1::DiscoverResponse {
             instances: visible.into_iter().map(|entry| entry.as_ref().into()).collect(),
             version: service.version().0,
             zxid: zxid.0,
-            policy: policy(coordinator, &service, &identities),
+            policy: policy(discovery, &service, &identities),
             panicking: service.serving().1,
         }))
     }
@@ -185,12 +185,12 @@ impl v1::registry_server::Registry for RegistryDoor {
     ) -> Result<Response<Self::WatchServiceStream>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let coordinator = self.callers.coordinator.clone();
+        let discovery = self.callers.discovery.clone();
         let since = message.since_version.filter(|version| *version > 0).map(Zxid);
         let fresh = since.map_or(Consistency::Linearizable, Consistency::AtLeast);
-        coordinator.wait_directory(fresh).await.map_err(refused)?;
+        discovery.wait_directory(fresh).await.map_err(refused)?;
         let filter = message.filter.unwrap_or_default().into();
-        let follower = Follower::new(coordinator, name, filter, identities, since);
+        let follower = Follower::new(discovery, name, filter, identities, since);
         Ok(streaming(futures_util::stream::unfold(follower, |mut follower| async move {
             let news = follower.next().await?;
             Some((Ok(news), follower))
@@ -213,13 +213,13 @@ impl v1::registry_server::Registry for RegistryDoor {
             Ok(Report { id: report.instance_id, health, load: report.load })
         });
         let reports = reports.collect::<Result<Vec<Report>, Status>>()?;
-        let coordinator = &self.callers.coordinator;
-        let known = coordinator.service(&service);
+        let discovery = &self.callers.discovery;
+        let known = discovery.service(&service);
         if reports.iter().any(|report| known.entry(&report.id).is_none()) {
             // It may have registered through another member a moment ago.
-            coordinator.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
+            discovery.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
         }
-        let unknown = coordinator.report(&service, reports, &identities).map_err(refused)?;
+        let unknown = discovery.report(&service, reports, &identities).map_err(refused)?;
         Ok(Response::new(v1::ReportResponse { unknown }))
     }
 
@@ -229,8 +229,8 @@ impl v1::registry_server::Registry for RegistryDoor {
     ) -> Result<Response<v1::ReportDemandResponse>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let coordinator = &self.callers.coordinator;
-        let noted = coordinator.report_demand(&service, &message.caller, message.waiting, &identities).await;
+        let discovery = &self.callers.discovery;
+        let noted = discovery.report_demand(&service, &message.caller, message.waiting, &identities).await;
         noted.map_err(refused)?;
         Ok(Response::new(v1::ReportDemandResponse {}))
     }
@@ -241,11 +241,11 @@ impl v1::registry_server::Registry for RegistryDoor {
     ) -> Result<Response<v1::GetPolicyResponse>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let coordinator = &self.callers.coordinator;
+        let discovery = &self.callers.discovery;
         let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        coordinator.wait_directory(consistency).await.map_err(refused)?;
-        let service = coordinator.service(&name);
-        let entry = service.policy_entry().filter(|_| coordinator.may_read_policy(&name, &identities));
+        discovery.wait_directory(consistency).await.map_err(refused)?;
+        let service = discovery.service(&name);
+        let entry = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &identities));
         match entry {
             Some(entry) => Ok(Response::new(v1::GetPolicyResponse {
                 policy: Some(entry.policy.clone().into()),
@@ -263,8 +263,8 @@ impl v1::registry_server::Registry for RegistryDoor {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
         let policy = message.policy.map(TryInto::try_into).transpose().map_err(refused)?;
-        let coordinator = &self.callers.coordinator;
-        let zxid = coordinator.set_policy(&name, policy.as_ref(), message.version, &identities).await;
+        let discovery = &self.callers.discovery;
+        let zxid = discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await;
         Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(refused)?.0 }))
     }
 }
@@ -282,12 +282,12 @@ fn show_registered(registered: Registered, path: String) -> v1::RegisterResponse
 
 /// A service's policy, for those who may read it.
 pub(super) fn policy(
-    coordinator: &Coordinator,
+    discovery: &Discovery,
     service: &Service,
     identities: &[Identity],
 ) -> Option<v1::Policy> {
     let entry = service.policy_entry()?;
-    coordinator.may_read_policy(service.name(), identities).then(|| entry.policy.clone().into())
+    discovery.may_read_policy(service.name(), identities).then(|| entry.policy.clone().into())
 }
 
 fn missing(field: &str) -> Status {
@@ -305,7 +305,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    fn new(coordinator: Coordinator, first: v1::KeepResponse) -> Result<Keeper, Error> {
+    fn new(discovery: Discovery, first: v1::KeepResponse) -> Result<Keeper, Error> {
         let (session, password) = leases::key(first.lease.as_ref())?;
         let pause =
             Duration::from_millis(u64::from(first.lease.as_ref().map_or(0, |lease| lease.ttl_ms)) / 3);
@@ -313,8 +313,8 @@ impl Keeper {
         let task = TaskGuard::spawn("keeper of a lease", async move {
             let end = loop {
                 sleep(pause).await;
-                match beat(&coordinator, session, password).await {
-                    Ok(()) => drop(told.send_replace(Ok(coordinator.local().progress_now().zxid))),
+                match beat(&discovery, session, password).await {
+                    Ok(()) => drop(told.send_replace(Ok(discovery.coordinator().last_zxid()))),
                     Err(error) => break error,
                 }
             };
@@ -334,9 +334,9 @@ impl Keeper {
     }
 }
 
-async fn beat(coordinator: &Coordinator, session: SessionId, password: [u8; 16]) -> Result<(), Error> {
+async fn beat(discovery: &Discovery, session: SessionId, password: [u8; 16]) -> Result<(), Error> {
     loop {
-        match coordinator.keep_alive(session, password).await {
+        match discovery.coordinator().keep_alive(session, password).await {
             Ok(_) => return Ok(()),
             // There is no leader now, so no leader counts the timeout either.
             Err(error) if error.kind.is_retryable() => sleep(Duration::from_millis(100)).await,

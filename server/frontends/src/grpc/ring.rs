@@ -41,12 +41,12 @@ impl RingDoor {
         version: u64,
         consistency: Consistency,
     ) -> Result<Arc<Service>, Error> {
-        let coordinator = &self.callers.coordinator;
+        let discovery = &self.callers.discovery;
         let fresh = if version == 0 { consistency } else { Consistency::AtLeast(Zxid(version)) };
-        coordinator.wait_directory(fresh).await?;
+        discovery.wait_directory(fresh).await?;
         match version {
-            0 => Ok(coordinator.service(name)),
-            version => coordinator.service_at(name, Zxid(version)),
+            0 => Ok(discovery.service(name)),
+            version => discovery.service_at(name, Zxid(version)),
         }
     }
 
@@ -58,7 +58,7 @@ impl RingDoor {
         identities: &[Identity],
     ) -> Result<Arc<Service>, Error> {
         let service = self.service(name, version, Consistency::Linearizable).await?;
-        let now = self.callers.coordinator.service(name);
+        let now = self.callers.discovery.service(name);
         self.judge(name, now.entries(), identities)?;
         Ok(service)
     }
@@ -71,17 +71,17 @@ impl RingDoor {
         shown: impl IntoIterator<Item = &'a Arc<Entry>>,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        let coordinator = &self.callers.coordinator;
-        coordinator.check_open(name, identities)?;
+        let discovery = &self.callers.discovery;
+        discovery.check_open(name, identities)?;
         let mut shown: Vec<&Arc<Entry>> = shown.into_iter().collect();
         loop {
-            let now = coordinator.service(name);
+            let now = discovery.service(name);
             shown.retain(|entry| now.entry(&entry.instance.id).is_some());
-            if coordinator.visible(name, shown.iter().copied(), identities).len() == shown.len() {
+            if discovery.visible(name, shown.iter().copied(), identities).len() == shown.len() {
                 return Ok(());
             }
             // One that went between the two looks is not hidden.
-            if coordinator.service(name).version() == now.version() {
+            if discovery.service(name).version() == now.version() {
                 return Err(Error::new(ErrorKind::NoAuth, name.path()));
             }
         }
@@ -126,12 +126,12 @@ impl v1::ring_server::Ring for RingDoor {
     ) -> Result<Response<Self::WatchRingStream>, Status> {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let following = self.callers.coordinator.follow_service(&name);
+        let following = self.callers.discovery.follow_service(&name);
         self.service_in_full(&name, 0, &identities).await.map_err(refused)?;
-        let coordinator = self.callers.coordinator.clone();
+        let discovery = self.callers.discovery.clone();
         let state = (following, None::<Told>);
         let rings = futures_util::stream::unfold(Some(state), move |state| {
-            let (coordinator, name, identities) = (coordinator.clone(), name.clone(), identities.clone());
+            let (discovery, name, identities) = (discovery.clone(), name.clone(), identities.clone());
             async move {
                 let (mut following, mut last) = state?;
                 loop {
@@ -144,10 +144,10 @@ impl v1::ring_server::Ring for RingDoor {
                         continue;
                     }
                     let entries = service.entries();
-                    if coordinator.visible(&name, entries, &identities).len() < entries.len() {
+                    if discovery.visible(&name, entries, &identities).len() < entries.len() {
                         // Gone meanwhile, or hidden: another version follows (of a service that is gone
                         // it is 0), or nothing does.
-                        let current = coordinator.service(&name);
+                        let current = discovery.service(&name);
                         if current.version() != service.version() {
                             continue;
                         }

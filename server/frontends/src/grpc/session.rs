@@ -26,9 +26,9 @@ use crate::administration::Administration;
 use crate::requests::Answers;
 use quorate_coordination::auth::gather;
 use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
+use quorate_coordination::inbox::{InboxSender, Incoming};
+use quorate_coordination::outbox::{Outbox, OutboxReader, Outgoing};
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::sessions::inbox::{InboxSender, Incoming};
-use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing};
 
 /// Messages in one frame.
 const FRAME_MESSAGES: usize = 256;

@@ -19,8 +19,8 @@ use tower::{Layer, Service};
 
 use super::caller::refused;
 use super::counting::methods;
-use quorate_consensus::serving::StaleReason;
 use quorate_coordination::Coordinator;
+use quorate_coordination::serving::StaleReason;
 
 /// Streams that work on a stale member: probes, and finite responses whose consistency the caller chooses. The
 /// coordinator ends a session's stream as soon as the session needs more than the local state.

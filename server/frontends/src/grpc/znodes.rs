@@ -9,7 +9,6 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
 use quorate_core::reply::{ReadResult, WriteResult};
 use quorate_core::request::{Consistency, ReadRequest, WatchId};
-use quorate_core::watches::WatcherId;
 use quorate_proto::convert::values::{acl_or_open, create_mode, expected_version, watch_kind};
 use quorate_proto::convert::writes::{delete_limit, multi_operations};
 use quorate_proto::convert::{WireError, consistency_or_default};
@@ -19,8 +18,8 @@ use tonic::{Request, Response, Status};
 
 use super::apart::{Streamed, streaming};
 use super::caller::{Callers, refused};
-use quorate_coordination::Coordinator;
-use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
+use quorate_coordination::outbox::Outgoing;
+use quorate_coordination::watcher::Watcher;
 
 /// Children in one message of a list,
 const LIST_MESSAGE: usize = 1000;
@@ -258,15 +257,8 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
         // with a position must not start on a member that has not reached it.
         let freshness = since.map_or(Consistency::Linearizable, |since| Consistency::AtLeast(since.zxid));
         coordinator.wait_fresh(freshness).await.map_err(refused)?;
-        let (sender, reader) = outbox(Some(&coordinator.metrics().clients_cut_off));
-        let watcher = coordinator.local().add_watcher(sender, identities);
-        let mut watching = Watching {
-            coordinator: coordinator.clone(),
-            watcher,
-            reader,
-            started: None,
-            is_one_shot: kind.is_one_shot(),
-        };
+        let watcher = Watcher::new(coordinator, identities);
+        let mut watching = Watching { watcher, started: None, is_one_shot: kind.is_one_shot() };
         let add = ReadRequest::AddWatch {
             id: WatchId(0),
             path: message.path,
@@ -274,7 +266,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
             since,
             with_value: message.with_value,
         };
-        let zxid = coordinator.local().watch(watcher, &add).map_err(refused)?;
+        let zxid = watching.watcher.add(&add).map_err(refused)?;
         watching.started = Some(since.unwrap_or(Position::after(zxid)));
         let news = futures_util::stream::unfold(Some((watching, Vec::new())), |state| async move {
             let (mut watching, mut waiting) = state?;
@@ -293,9 +285,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
 
 /// One unary watch; dropping it removes the watch.
 struct Watching {
-    coordinator: Coordinator,
-    watcher: WatcherId,
-    reader: OutboxReader,
+    watcher: Watcher,
     started: Option<Position>,
     /// The stream ends after the first event.
     is_one_shot: bool,
@@ -314,7 +304,7 @@ impl Watching {
                 }
                 continue;
             }
-            match tokio::time::timeout(QUIET, self.reader.take(EVENTS)).await {
+            match tokio::time::timeout(QUIET, self.watcher.take(EVENTS)).await {
                 Ok(taken) => {
                     *waiting = taken?;
                     waiting.reverse();
@@ -323,18 +313,12 @@ impl Watching {
                     }
                 }
                 Err(_) => {
-                    if let Some(position) = self.coordinator.local().delivered_through(self.watcher) {
+                    if let Some(position) = self.watcher.delivered_through() {
                         return Ok(News::DeliveredThrough(position.into()));
                     }
                 }
             }
         }
-    }
-}
-
-impl Drop for Watching {
-    fn drop(&mut self) {
-        self.coordinator.local().remove_watcher(self.watcher);
     }
 }
 

@@ -61,30 +61,30 @@ impl LinkerdDoor {
 
     /// Follows a service from now on. An unknown one has no instances yet.
     fn follow(&self, name: ServiceName, identities: Vec<Identity>) -> Followed {
-        let services = self.callers.coordinator.follow_service(&name);
+        let services = self.callers.discovery.follow_service(&name);
         Followed { door: self.clone(), name, identities, services }
     }
 
     /// Waits until this member knows all services: an empty answer of one that is behind would stop traffic.
     async fn wait_current(&self) -> Result<(), Status> {
-        let waited = self.callers.coordinator.wait_directory(Consistency::Linearizable).await;
+        let waited = self.callers.discovery.wait_directory(Consistency::Linearizable).await;
         waited.map(drop).map_err(refused)
     }
 
     fn policy(&self, name: &ServiceName, identities: &[Identity]) -> Policy {
-        let coordinator = &self.callers.coordinator;
-        match coordinator.may_read_policy(name, identities) {
-            true => coordinator.service(name).policy(),
+        let discovery = &self.callers.discovery;
+        match discovery.may_read_policy(name, identities) {
+            true => discovery.service(name).policy(),
             false => Policy::default(),
         }
     }
 
     /// The instance at an address, if a caller may know it.
     fn instance_at(&self, address: SocketAddr, identities: &[Identity]) -> Option<(ServiceName, u32)> {
-        let coordinator = &self.callers.coordinator;
-        coordinator.services().into_iter().find_map(|service| {
+        let discovery = &self.callers.discovery;
+        discovery.services().into_iter().find_map(|service| {
             let policy = self.policy(service.name(), identities);
-            let entries = coordinator.visible(service.name(), service.entries(), identities);
+            let entries = discovery.visible(service.name(), service.entries(), identities);
             let weight = entries.iter().find_map(|entry| {
                 (endpoint(&entry.instance, &policy) == Some(address)).then_some(entry.instance.weight)
             });
@@ -126,9 +126,9 @@ impl Followed {
     /// The endpoints of the nearest instances that serve.
     fn endpoints(&mut self) -> Endpoints {
         let service = self.services.borrow_and_update().clone();
-        let coordinator = &self.door.callers.coordinator;
+        let discovery = &self.door.callers.discovery;
         let policy = self.door.policy(&self.name, &self.identities);
-        let seen = coordinator.visible(&self.name, service.entries(), &self.identities);
+        let seen = discovery.visible(&self.name, service.entries(), &self.identities);
         let tiers = serving(&service, &policy, &Locale::default(), seen);
         let nearest = tiers.into_iter().next().unwrap_or_default();
         let known = nearest.into_iter().map(|entry| &entry.instance);

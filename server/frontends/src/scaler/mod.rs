@@ -52,12 +52,12 @@ impl ScalerDoor {
     async fn work(&self, metadata: &HashMap<String, String>, identities: &[Identity]) -> Result<Work, Error> {
         let service = service_in(metadata)?;
         let target = target_in(metadata, LOAD)?;
-        let coordinator = &self.callers.coordinator;
-        coordinator.wait_directory(Consistency::Linearizable).await?;
-        coordinator.check_open(&service, identities)?;
-        let waiting = coordinator.demand(&service).await? as f64;
-        let known = coordinator.service(&service);
-        let entries = coordinator.visible(&service, known.entries(), identities);
+        let discovery = &self.callers.discovery;
+        discovery.wait_directory(Consistency::Linearizable).await?;
+        discovery.check_open(&service, identities)?;
+        let waiting = discovery.demand(&service).await? as f64;
+        let known = discovery.service(&service);
+        let entries = discovery.visible(&service, known.entries(), identities);
         let serving =
             entries.iter().map(|entry| &entry.instance).filter(|one| matches!(one.mode, Mode::Serving));
         // One that does not say how busy it is counts as busy enough.

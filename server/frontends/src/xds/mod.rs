@@ -48,11 +48,11 @@ impl XdsDoor {
         let caller = caller_of(&request);
         let proofs = credentials_in(request.metadata()).map_err(refused)?;
         let identities = self.callers.identities(&caller, &proofs).map_err(refused)?;
-        let coordinator = self.callers.coordinator.clone();
+        let discovery = self.callers.discovery.clone();
         // A member that has not caught up says so: an empty answer is an order to stop traffic.
-        coordinator.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
+        discovery.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
         let client = self.clients.enter(caller.address);
-        let stream = XdsStream::<V>::new(coordinator, identities, client, request.into_inner());
+        let stream = XdsStream::<V>::new(discovery, identities, client, request.into_inner());
         let answers = unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
             match stream.next().await {

@@ -20,8 +20,8 @@ use super::clients::Place;
 use super::names::{ALL_ROUTES, Part, target};
 use super::resources::{self, Audience, Kind, Seen};
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooMany};
-use quorate_coordination::Coordinator;
-use quorate_coordination::directory::News;
+use quorate_discovery::Discovery;
+use quorate_discovery::directory::News;
 
 /// In a node's metadata: the namespaces whose services an Envoy gets, separated by commas.
 const NAMESPACES: &str = "namespaces";
@@ -176,7 +176,7 @@ struct Dirty {
 /// One client.
 #[derive(Debug)]
 pub struct XdsStream<V: Variant> {
-    coordinator: Coordinator,
+    discovery: Discovery,
     identities: Vec<Identity>,
     place: Place,
     requests: Streaming<V::Request>,
@@ -198,14 +198,14 @@ pub struct XdsStream<V: Variant> {
 impl<V: Variant> XdsStream<V> {
     /// A client that has just connected.
     pub fn new(
-        coordinator: Coordinator,
+        discovery: Discovery,
         identities: Vec<Identity>,
         place: Place,
         requests: Streaming<V::Request>,
     ) -> XdsStream<V> {
         XdsStream {
-            news: coordinator.follow_all(),
-            coordinator,
+            news: discovery.follow_all(),
+            discovery,
             identities,
             place,
             requests,
@@ -404,7 +404,7 @@ impl<V: Variant> XdsStream<V> {
         if dirty.is_all {
             let mut names = wanted.names.clone();
             if wanted.is_everything && kind == Kind::Cluster {
-                for service in self.coordinator.services() {
+                for service in self.discovery.services() {
                     names.extend(self.clusters(&service));
                 }
             }
@@ -422,7 +422,7 @@ impl<V: Variant> XdsStream<V> {
         };
         if wanted.is_everything && kind == Kind::Cluster {
             for name in &dirty.services {
-                hit.extend(self.clusters(&self.coordinator.service(name)));
+                hit.extend(self.clusters(&self.discovery.service(name)));
             }
             if !dirty.shapes.is_empty() {
                 // One that is gone is looked at by the name that the client knows.
@@ -436,7 +436,7 @@ impl<V: Variant> XdsStream<V> {
     fn clusters(&self, service: &Service) -> Vec<String> {
         let name = service.name();
         if !self.namespaces.contains(name.namespace())
-            || self.coordinator.check_open(name, &self.identities).is_err()
+            || self.discovery.check_open(name, &self.identities).is_err()
         {
             return Vec::new();
         }
@@ -450,10 +450,10 @@ impl<V: Variant> XdsStream<V> {
     fn see<'a>(&self, service: &'a Service) -> Seen<'a> {
         let name = service.name();
         let may_read_policy =
-            service.policy_entry().is_some() && self.coordinator.may_read_policy(name, &self.identities);
+            service.policy_entry().is_some() && self.discovery.may_read_policy(name, &self.identities);
         Seen {
             service,
-            entries: self.coordinator.visible(name, service.entries(), &self.identities),
+            entries: self.discovery.visible(name, service.entries(), &self.identities),
             policy: if may_read_policy { service.policy() } else { Policy::default() },
         }
     }
@@ -463,18 +463,18 @@ impl<V: Variant> XdsStream<V> {
         let value = match kind {
             Kind::Listener => resources::listener(name, &target(name)?).encode_to_vec(),
             Kind::Route if name == ALL_ROUTES => {
-                let services = self.coordinator.services_open_to(&self.identities);
+                let services = self.discovery.services_open_to(&self.identities);
                 let theirs =
                     services.iter().filter(|service| self.namespaces.contains(service.name().namespace()));
                 resources::routes(theirs.map(|service| self.see(service))).encode_to_vec()
             }
             Kind::Route => {
-                let service = self.coordinator.service(&name.parse().ok()?);
+                let service = self.discovery.service(&name.parse().ok()?);
                 resources::route(&self.see(&service)).encode_to_vec()
             }
             Kind::Cluster => {
                 let part = Part::parse(name)?;
-                let service = self.coordinator.service(&part.service);
+                let service = self.discovery.service(&part.service);
                 let seen = self.see(&service);
                 let is_over = part.release.is_some() && !seen.clusters().contains(&part);
                 if is_over {
@@ -484,7 +484,7 @@ impl<V: Variant> XdsStream<V> {
             }
             Kind::Assignment => {
                 let part = Part::parse(name)?;
-                let service = self.coordinator.service(&part.service);
+                let service = self.discovery.service(&part.service);
                 let (assignment, left_out) =
                     resources::assignment(&self.see(&service), &part, &self.audience);
                 if left_out > 0 {

@@ -32,11 +32,11 @@ use super::requests::{self, Asked, MembersAsked, Shape};
 use super::traffic::Traffic;
 use super::{four_letter, read_only, reconfig};
 use crate::requests::Answers;
-use quorate_consensus::serving::Serving;
 use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::inbox::{InboxSender, Incoming};
+use quorate_coordination::outbox::{OutboxReader, Outgoing};
+use quorate_coordination::serving::Serving;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::sessions::inbox::{InboxSender, Incoming};
-use quorate_state::sessions::outbox::{OutboxReader, Outgoing};
 
 /// A frame above this closes the connection: ZooKeeper's `jute.maxbuffer`.
 const FRAME_BYTES_MAX: usize = 0xf_ffff;
@@ -137,7 +137,7 @@ async fn open<R, W>(
 /// Whether a client has seen more than there is, as one has that comes from the cluster of which this one took the
 /// tree over, or was restored.
 async fn is_ahead_of_all(door: &Door, seen: Zxid) -> bool {
-    let is_ahead = || door.coordinator.local().progress_now().zxid < seen;
+    let is_ahead = || door.coordinator.last_zxid() < seen;
     is_ahead() && door.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
 }
 

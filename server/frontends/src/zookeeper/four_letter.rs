@@ -16,7 +16,7 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
 use super::{Door, Listed};
-use quorate_consensus::serving::Serving;
+use quorate_coordination::serving::Serving;
 
 /// The ZooKeeper version whose protocol this is, then Quorate's own. The date has ZooKeeper 3.6's format,
 /// because the Go client reads no other.
@@ -69,7 +69,7 @@ fn text(door: &Door, word: &[u8; 4]) -> Option<String> {
         b"wchc" => watches(door, true),
         b"wchp" => watches(door, false),
         b"dirs" => {
-            format!("datadir_size: 0\nlogdir_size: {}\n", door.coordinator.replica().own_status().log_bytes)
+            format!("datadir_size: 0\nlogdir_size: {}\n", door.coordinator.log_bytes())
         }
         b"crst" => {
             door.connections.all().iter().for_each(|client| client.traffic.reset());
@@ -89,8 +89,8 @@ fn mode(door: &Door) -> Option<&'static str> {
     if coordinator.serving() != Serving::Current {
         return None;
     }
-    let leader = coordinator.replica().leadership().borrow().leader?;
-    let members = coordinator.replica().members();
+    let leader = door.admin.leader()?;
+    let members = door.admin.members();
     let is_voter = members.iter().any(|member| member.id == coordinator.member() && member.is_voter);
     Some(match (leader == coordinator.member(), members.len(), is_voter) {
         (true, 1, _) => "standalone",
@@ -139,7 +139,7 @@ fn server(door: &Door, clients: Option<Vec<Listed>>) -> String {
         }
         text.push('\n');
     }
-    let sizes = door.coordinator.local().sizes();
+    let sizes = door.coordinator.sizes();
     let counts = door.traffic.counts();
     let _ = write!(
         text,
@@ -151,7 +151,7 @@ fn server(door: &Door, clients: Option<Vec<Listed>>) -> String {
         counts.sent,
         door.connections.all().len(),
         sizes.in_flight,
-        door.coordinator.local().progress_now().zxid.0,
+        door.coordinator.last_zxid().0,
         sizes.state.znodes
     );
     text
@@ -159,7 +159,7 @@ fn server(door: &Door, clients: Option<Vec<Listed>>) -> String {
 
 fn monitor(door: &Door) -> String {
     let Some(mode) = mode(door) else { return NOT_SERVING.into() };
-    let sizes = door.coordinator.local().sizes();
+    let sizes = door.coordinator.sizes();
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         let _ = writeln!(text, "zk_{name}\t{value}");
@@ -182,8 +182,7 @@ fn monitor(door: &Door) -> String {
     line("open_file_descriptor_count", &std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count));
     line("max_file_descriptor_count", &getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
     if mode == "leader" {
-        let replica = door.coordinator.replica();
-        let (members, following) = (replica.members(), replica.following());
+        let (members, following) = (door.admin.members(), door.admin.synced_members());
         let count = |votes| {
             members.iter().filter(|member| member.is_voter == votes && following.contains(&member.id)).count()
         };
@@ -221,9 +220,8 @@ fn consoles(door: &Door) -> String {
 }
 
 fn dump(door: &Door) -> String {
-    let local = door.coordinator.local();
     let superuser = [Identity::superuser()];
-    let (sessions, ephemerals) = local.with_state(|state| {
+    let (sessions, ephemerals) = door.coordinator.with_state(|state| {
         let sessions: Vec<SessionId> = state.sessions().map(|view| view.session).collect();
         let request = ReadRequest::Ephemerals { prefix: String::new() };
         let mut ephemerals = Vec::new();
@@ -252,20 +250,20 @@ fn dump(door: &Door) -> String {
 }
 
 fn watch_summary(door: &Door) -> String {
-    let by_session = door.coordinator.local().watches_by_session();
+    let by_session = door.coordinator.watches_by_session();
     let paths: std::collections::BTreeSet<&Arc<str>> =
         by_session.iter().flat_map(|(_, paths)| paths).collect();
     format!(
         "{} connections watching {} paths\nTotal watches:{}\n",
         by_session.len(),
         paths.len(),
-        door.coordinator.local().sizes().watches.watches
+        door.coordinator.sizes().watches.watches
     )
 }
 
 fn watches(door: &Door, by_session: bool) -> String {
     let mut groups: std::collections::BTreeMap<String, Vec<String>> = Default::default();
-    for (session, paths) in door.coordinator.local().watches_by_session() {
+    for (session, paths) in door.coordinator.watches_by_session() {
         for path in paths {
             let (head, line) = (format!("{:#x}", session.0), path.to_string());
             let (head, line) = if by_session { (head, line) } else { (line, head) };

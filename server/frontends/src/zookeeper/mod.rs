@@ -33,9 +33,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::Backend;
 use crate::administration::Administration;
 use crate::requests::Answers;
 use crate::zookeeper::traffic::Traffic;
+use quorate_admin::ClusterAdmin;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{Authenticator, gather};
 use quorate_transport::connection_limit::Admission;
@@ -46,6 +48,7 @@ use quorate_transport::security::socket::Caller;
 #[derive(Clone, Debug)]
 pub struct Door {
     coordinator: Coordinator,
+    admin: ClusterAdmin,
     authenticator: Authenticator,
     administration: Administration,
     connections: Connections,
@@ -60,15 +63,17 @@ pub struct Door {
 impl Door {
     /// One for all its listeners.
     pub fn new(
-        coordinator: Coordinator,
+        backend: &Backend,
         authenticator: Authenticator,
         administration: Administration,
         per_address_max: usize,
         may_reconfigure: bool,
     ) -> Door {
+        let (coordinator, admin) = (backend.coordinator.clone(), backend.admin.clone());
         let answers = Answers::new(coordinator.metrics(), "zookeeper");
         Door {
             coordinator,
+            admin,
             authenticator,
             administration,
             connections: Connections { per_address_max, shared: Arc::default() },

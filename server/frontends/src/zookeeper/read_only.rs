@@ -46,7 +46,6 @@ pub(super) async fn serve<R, W>(
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin + Send,
 {
-    let local = door.coordinator.local().clone();
     let seen = Zxid(hello.last_zxid_seen.max(0).unsigned_abs());
     if door.coordinator.wait_zxid(seen, CATCH_UP).await.is_err() {
         return;
@@ -55,11 +54,12 @@ pub(super) async fn serve<R, W>(
         // One of such a connection, which has ended with it: there was nothing in it to resume.
         Some((session, _)) if session.0 >= FIRST_SESSION => new_session(),
         // One that is not known here may be known to others: only a quorum can say that it has ended.
-        Some((session, password)) => match local.with_state(|state| state.check_password(session, &password))
-        {
-            true => (session, password),
-            false => return,
-        },
+        Some((session, password)) => {
+            match door.coordinator.with_state(|state| state.check_password(session, &password)) {
+                true => (session, password),
+                false => return,
+            }
+        }
         None => new_session(),
     };
     let asked = u32::try_from(hello.timeout_ms).unwrap_or(0);
@@ -111,7 +111,7 @@ struct Reading {
 impl Reading {
     /// Writes the answer to a request. Returns false if the connection ends after it.
     async fn answer(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
-        let zxid = self.door.coordinator.local().progress_now().zxid.0;
+        let zxid = self.door.coordinator.last_zxid().0;
         let (asked, shape) = requests::read(code, jute, self.session);
         let is_last = matches!(&asked, Asked::Refused(_, true)) || code == opcode::CLOSE_SESSION;
         let result = match asked {
@@ -145,7 +145,7 @@ impl Reading {
                 let coordinator = &self.door.coordinator;
                 coordinator.limits().check_path(prefix)?;
                 let caller = Caller { identities: &self.identities, session: Some(self.session) };
-                coordinator.local().with_state(|state| state.read(request, &caller))
+                coordinator.with_state(|state| state.read(request, &caller))
             }
             ReadRequest::AddWatch { .. } => Ok(ReadResult::Watch),
             ReadRequest::RemoveWatch { path, .. } | ReadRequest::CheckWatch { path, .. } => {

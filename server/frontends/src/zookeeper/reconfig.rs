@@ -22,9 +22,9 @@ use tokio::time::timeout;
 
 use super::Door;
 use super::requests::MembersAsked;
-use quorate_consensus::membership::{Member, MembershipChange, PUBLISHED};
-use quorate_consensus::quorum_check::check_quorum;
-use quorate_storage::types::MemberAddress;
+use quorate_admin::membership::MemberAddress;
+use quorate_admin::membership::check_quorum;
+use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
 
 /// A member that gets a vote must have caught up within this.
 const SYNCED: Duration = Duration::from_secs(60);
@@ -51,12 +51,12 @@ pub async fn change(door: &Door, identities: &[Identity], asked: &MembersAsked) 
     if !door.may_reconfigure {
         return Err(Error::new(ErrorKind::ReconfigDisabled, "zookeeper_reconfig is off"));
     }
-    let published = door.coordinator.local().with_state(State::published_members);
+    let published = door.coordinator.with_state(State::published_members);
     let version = published_version(published.as_bytes()).and_then(|version| i64::try_from(version).ok());
     if asked.version != -1 && Some(asked.version) != version {
         return Err(Error::new(ErrorKind::BadVersion, "the members have changed since"));
     }
-    let members = door.coordinator.replica().members();
+    let members = door.admin.members();
     let (joining, leaving) = plan(asked, &members)?;
     let ids = joining.keys().chain(&leaving).copied().collect();
     let change = async {
@@ -72,18 +72,18 @@ async fn carry_out(
     joining: BTreeMap<u64, Joining>,
     leaving: BTreeSet<u64>,
 ) -> Result<(), Error> {
-    let replica = door.coordinator.replica();
+    let admin = &door.admin;
     // Afterwards it would be too late: an id that was in the membership once is used up.
     for (id, server) in &joining {
         if server.votes
             && !members.iter().any(|member| member.id.0 == *id)
-            && !replica.is_at(*id, &server.peer).await
+            && !admin.responds_at(*id, &server.peer).await
         {
             let detail = format!("no server.{id} answers at {}; start it first", server.peer);
             return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
         }
     }
-    let unreachable = replica.unreachable_members().await;
+    let unreachable = admin.unreachable_members().await;
     check_result(members, &joining, &leaving, &unreachable)?;
     for (id, server) in &joining {
         let known = members.iter().find(|member| member.id.0 == *id);
@@ -94,10 +94,10 @@ async fn carry_out(
                 client: server.client.clone(),
                 http: String::new(),
             };
-            replica.change_membership(MembershipChange::AddLearner { member: *id, address }).await?;
+            admin.change_membership(MembershipChange::AddLearner { member: *id, address }).await?;
         }
         if server.votes && !known.is_some_and(|member| member.is_voter) {
-            let promotion = replica.change_membership(MembershipChange::Promote { member: *id });
+            let promotion = admin.change_membership(MembershipChange::Promote { member: *id });
             match timeout(SYNCED, promotion).await {
                 Ok(promoted) => promoted?,
                 Err(_) => return Err(Error::new(ErrorKind::NewConfigNoQuorum, "it has not caught up")),
@@ -106,19 +106,11 @@ async fn carry_out(
     }
     // In this order every step has a quorum if the result has one: additions, unreachable members, the rest.
     for id in leaving.intersection(&unreachable).chain(leaving.difference(&unreachable)) {
-        replica.change_membership(MembershipChange::Remove { member: *id }).await?;
+        admin.change_membership(MembershipChange::Remove { member: *id }).await?;
     }
-    let is_known = || {
-        let now: BTreeSet<u64> = replica.agreed_members().0.iter().map(|member| member.id.0).collect();
-        joining.keys().all(|id| now.contains(id)) && leaving.iter().all(|id| !now.contains(id))
-    };
-    let mut progress = door.coordinator.local().progress();
-    // The membership is learnt a little before or after its entry applies.
-    let learnt = timeout(KNOWN, async {
-        while !is_known() {
-            let _ = timeout(Duration::from_millis(50), progress.changed()).await;
-        }
-    });
+    let is_applied =
+        |ids: &BTreeSet<u64>| joining.keys().all(|id| ids.contains(id)) && leaving.is_disjoint(ids);
+    let learnt = timeout(KNOWN, admin.wait_for_members(is_applied));
     if learnt.await.is_err() {
         return Err(Error::new(
             ErrorKind::OutcomeUnknown,
@@ -127,7 +119,7 @@ async fn carry_out(
     }
     let clients: BTreeMap<u64, String> =
         joining.into_iter().map(|(id, server)| (id, server.clients)).collect();
-    door.coordinator.publish_members(&clients).await
+    admin.publish_members(&clients).await
 }
 
 /// Rejects a request as a whole, before its first step, if the resulting voters have no reachable quorum.
@@ -153,7 +145,7 @@ pub fn configuration() -> ReadRequest {
 
 fn check_right(door: &Door, identities: &[Identity]) -> Result<(), Error> {
     let may = |state: &State| state.permits_path(PUBLISHED, Permissions::WRITE, identities);
-    match door.coordinator.local().with_state(may) {
+    match door.coordinator.with_state(may) {
         Some(true) => Ok(()),
         _ => Err(Error::new(ErrorKind::NoAuth, PUBLISHED)),
     }

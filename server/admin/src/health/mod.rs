@@ -1,0 +1,288 @@
+//! The cluster monitor: measures this member, collects the other members' reports, and evaluates them with
+//! [`quorate_core::health`]. The result feeds the `Health` RPC, the console and the metrics.
+//!
+//! - [`status`]: this member's report; [`progress`]: how long commits, replication and writes have stalled;
+//! - [`probes`]: test writes and messages, which find faults that an idle cluster does not show;
+//! - [`metrics`]: the evaluation and the peers, for Prometheus; [`gauges`]: sizes, set at each scrape.
+//!
+//! Every wait here has a timeout, and nothing here touches the disk. An idle cluster's log is not written to.
+
+mod gauges;
+mod metrics;
+mod probes;
+mod progress;
+mod status;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate_core::health::Evaluation;
+use quorate_core::id::MemberId;
+use quorate_proto::convert::health::evaluate;
+use quorate_proto::quorate::peer::v1::ReportRequest;
+use quorate_proto::v1;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use self::metrics::{HealthMetrics, PeerMetrics};
+use self::probes::ProbeRounds;
+use self::progress::ProgressTracker;
+use crate::{Backups, ClusterAdmin};
+use quorate_consensus::health_report::{HealthReporter, PeerReport};
+use quorate_coordination::Coordinator;
+use quorate_discovery::Links;
+use quorate_transport::peer::PeerError;
+use quorate_transport::security::certificates::Certificates;
+
+/// How often the other members' reports are collected.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// A member that takes longer to respond is unreachable.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a check waits for probes. Results that arrive later are in the next report.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(4_500);
+/// Counting open files takes time with many clients, so reports may have a count of this age.
+const FILES_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Measures this member and evaluates the cluster's health. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Monitor {
+    coordinator: Coordinator,
+    admin: ClusterAdmin,
+    links: Links,
+    backups: Backups,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    started: Instant,
+    certificates: OnceLock<Certificates>,
+    observed: Mutex<Observed>,
+    probe_rounds: watch::Sender<ProbeRounds>,
+    metrics: HealthMetrics,
+}
+
+/// The latest measurements.
+#[derive(Debug, Default)]
+struct Observed {
+    /// The other members, by id.
+    peers: BTreeMap<u64, Peer>,
+    /// When each removed member last requested a report.
+    removed_running: BTreeMap<u64, Instant>,
+    /// How far the leader is behind each linked cluster, in milliseconds.
+    link_lags: BTreeMap<String, u64>,
+    progress: ProgressTracker,
+}
+
+/// What is known of another member.
+#[derive(Debug, Default)]
+struct Peer {
+    /// The outcome of the last request for its report.
+    health: v1::MemberHealth,
+    /// Whether the last small request succeeded.
+    is_reachable: Option<bool>,
+    /// The fault that the last large request found.
+    transfer_fault: Option<v1::PeerPath>,
+}
+
+impl Monitor {
+    /// Creates the monitor. The caller spawns [`Monitor::run_monitor`].
+    pub fn new(admin: ClusterAdmin, links: Links, backups: Backups) -> Monitor {
+        let coordinator = admin.coordinator.clone();
+        let shared = Shared {
+            started: Instant::now(),
+            certificates: OnceLock::new(),
+            observed: Mutex::default(),
+            probe_rounds: watch::Sender::default(),
+            metrics: HealthMetrics::new(coordinator.metrics()),
+        };
+        Monitor { coordinator, admin, links, backups, shared: Arc::new(shared) }
+    }
+
+    /// Returns the monitor's task, which runs for as long as the member does.
+    pub fn run_monitor(self, certificates: Option<Certificates>) -> impl Future<Output = ()> {
+        if let Some(certificates) = certificates {
+            self.shared.certificates.get_or_init(|| certificates);
+        }
+        let reporter: Arc<dyn HealthReporter> = Arc::new(self.clone());
+        self.coordinator.replica().set_health_reporter(Arc::downgrade(&reporter));
+        async move {
+            let _reporter = reporter;
+            let metrics = PeerMetrics::new(self.coordinator.metrics());
+            tokio::join!(
+                metrics.count_leader_changes(self.coordinator.replica().leadership()),
+                self.poll_members(&metrics),
+                self.count_open_files(),
+                self.track_progress(),
+                self.run_probes(),
+            );
+        }
+    }
+
+    /// Evaluates the reports of the last poll, which are a few seconds old at most. Sends no request.
+    pub fn last_health(&self) -> (v1::HealthResponse, Evaluation) {
+        self.evaluate_with(Vec::new())
+    }
+
+    /// Collects new reports and evaluates them. With `probe`, all members first run their probes.
+    pub async fn check_health(&self, probe: bool) -> v1::HealthResponse {
+        let mut members = self.other_members();
+        let mut digests = Vec::new();
+        if probe {
+            let probed = join_all(members.iter().map(|member| self.probe_member(*member)));
+            let (responding, (), compared) = tokio::join!(probed, self.probe(), self.probe_digests());
+            // One member's probe can expose another's fault, so the reports that count are collected after all probes.
+            members = responding.into_iter().flatten().collect();
+            digests = compared;
+        }
+        join_all(members.into_iter().map(|member| self.collect_report(member))).await;
+        self.refresh_file_gauges();
+        self.evaluate_with(digests).0
+    }
+
+    /// Returns how far the leader was behind each linked cluster at the last poll, in milliseconds.
+    pub fn last_link_lags(&self) -> BTreeMap<String, u64> {
+        self.observed().link_lags.clone()
+    }
+
+    /// Sets the metrics that show the evaluation.
+    pub(super) fn refresh_health_gauges(&self) {
+        self.shared.metrics.set(&self.last_health().1);
+    }
+
+    fn evaluate_with(&self, digests: Vec<v1::MemberDigest>) -> (v1::HealthResponse, Evaluation) {
+        let status = self.status();
+        let health = |member: &v1::Member| {
+            let health = if member.id == status.member_id {
+                let status = Some(status::into_report(status.clone()));
+                v1::MemberHealth { responds: Some(true), status, ..Default::default() }
+            } else {
+                self.observed().peers.get(&member.id).map(|peer| peer.health.clone()).unwrap_or_default()
+            };
+            v1::MemberHealth { id: member.id, ..health }
+        };
+        let links =
+            self.links.known_links().unwrap_or_default().into_iter().map(|(link, state)| v1::LinkHealth {
+                is_stale: self.links.import_counts(&link.name).stale_services > 0,
+                problem: state.unwrap_or_default().problem,
+                name: link.name,
+            });
+        let mut response = v1::HealthResponse {
+            members: status.members.iter().map(health).collect(),
+            status: Some(status),
+            links: links.collect(),
+            digests,
+            time_ms: self.coordinator.replica().time().0,
+            ..Default::default()
+        };
+        let evaluation = evaluate(&mut response);
+        (response, evaluation)
+    }
+
+    async fn poll_members(&self, metrics: &PeerMetrics) {
+        let mut checkpoint = None;
+        // A poll before the first election would show a cluster without a leader until the next one.
+        let _ = self.coordinator.wait_ready().await;
+        loop {
+            let members = self.other_members();
+            let reports = join_all(members.iter().map(|member| self.collect_report(*member)));
+            let link_lags = async {
+                match self.links.known_links() {
+                    Ok(links) if !links.is_empty() => self.coordinator.replica().ask_link_lags().await,
+                    _ => BTreeMap::new(),
+                }
+            };
+            let (round_trips, link_lags) = tokio::join!(reports, link_lags);
+            members
+                .iter()
+                .zip(round_trips)
+                .for_each(|(member, round_trip)| metrics.record(*member, round_trip));
+            metrics.set_members(&self.coordinator.replica().members());
+            self.finish_poll(link_lags, metrics);
+            let index = Some(self.coordinator.replica().own_status().checkpoint_index);
+            if std::mem::replace(&mut checkpoint, index) != index {
+                metrics.set_checkpoint_time(self.coordinator.replica().time());
+            }
+            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stores the lags of links, and forgets members that were removed.
+    fn finish_poll(&self, link_lags: BTreeMap<String, u64>, metrics: &PeerMetrics) {
+        let members = self.other_members();
+        let mut observed = self.observed();
+        observed.link_lags = link_lags;
+        for (removed, _) in observed.peers.extract_if(.., |id, _| !members.contains(&MemberId(*id))) {
+            metrics.remove(MemberId(removed));
+        }
+        observed.removed_running.retain(|_, contacted| contacted.elapsed() < 2 * POLL_INTERVAL);
+    }
+
+    async fn count_open_files(&self) {
+        loop {
+            self.refresh_file_gauges();
+            self.coordinator.replica().beat().next(FILES_INTERVAL).await;
+        }
+    }
+
+    /// Makes a member run its probes. Returns it if it responds.
+    async fn probe_member(&self, member: MemberId) -> Option<MemberId> {
+        let probed = async {
+            self.collect_report(member).await?;
+            // The caller collects the result with the next report.
+            let _ = self
+                .coordinator
+                .replica()
+                .request_report(member, self.report_request(true), PROBE_TIMEOUT)
+                .await;
+            Some(member)
+        };
+        timeout(PROBE_TIMEOUT, probed).await.unwrap_or(Some(member))
+    }
+
+    /// Requests a member's report and stores the outcome. Returns the round-trip time if it responded.
+    async fn collect_report(&self, member: MemberId) -> Option<Duration> {
+        let sent = Instant::now();
+        let response = self
+            .coordinator
+            .replica()
+            .request_report(member, self.report_request(false), REPORT_TIMEOUT)
+            .await;
+        let round_trip = response.is_ok().then(|| sent.elapsed());
+        let mut observed = self.observed();
+        let peer = observed.peers.entry(member.0).or_default();
+        let previous = std::mem::take(&mut peer.health);
+        peer.is_reachable = Some(response.is_ok());
+        peer.health.responds = Some(response.is_ok());
+        peer.health.round_trip_us =
+            round_trip.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        match response {
+            Ok(PeerReport::Full(status)) => peer.health.status = Some(*status),
+            Ok(PeerReport::Partial(status)) => {
+                peer.health.status = Some(status::from_partial(*status));
+                peer.health.is_partial = true;
+            }
+            Err(error) => {
+                peer.health.timed_out = matches!(error, PeerError::Timeout(_));
+                peer.health.last_problems =
+                    previous.status.map_or(previous.last_problems, |status| status.problems);
+            }
+        }
+        round_trip
+    }
+
+    fn report_request(&self, probe: bool) -> ReportRequest {
+        ReportRequest { probe, membership_index: self.coordinator.replica().agreed_members().1 }
+    }
+
+    fn other_members(&self) -> Vec<MemberId> {
+        let members = self.coordinator.replica().members().into_iter().map(|member| member.id);
+        members.filter(|member| *member != self.coordinator.member()).collect()
+    }
+
+    fn observed(&self) -> MutexGuard<'_, Observed> {
+        self.shared.observed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

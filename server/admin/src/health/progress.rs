@@ -1,0 +1,229 @@
+//! Measures how long commits, replication and this member's own writes have made no progress.
+//!
+//! A stall is work that is outstanding while its counter does not change. Work that is slow, but advances, is no stall.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Monitor;
+use quorate_consensus::health_report::LeaderProgress;
+
+/// How often progress is sampled, beside each report.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Writes that have waited for this long are followed by a test write.
+const RETEST_AFTER: Duration = Duration::from_millis(900);
+/// Proposals that queue, or a commit that takes, for this long are a backlog.
+const BACKLOG: Duration = Duration::from_millis(1_500);
+/// The resolution of replication lag.
+const HISTORY_STEP: Duration = Duration::from_millis(500);
+/// Log positions that are remembered; the lag of a member that is further behind is understated.
+const HISTORY_MAX: usize = 128;
+
+/// The counters at one moment.
+#[derive(Clone, Debug, Default)]
+struct Sample {
+    /// Set on a leader.
+    leader: Option<LeaderProgress>,
+    /// Whether this member's writes are expected to complete.
+    is_writable: bool,
+    has_pending_writes: bool,
+    completed_writes: u64,
+    has_queued_proposals: bool,
+}
+
+/// How long each kind of work has stalled.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Stalls {
+    pub commit: Duration,
+    pub writes: Duration,
+    pub has_backlog: bool,
+    /// By member; empty unless this member leads.
+    pub replication: BTreeMap<u64, Replication>,
+}
+
+/// Replication to one member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Replication {
+    pub matched_index: u64,
+    pub stalled: Duration,
+    /// The age of the oldest entry that it lacks.
+    pub lag: Duration,
+}
+
+/// Turns samples into [`Stalls`].
+#[derive(Debug, Default)]
+pub(super) struct ProgressTracker {
+    writes: Stall<u64>,
+    queue: Stall<()>,
+    leader: LeaderTracker,
+}
+
+#[derive(Debug, Default)]
+struct LeaderTracker {
+    term: u64,
+    commit_index: Stall<u64>,
+    commit_or_transfer: Stall<(u64, u64)>,
+    replication: BTreeMap<u64, Stall<(u64, u64)>>,
+    /// When the log was first seen to reach an index.
+    history: VecDeque<(Instant, u64)>,
+}
+
+/// Since when work has been outstanding, and the value that its counter has had since.
+#[derive(Debug, Default)]
+struct Stall<C>(Option<(Instant, C)>);
+
+impl Monitor {
+    /// Samples progress for as long as the member runs.
+    pub(super) async fn track_progress(&self) {
+        loop {
+            // The clients may have given up, and only a write that completes ends the stall.
+            if self.sample_progress().writes >= RETEST_AFTER {
+                self.send_test_write();
+            }
+            self.coordinator.replica().beat().next(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    /// Takes a sample, and returns the stalls as of now.
+    pub(super) fn sample_progress(&self) -> Stalls {
+        self.sample_with(false)
+    }
+
+    /// Takes a sample just after a write was proposed that no client waits for.
+    pub(super) fn sample_after_test_write(&self) -> Stalls {
+        self.sample_with(true)
+    }
+
+    /// Returns whether this member's writes are expected to complete.
+    pub(super) fn is_writable(&self) -> bool {
+        self.is_serving() && self.coordinator.replica().refusal().is_none()
+    }
+
+    fn sample_with(&self, has_test_write: bool) -> Stalls {
+        let sizes = self.coordinator.local().sizes();
+        let sample = Sample {
+            leader: self.coordinator.replica().leader_progress(),
+            is_writable: self.is_writable(),
+            has_pending_writes: has_test_write || sizes.in_flight + sizes.calls > 0,
+            completed_writes: sizes.completed_writes,
+            has_queued_proposals: self.coordinator.replica().proposal_queue_depth() > 0,
+        };
+        self.observed().progress.update(Instant::now(), &sample)
+    }
+}
+
+impl ProgressTracker {
+    fn update(&mut self, now: Instant, sample: &Sample) -> Stalls {
+        let is_waiting = sample.has_pending_writes || self.writes.is_at(&sample.completed_writes);
+        let mut stalls = match &sample.leader {
+            Some(progress) => self.leader.update(now, progress),
+            None => {
+                self.leader = LeaderTracker::default();
+                Stalls::default()
+            }
+        };
+        stalls.writes = self.writes.update(now, sample.is_writable && is_waiting, sample.completed_writes);
+        stalls.has_backlog |= self.queue.update(now, sample.has_queued_proposals, ()) >= BACKLOG;
+        stalls
+    }
+}
+
+impl LeaderTracker {
+    fn update(&mut self, now: Instant, progress: &LeaderProgress) -> Stalls {
+        let LeaderProgress { term, last_index, committed_index, ref members } = *progress;
+        if self.term != term {
+            *self = LeaderTracker { term, ..LeaderTracker::default() };
+        }
+        if self.history.back().is_none_or(|(at, index)| *index < last_index && now - *at >= HISTORY_STEP) {
+            if self.history.len() == HISTORY_MAX {
+                self.history.pop_front();
+            }
+            self.history.push_back((now, last_index));
+        }
+        self.replication.retain(|id, _| members.contains_key(id));
+        let replication = members.iter().map(|(id, member)| {
+            let matched_index = member.matched_index;
+            let counter = (matched_index, member.bytes_acknowledged);
+            let stalled =
+                self.replication.entry(*id).or_default().update(now, matched_index < last_index, counter);
+            let oldest_missing = self.history.iter().find(|(_, index)| *index > matched_index);
+            let lag = oldest_missing.map_or(Duration::ZERO, |(at, _)| now - *at);
+            (*id, Replication { matched_index, stalled, lag })
+        });
+        let replication = replication.collect();
+        // A large entry that is still arriving at the voters is progress towards a commit.
+        let voters = members.values().filter(|member| member.is_voter);
+        let transferred = voters.fold(0_u64, |sum, member| sum.wrapping_add(member.bytes_acknowledged));
+        let is_outstanding = committed_index < last_index;
+        Stalls {
+            commit: self.commit_or_transfer.update(now, is_outstanding, (committed_index, transferred)),
+            has_backlog: self.commit_index.update(now, is_outstanding, committed_index) >= BACKLOG,
+            replication,
+            writes: Duration::ZERO,
+        }
+    }
+}
+
+impl<C: PartialEq> Stall<C> {
+    /// Returns how long work has been outstanding with this value of the counter.
+    fn update(&mut self, now: Instant, is_outstanding: bool, counter: C) -> Duration {
+        if !is_outstanding || !self.is_at(&counter) {
+            self.0 = is_outstanding.then_some((now, counter));
+        }
+        self.0.as_ref().map_or(Duration::ZERO, |(since, _)| now - *since)
+    }
+
+    fn is_at(&self, counter: &C) -> bool {
+        self.0.as_ref().is_some_and(|(_, stalled_at)| stalled_at == counter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_consensus::health_report::MemberProgress;
+
+    /// Returns the stalls after samples at seconds 0 to 9.
+    fn after_nine_seconds(sample: impl Fn(u64) -> Sample) -> Stalls {
+        let (start, mut tracker) = (Instant::now(), ProgressTracker::default());
+        let mut stalls = Stalls::default();
+        for second in 0..10 {
+            stalls = tracker.update(start + Duration::from_secs(second), &sample(second));
+        }
+        stalls
+    }
+
+    /// Returns the sample of a leader whose commits depend on member 2.
+    fn leading(last_index: u64, matched_index: u64, bytes_acknowledged: u64) -> Sample {
+        let members = [(2, MemberProgress { is_voter: true, matched_index, bytes_acknowledged })].into();
+        let leader = LeaderProgress { term: 1, last_index, committed_index: matched_index, members };
+        Sample { leader: Some(leader), ..Sample::default() }
+    }
+
+    fn seconds(stalls: &Stalls) -> [u64; 3] {
+        [stalls.commit, stalls.replication[&2].stalled, stalls.replication[&2].lag].map(|time| time.as_secs())
+    }
+
+    #[test]
+    fn only_outstanding_work_without_progress_is_a_stall() {
+        assert_eq!(seconds(&after_nine_seconds(|_| leading(5, 5, 0))), [0, 0, 0], "idle");
+        assert_eq!(seconds(&after_nine_seconds(|_| leading(6, 5, 0))), [9, 9, 9], "stuck");
+        assert_eq!(seconds(&after_nine_seconds(|second| leading(6, 5, second))), [0, 0, 9], "a large entry");
+        assert_eq!(seconds(&after_nine_seconds(|second| leading(second + 2, second, 0))), [0, 0, 1], "busy");
+    }
+
+    #[test]
+    fn stalled_writes_end_with_a_completed_write_and_not_when_the_client_gives_up() {
+        let writing = |has_pending_writes, completed_writes| Sample {
+            is_writable: true,
+            has_pending_writes,
+            completed_writes,
+            ..Sample::default()
+        };
+        assert_eq!(after_nine_seconds(|second| writing(second == 2, 0)).writes.as_secs(), 7);
+        assert_eq!(after_nine_seconds(|second| writing(second == 2, second / 8)).writes.as_secs(), 0);
+        assert_eq!(after_nine_seconds(|second| writing(true, second)).writes.as_secs(), 0);
+    }
+}

@@ -1,0 +1,205 @@
+//! Builds this member's status: the response to the `Status` RPC, and its health report to other members.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use quorate_core::id::MemberId;
+use quorate_core::rules;
+use quorate_proto::quorate::peer::v1::ReportRequest;
+use quorate_proto::v1;
+use tokio::time::Instant;
+
+use super::Monitor;
+use super::Peer;
+use quorate_consensus::health_report::HealthReporter;
+use quorate_consensus::messages::MemberStatus;
+use quorate_consensus::serving::{Serving, StaleReason};
+use quorate_transport::security::certificates::Certificates;
+
+/// Removed members that are tracked at most; more are not reported.
+const REMOVED_RUNNING_MAX: usize = 16;
+
+impl Monitor {
+    /// Returns this member's status.
+    pub fn status(&self) -> v1::StatusResponse {
+        let backups = self.backups.backups().into_iter().map(|(name, backup)| v1::Backup {
+            name,
+            time_ms: backup.time_ms,
+            zxid: backup.zxid,
+            place: backup.place,
+        });
+        v1::StatusResponse { backups: backups.collect(), ..self.status_without_backups() }
+    }
+
+    /// Returns the members, in id order.
+    pub fn member_list(&self) -> Vec<v1::Member> {
+        let replica = self.coordinator.replica();
+        let (matched, ahead) = (replica.matched_indexes(), replica.clocks_ahead());
+        let members = replica.members().into_iter().map(|member| v1::Member {
+            id: member.id.0,
+            role: match member.is_voter {
+                true => v1::MemberRole::Voter.into(),
+                false => v1::MemberRole::Learner.into(),
+            },
+            peer_address: member.address.peer,
+            client_address: member.address.client,
+            matched_index: matched.get(&member.id).copied(),
+            clock_ahead_ms: ahead.get(&member.id.0).copied(),
+        });
+        members.collect()
+    }
+
+    /// Returns whether this member serves current data.
+    pub(super) fn is_serving(&self) -> bool {
+        self.coordinator.serving() == Serving::Current
+    }
+
+    fn status_without_backups(&self) -> v1::StatusResponse {
+        let (replica, monitor, gauges) =
+            (self.coordinator.replica(), &self.shared, &self.coordinator.metrics().gauges);
+        let sizes = self.coordinator.local().sizes();
+        let certificates = monitor.certificates.get();
+        let mut problems = replica.problems();
+        problems.extend(certificates.into_iter().flat_map(Certificates::problems));
+        let [disk_free_bytes, disk_reserve_bytes] =
+            gauges.disk.each_ref().map(|gauge| gauge.get().unsigned_abs());
+        let [open_files, open_files_max] =
+            gauges.open_files.each_ref().map(|gauge| gauge.get().unsigned_abs());
+        v1::StatusResponse {
+            cluster_id: format!("{:032x}", replica.cluster()),
+            members: self.member_list(),
+            committed_index: replica.committed_index(),
+            problems,
+            certificate_end_ms: certificates.map(|own| own.in_force().ends * 1000),
+            administration_is_open: !self.coordinator.limits().needs_roles,
+            rules_version: self.coordinator.local().with_state(|state| state.rules().0),
+            rules_version_known: rules::NEWEST.0,
+            counts: Some(v1::StateCounts {
+                znodes: sizes.state.znodes,
+                data_bytes: sizes.state.data_bytes,
+                sessions: sizes.state.sessions,
+                ephemerals: sizes.state.ephemerals,
+                watches: sizes.watches.watches as u64,
+                connections: sizes.attached as u64,
+                change_log_bytes: sizes.state.change_log_bytes,
+                request_ids: sizes.state.request_ids,
+            }),
+            uptime_ms: millis(monitor.started.elapsed()),
+            resources: Some(v1::Resources {
+                disk_free_bytes,
+                disk_reserve_bytes,
+                open_files,
+                open_files_max,
+            }),
+            reaches_leader: Some(self.is_serving()),
+            diagnostics: Some(self.diagnostics()),
+            ..from_partial(replica.own_status())
+        }
+    }
+
+    fn diagnostics(&self) -> v1::Diagnostics {
+        let stalls = self.sample_progress();
+        let (members, membership_index) = self.coordinator.replica().agreed_members();
+        let others = self.other_members();
+        let observed = self.observed();
+        let peers = others.into_iter().map(|MemberId(id)| {
+            let replication = stalls.replication.get(&id).copied().unwrap_or_default();
+            v1::PeerDiagnostics {
+                id,
+                path: observed.peers.get(&id).map_or(v1::PeerPath::Unspecified, Peer::path).into(),
+                replication_stalled_ms: millis(replication.stalled),
+                replication_lag_ms: millis(replication.lag),
+            }
+        });
+        v1::Diagnostics {
+            stale_reason: match self.coordinator.serving() {
+                Serving::Stale(reason) => reason.to_string(),
+                Serving::Current => String::new(),
+            },
+            is_removed: self.coordinator.serving() == Serving::Stale(StaleReason::Removed),
+            disk_stalled_ms: self.coordinator.replica().disk_stalled_for().map_or(0, millis),
+            commit_stalled_ms: millis(stalls.commit),
+            writes_stalled_ms: millis(stalls.writes),
+            has_backlog: stalls.has_backlog,
+            membership_index,
+            member_ids: members.iter().map(|member| member.id.0).collect(),
+            peers: peers.collect(),
+            removed_running: observed.removed_running.keys().copied().collect(),
+        }
+    }
+
+    /// Records that a removed member has sent a request.
+    fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
+        // A sender with a newer membership may have been added in it.
+        let is_removed = (1..=self.coordinator.replica().agreed_members().1)
+            .contains(&sender_membership_index)
+            && !self.other_members().contains(&MemberId(sender));
+        let removed_running = &mut self.observed().removed_running;
+        if is_removed && removed_running.len() < REMOVED_RUNNING_MAX {
+            removed_running.insert(sender, Instant::now());
+        }
+    }
+}
+
+impl HealthReporter for Monitor {
+    fn report(&self, from: u64, request: ReportRequest) -> BoxFuture<'_, v1::StatusResponse> {
+        async move {
+            self.record_if_removed(from, request.membership_index);
+            if request.probe {
+                self.refresh_file_gauges();
+                self.probe().await;
+            }
+            into_report(self.status_without_backups())
+        }
+        .boxed()
+    }
+}
+
+impl Peer {
+    fn path(&self) -> v1::PeerPath {
+        match self.is_reachable {
+            None => v1::PeerPath::Unspecified,
+            Some(false) => v1::PeerPath::Unreachable,
+            Some(true) => self.transfer_fault.unwrap_or(v1::PeerPath::Ok),
+        }
+    }
+}
+
+/// Removes what every member knows itself. A report then fits into one packet, and passes a path that drops large ones.
+pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse {
+    status.backups.clear();
+    for member in &mut status.members {
+        member.peer_address.clear();
+        member.client_address.clear();
+    }
+    status
+}
+
+/// Converts the status that all releases send to their peers.
+pub(super) fn from_partial(status: MemberStatus) -> v1::StatusResponse {
+    v1::StatusResponse {
+        member_id: status.member,
+        leader_id: status.leader,
+        term: status.term,
+        last_log_index: status.last_log_index,
+        applied_index: status.applied_index,
+        checkpoint_index: status.checkpoint_index,
+        purged_index: status.purged_index,
+        log_bytes: status.log_bytes,
+        zxid: status.zxid,
+        digest: Bytes::copy_from_slice(&status.digest.to_be_bytes()),
+        version: status.version,
+        counts: Some(v1::StateCounts {
+            znodes: status.znodes,
+            connections: status.sessions,
+            ..Default::default()
+        }),
+        ..Default::default()
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}

@@ -1,0 +1,43 @@
+//! Cluster administration: what operators do to a cluster, and what they see of it.
+//!
+//! - [`membership`], [`operators`], [`upgrade`]: change members and leader, close sessions, raise the cluster version;
+//! - [`digests`], [`publication`], [`resource_guard`]: periodic maintenance;
+//! - [`backup`]: the log and snapshots for backups; [`health`]: the cluster monitor; [`audit`]: the audit log.
+
+pub mod audit;
+pub mod backup;
+pub mod digests;
+pub mod health;
+pub mod membership;
+pub mod operators;
+pub mod publication;
+pub mod resource_guard;
+pub mod upgrade;
+
+use std::sync::Arc;
+
+use quorate_coordination::Coordinator;
+
+pub use self::backup::Backups;
+pub use self::health::Monitor;
+
+/// Carries out administrative operations and periodic maintenance. Cheap to clone.
+///
+/// It checks no permissions: frontends authorise the caller first.
+#[derive(Clone, Debug)]
+pub struct ClusterAdmin {
+    coordinator: Coordinator,
+    comparisons: Arc<digests::Meters>,
+}
+
+impl ClusterAdmin {
+    /// Creates the handle. The caller spawns its `run_*` tasks.
+    pub fn new(coordinator: Coordinator) -> ClusterAdmin {
+        ClusterAdmin { comparisons: Arc::new(digests::Meters::new(coordinator.metrics())), coordinator }
+    }
+
+    /// Returns a handle that writes through `leader`, which is fenced by its term.
+    fn fenced(&self, leader: Coordinator) -> ClusterAdmin {
+        ClusterAdmin { coordinator: leader, comparisons: self.comparisons.clone() }
+    }
+}

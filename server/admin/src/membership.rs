@@ -1,0 +1,68 @@
+//! The membership as frontends read and change it. Consensus validates and replicates each change.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+pub use quorate_consensus::membership::{Member, MembershipChange, PUBLISHED};
+pub use quorate_consensus::quorum_check::check_quorum;
+use quorate_core::error::Error;
+use quorate_core::id::MemberId;
+pub use quorate_storage::types::MemberAddress;
+use tokio::time::timeout;
+
+use crate::ClusterAdmin;
+
+/// A new membership becomes visible shortly before or after its entry applies, so waiters also poll.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl ClusterAdmin {
+    /// Returns all voters and learners.
+    pub fn members(&self) -> Vec<Member> {
+        self.coordinator.replica().members()
+    }
+
+    /// Returns the leader, if this member knows one.
+    pub fn leader(&self) -> Option<MemberId> {
+        self.coordinator.replica().leadership().borrow().leader
+    }
+
+    /// Returns the members that are in sync with this one. Empty unless it is the leader.
+    pub fn synced_members(&self) -> BTreeSet<MemberId> {
+        self.coordinator.replica().following()
+    }
+
+    /// Returns the ids of the members that do not respond.
+    pub async fn unreachable_members(&self) -> BTreeSet<u64> {
+        self.coordinator.replica().unreachable_members().await
+    }
+
+    /// Returns whether a server with this id responds at a peer address, even if it has not been added yet.
+    pub async fn responds_at(&self, member: u64, address: &str) -> bool {
+        self.coordinator.replica().is_at(member, address).await
+    }
+
+    /// Changes the membership, through the leader.
+    ///
+    /// # Errors
+    /// The leader's reason for rejecting the change, or `OutcomeUnknown`.
+    pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Error> {
+        self.coordinator.replica().change_membership(change).await
+    }
+
+    /// Replaces member `old` by `new`, even if it is healthy.
+    ///
+    /// # Errors
+    /// Those of [`ClusterAdmin::change_membership`].
+    pub async fn replace_healthy(&self, old: u64, new: u64, address: MemberAddress) -> Result<(), Error> {
+        self.coordinator.replica().replace_healthy(old, new, address).await
+    }
+
+    /// Waits until the ids of the committed membership satisfy `condition`.
+    pub async fn wait_for_members(&self, condition: impl Fn(&BTreeSet<u64>) -> bool) {
+        let ids = || self.coordinator.replica().agreed_members().0.iter().map(|member| member.id.0).collect();
+        let mut progress = self.coordinator.local().progress();
+        while !condition(&ids()) {
+            let _ = timeout(POLL_INTERVAL, progress.changed()).await;
+        }
+    }
+}

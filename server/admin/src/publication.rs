@@ -1,0 +1,124 @@
+//! The leader publishes the membership as the node /zookeeper/config, where clients can watch it.
+//!
+//! ```text
+//! server.1=10.0.0.1:7401:7400:participant;0.0.0.0:2181
+//! server.2=10.0.0.2:7401:7400:observer;0.0.0.0:2181
+//! used=1,2,3,4
+//! version=11
+//! ```
+//!
+//! The format is ZooKeeper's: host, port for members, port for gRPC clients, role, and the address for ZooKeeper
+//! clients, if the member has one. `version` is the log index of the membership in
+//! hexadecimal; an older version never replaces a newer one. `used` lists every id that ever belonged to a
+//! member, because ids are never used again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_core::command::Operation;
+use quorate_core::error::Error;
+use quorate_core::state::published_version;
+
+use crate::ClusterAdmin;
+use quorate_consensus::membership::used_ids;
+
+/// How often the leader compares.
+const LOOK: Duration = Duration::from_millis(500);
+
+impl ClusterAdmin {
+    /// Publishes the membership while this member leads, for as long as it lives.
+    pub async fn run_publication(self) {
+        self.coordinator.while_leader(|leader| self.fenced(leader).keep_members_published()).await;
+    }
+
+    async fn keep_members_published(self) {
+        loop {
+            self.coordinator.replica().beat().next(LOOK).await;
+            let (published, nothing_said) = (self.published(), BTreeMap::new());
+            if self.wanted(&published, &nothing_said) != published
+                && let Err(error) = self.publish_members(&nothing_said).await
+            {
+                tracing::debug!(%error, "the membership could not be published; trying again");
+            }
+        }
+    }
+
+    fn published(&self) -> String {
+        self.coordinator.local().with_state(|state| state.published_members())
+    }
+
+    /// Publishes the membership now, with the given addresses for ZooKeeper clients.
+    ///
+    /// # Errors
+    /// As any write's.
+    pub async fn publish_members(&self, clients: &BTreeMap<u64, String>) -> Result<(), Error> {
+        loop {
+            // What was published before counts: a new leader may still be applying it.
+            self.coordinator.replica().read_barrier().await?;
+            let published = self.published();
+            let wanted = self.wanted(&published, clients);
+            // What is newer stays, whatever is written here.
+            let is_newer = published_version(published.as_bytes()) > published_version(wanted.as_bytes());
+            if wanted == published || is_newer {
+                return Ok(());
+            }
+            let operation = Operation::PublishConfig { text: wanted.into() };
+            // The leader may publish the same members at the same time, and not know what is said here:
+            // it is looked at again.
+            self.coordinator.write(Vec::new(), operation, None).await?.result?;
+        }
+    }
+
+    fn wanted(&self, published: &str, clients: &BTreeMap<u64, String>) -> String {
+        let told = self.coordinator.replica().zookeeper_doors();
+        // What is not agreed on may be undone, but a published id counts as used for ever.
+        let (members, version) = self.coordinator.replica().agreed_members();
+        let mut used: BTreeSet<u64> = used_ids(published);
+        used.extend(members.iter().map(|member| member.id.0));
+        let mut text = String::new();
+        for member in members {
+            let role = if member.is_voter { "participant" } else { "observer" };
+            let (id, address) = (member.id.0, &member.address);
+            // Of one host there is one name in a line; a member with two keeps the gRPC one whole.
+            let client = match (address.peer.rsplit_once(':'), address.client.rsplit_once(':')) {
+                (Some((host, _)), Some((other, port))) if host == other => port,
+                _ => &address.client,
+            };
+            text.push_str(&format!("server.{id}={}:{client}:{role}", address.peer));
+            let known = clients.get(&id).map(String::as_str).or(clients_of(published, id));
+            let told = told.get(&id).map(String::as_str);
+            // The words of who added it stay, as long as the port is right.
+            let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
+            let is_right = told.is_none_or(|told| known.and_then(port) == port(told));
+            if let Some(clients) = if is_right { known } else { told } {
+                text.push_str(&format!(";{clients}"));
+            }
+            text.push('\n');
+        }
+        let used: Vec<String> = used.iter().map(u64::to_string).collect();
+        text.push_str(&format!("used={}\n", used.join(",")));
+        text.push_str(&format!("version={version:x}"));
+        text
+    }
+}
+
+/// Where a published membership says that a member's ZooKeeper clients connect.
+fn clients_of(published: &str, id: u64) -> Option<&str> {
+    let prefix = format!("server.{id}=");
+    let line = published.lines().find_map(|line| line.strip_prefix(&prefix))?;
+    line.split_once(';').map(|(_, clients)| clients)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_was_published_is_read_again() {
+        let text = "server.1=a:1:2:participant\nserver.12=b:1:2:observer;0.0.0.0:3\nused=1,12\nversion=1f";
+        assert_eq!(published_version(text.as_bytes()), Some(31));
+        assert_eq!(clients_of(text, 12), Some("0.0.0.0:3"));
+        assert_eq!((clients_of(text, 1), clients_of(text, 2)), (None, None));
+        assert_eq!(used_ids(text), BTreeSet::from([1, 12]));
+    }
+}

@@ -1,0 +1,81 @@
+//! Reads and writes of the nodes that the server itself maintains: the registry, links and status nodes.
+
+use bytes::Bytes;
+use quorate_core::acl::{AclEntry, Identity};
+use quorate_core::command::{Create, Operation};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::reply::ReadResult;
+use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::state::Caller;
+use quorate_core::znode::CreateMode;
+
+use crate::Coordinator;
+
+impl Coordinator {
+    /// Reads what stands here, as the superuser.
+    pub fn peek(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
+        let identities = [Identity::superuser()];
+        let caller = Caller { identities: &identities, session: None };
+        self.shared.local.with_state(|state| state.read(request, &caller))
+    }
+
+    /// Creates nodes, each below the one before; those that exist stay as they are.
+    pub async fn make_nodes(
+        &self,
+        nodes: impl IntoIterator<Item = (String, CreateMode)>,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        let mut forbidden = None;
+        for (path, mode) in nodes {
+            let create = Create { path: path.clone(), data: None, acl: AclEntry::open(), mode };
+            match self.write(identities.to_vec(), Operation::Create(create), None).await?.result {
+                Ok(_) => forbidden = None,
+                Err(error) => match error.kind {
+                    ErrorKind::NodeExists => forbidden = None,
+                    // Said of a node that exists, too, whose parent may not be written.
+                    ErrorKind::NoAuth => forbidden = Some((path, error)),
+                    ErrorKind::NoNode => return Err(forbidden.map_or(error, |(_, forbidden)| forbidden)),
+                    _ => return Err(error),
+                },
+            }
+        }
+        let Some((path, forbidden)) = forbidden else { return Ok(()) };
+        let exists = ReadRequest::Exists { path, watch: None };
+        match self.read(identities, &exists, Consistency::Linearizable).await?.result {
+            Err(error) if error.kind == ErrorKind::NoNode => Err(forbidden),
+            _ => Ok(()),
+        }
+    }
+
+    /// Sets a node that holds a client's latest report, unless another write sets it after this call began.
+    ///
+    /// A member that is cut off forwards its queued writes when it reconnects. By then the client may have sent a
+    /// newer report through another member, so the write is conditional on the node's version.
+    ///
+    /// # Errors
+    /// `NoNode` if the node does not exist; those of any write.
+    pub async fn set_status_node(
+        &self,
+        path: &str,
+        data: Option<Bytes>,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        let received = self.shared.replica.time();
+        let exists = ReadRequest::Exists { path: path.to_owned(), watch: None };
+        let mut is_retry = false;
+        loop {
+            let ReadResult::Exists(stat) = self.peek(&exists)? else {
+                return Err(Error::new(ErrorKind::NoNode, path));
+            };
+            if is_retry && stat.mtime > received {
+                return Ok(());
+            }
+            let set = Operation::SetData { path: path.to_owned(), data: data.clone(), version: stat.version };
+            match self.write(identities.to_vec(), set, None).await?.result {
+                // The conflicting write is applied here by now.
+                Err(error) if error.kind == ErrorKind::BadVersion => is_retry = true,
+                result => return result.map(drop),
+            }
+        }
+    }
+}

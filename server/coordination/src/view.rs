@@ -1,0 +1,56 @@
+//! Read-only access to this member's state and statistics. Nothing here waits or checks freshness.
+
+use std::sync::Arc;
+
+use quorate_core::id::{SessionId, Timestamp, Zxid};
+use quorate_core::state::{QuotaUse, State};
+use quorate_state::local_state::Sizes;
+
+use crate::Coordinator;
+
+impl Coordinator {
+    /// Runs `read` on the state. Apply waits meanwhile, so keep it short.
+    pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        self.shared.local.with_state(read)
+    }
+
+    /// Returns the last transaction that this member has applied.
+    pub fn last_zxid(&self) -> Zxid {
+        self.shared.local.progress_now().zxid
+    }
+
+    /// Returns the cluster's id.
+    pub fn cluster_id(&self) -> u128 {
+        self.shared.replica.cluster()
+    }
+
+    /// Returns this member's estimate of the cluster time.
+    pub fn cluster_time(&self) -> Timestamp {
+        self.shared.replica.time()
+    }
+
+    /// Returns the size of this member's log on disk.
+    pub fn log_bytes(&self) -> u64 {
+        self.shared.replica.own_status().log_bytes
+    }
+
+    /// Returns counts of nodes, sessions, watches and queued messages.
+    pub fn sizes(&self) -> Sizes {
+        self.shared.local.sizes()
+    }
+
+    /// Returns the usage and limit of every quota.
+    pub fn quotas(&self) -> Vec<QuotaUse> {
+        self.shared.local.quotas()
+    }
+
+    /// Returns the session of each watch on `path` at this member; `None` for a watch without a session.
+    pub fn watchers_of(&self, path: &str) -> Vec<Option<SessionId>> {
+        self.shared.local.watchers_of(path)
+    }
+
+    /// Returns the paths that each session watches at this member.
+    pub fn watches_by_session(&self) -> Vec<(SessionId, Vec<Arc<str>>)> {
+        self.shared.local.watches_by_session()
+    }
+}

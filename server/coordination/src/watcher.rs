@@ -1,0 +1,53 @@
+//! Watches for callers without a session, such as a gRPC stream.
+
+use quorate_core::acl::Identity;
+use quorate_core::error::Error;
+use quorate_core::id::{Position, Zxid};
+use quorate_core::request::ReadRequest;
+use quorate_core::watches::WatcherId;
+use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
+
+use crate::Coordinator;
+
+/// Receives the events of its watches. Dropping it removes them.
+pub struct Watcher {
+    coordinator: Coordinator,
+    id: WatcherId,
+    reader: OutboxReader,
+}
+
+impl Watcher {
+    /// Creates a watcher that receives only the events that `identities` may read.
+    pub fn new(coordinator: &Coordinator, identities: Vec<Identity>) -> Watcher {
+        let (sender, reader) = outbox(Some(&coordinator.metrics().clients_cut_off));
+        let id = coordinator.local().add_watcher(sender, identities);
+        Watcher { coordinator: coordinator.clone(), id, reader }
+    }
+
+    /// Adds a watch, and returns the last transaction applied before it.
+    ///
+    /// # Errors
+    /// Those of the `AddWatch` request.
+    pub fn add(&self, request: &ReadRequest) -> Result<Zxid, Error> {
+        self.coordinator.local().watch(self.id, request)
+    }
+
+    /// Waits for events, and returns up to `limit` of them.
+    ///
+    /// # Errors
+    /// Why the member ended the watcher: it was too slow, or the member is stale or stopping.
+    pub async fn take(&mut self, limit: usize) -> Result<Vec<Outgoing>, Error> {
+        self.reader.take(limit).await
+    }
+
+    /// Returns the position up to which all events have been taken, unless some are still queued.
+    pub fn delivered_through(&self) -> Option<Position> {
+        self.coordinator.local().delivered_through(self.id)
+    }
+}
+
+impl Drop for Watcher {
+    fn drop(&mut self) {
+        self.coordinator.local().remove_watcher(self.id);
+    }
+}

@@ -1,0 +1,51 @@
+//! Service discovery, built on the coordinator's reads, writes and sessions.
+//!
+//! - [`directory`]: this member's view of the registry, which all frontends share;
+//! - [`registrar`]: registers and removes instances; [`reports`]: the load and health that instances report;
+//! - [`checks`]: the leader's health checks; [`demand`]: requests that wait for a service;
+//! - [`links`]: imports and exports between linked clusters.
+
+pub mod checks;
+pub mod demand;
+pub mod directory;
+pub mod links;
+pub mod registrar;
+pub mod reports;
+
+use std::sync::Arc;
+
+use quorate_coordination::Coordinator;
+
+pub use self::links::Links;
+
+/// The service registry on one member. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Discovery {
+    coordinator: Coordinator,
+    shared: Arc<Shared>,
+}
+
+#[derive(Debug, Default)]
+struct Shared {
+    directory: directory::Directory,
+    damper: registrar::Damper,
+    reports: reports::Reports,
+}
+
+impl Discovery {
+    /// Creates the registry. The caller spawns [`Discovery::run_directory`], [`Discovery::run_reports`] and
+    /// [`Discovery::run_checks`].
+    pub fn new(coordinator: Coordinator) -> Discovery {
+        Discovery { coordinator, shared: Arc::default() }
+    }
+
+    /// Returns the coordinator that stores the registry.
+    pub fn coordinator(&self) -> &Coordinator {
+        &self.coordinator
+    }
+
+    /// Returns a handle that writes through `leader`, which is fenced by its term.
+    fn fenced(&self, leader: Coordinator) -> Discovery {
+        Discovery { coordinator: leader, shared: self.shared.clone() }
+    }
+}

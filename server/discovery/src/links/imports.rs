@@ -1,0 +1,240 @@
+//! What linked clusters say, as writes: a node for each service and link. Many services share a transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::acl::{AclEntry, Identity};
+use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::catalog::ImportState;
+use quorate_core::registry::{Import, ServiceName};
+use quorate_core::reply::ReadResult;
+use quorate_core::request::ReadRequest;
+use quorate_core::znode::CreateMode;
+
+use super::{Links, create_readable, delete};
+
+/// Services, and bytes of their instances, of one transaction.
+const SERVICES_MAX: usize = 500;
+const BYTES_MAX: usize = 1 << 20;
+/// A change that lost a race looks again so often.
+const TRIES: usize = 8;
+/// After so long a silence a linked cluster's instances are removed.
+const FORGOTTEN: Duration = Duration::from_secs(24 * 3600);
+
+/// What is to stand for a service of a link.
+#[derive(Clone, Debug)]
+pub enum Change {
+    /// These instances, as the other cluster has them, and the same as a node's data.
+    Put(Import, Bytes),
+    /// Nothing.
+    Remove,
+    /// As it is, with a mark that the other cluster is silent.
+    MarkStale,
+    /// As it is, without the mark.
+    Unmark,
+}
+
+/// How much came by a link.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ImportCounts {
+    /// Services with instances from there.
+    pub services: usize,
+    /// These instances.
+    pub instances: usize,
+    /// Services whose instances are stale.
+    pub stale_services: usize,
+}
+
+impl Change {
+    /// Lets these instances stand.
+    pub fn put(import: Import) -> Change {
+        let data = import.encode();
+        Change::Put(import, data)
+    }
+}
+
+impl Links {
+    /// What came by a link.
+    pub fn imports_of(&self, link: &str) -> BTreeMap<ServiceName, ImportState> {
+        let of_link = |(name, other, state): (&ServiceName, &str, &ImportState)| {
+            (other == link).then(|| (name.clone(), state.clone()))
+        };
+        self.discovery.with_catalog(|catalog| catalog.imports().filter_map(of_link).collect())
+    }
+
+    /// How much came by a link.
+    pub fn import_counts(&self, link: &str) -> ImportCounts {
+        let mut counts = ImportCounts::default();
+        self.discovery.with_catalog(|catalog| {
+            for (_, _, state) in catalog.imports().filter(|(_, other, _)| *other == link) {
+                counts.services += 1;
+                counts.instances += state.instances;
+                counts.stale_services += usize::from(state.stale_since.is_some());
+            }
+        });
+        counts
+    }
+
+    /// Writes changes of a link's services. Those with more instances than a node holds are left as they are: the answer says
+    /// which, and why.
+    ///
+    /// # Errors
+    /// As any write's.
+    pub async fn import(
+        &self,
+        link: &str,
+        changes: BTreeMap<ServiceName, Change>,
+    ) -> Result<BTreeMap<ServiceName, String>, Error> {
+        let bytes_max = self.coordinator.limits().znode_bytes;
+        let mut too_large = BTreeMap::new();
+        let fits = |(name, change): &(ServiceName, Change)| {
+            let Change::Put(import, data) = change else { return true };
+            let bytes = data.len();
+            if bytes > bytes_max {
+                let count = import.instances.len();
+                let why = format!(
+                    "{name} is not imported: its {count} instances take {bytes} bytes, and at most {bytes_max} fit a node"
+                );
+                too_large.insert(name.clone(), why);
+            }
+            bytes <= bytes_max
+        };
+        let mut left: Vec<(ServiceName, Change)> = changes.into_iter().filter(fits).collect();
+        while !left.is_empty() {
+            let mut bytes = 0;
+            let fits = |(_, change): &&(ServiceName, Change)| {
+                bytes += match change {
+                    Change::Put(_, data) => data.len(),
+                    _ => 0,
+                };
+                bytes <= BYTES_MAX
+            };
+            let count = left.iter().take(SERVICES_MAX).take_while(fits).count().max(1);
+            let part: Vec<(ServiceName, Change)> = left.drain(..count).collect();
+            self.write_part(link, &part).await?;
+        }
+        Ok(too_large)
+    }
+
+    async fn write_part(&self, link: &str, part: &[(ServiceName, Change)]) -> Result<(), Error> {
+        let mut last = Error::from(ErrorKind::Overloaded);
+        for _ in 0..TRIES {
+            let mut made = BTreeSet::new();
+            let operations: Vec<MultiOperation> = part
+                .iter()
+                .flat_map(|(name, change)| self.operations(link, name, change, &mut made))
+                .collect();
+            if operations.is_empty() {
+                return Ok(());
+            }
+            let write =
+                self.coordinator.write(vec![Identity::superuser()], Operation::Multi(operations), None);
+            match write.await.and_then(|reply| reply.result) {
+                Ok(_) => return Ok(()),
+                // Somebody registered or removed something at the same time.
+                Err(error)
+                    if matches!(
+                        error.kind,
+                        ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::NotEmpty
+                    ) =>
+                {
+                    last = error;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Err(last)
+    }
+
+    /// What a change takes, as the tree stands now. `made` has the nodes that the transaction creates before.
+    fn operations(
+        &self,
+        link: &str,
+        name: &ServiceName,
+        change: &Change,
+        made: &mut BTreeSet<String>,
+    ) -> Vec<MultiOperation> {
+        let path = name.import_path(link);
+        let mark = format!("{path}/stale");
+        let (standing, is_marked) = (self.data_of(&path), self.data_of(&mark).is_some());
+        match change {
+            Change::Put(import, data) => {
+                let data = data.clone();
+                let mut operations = Vec::new();
+                match standing {
+                    // Only a version: two clusters that import from each other would write for ever.
+                    Some(standing) if is_same(standing.as_deref(), import) => {}
+                    Some(_) => {
+                        operations.push(MultiOperation::SetData {
+                            path: path.clone(),
+                            data: Some(data),
+                            version: -1,
+                        });
+                    }
+                    None => {
+                        let missing = name.import_parents().into_iter().filter(|(parent, _)| {
+                            self.data_of(parent).is_none() && made.insert(parent.clone())
+                        });
+                        operations.extend(missing.map(|(parent, is_container)| match is_container {
+                            true => create_empty(parent, CreateMode::Container),
+                            false => create_empty(parent, CreateMode::Persistent),
+                        }));
+                        operations.push(create_readable(path, data));
+                    }
+                }
+                operations.extend(is_marked.then(|| delete(mark)));
+                operations
+            }
+            Change::Remove if standing.is_some() => {
+                is_marked.then(|| delete(mark)).into_iter().chain([delete(path)]).collect()
+            }
+            Change::MarkStale if standing.is_some() && !is_marked => {
+                vec![create_empty(mark, CreateMode::Persistent)]
+            }
+            Change::Unmark if is_marked => vec![delete(mark)],
+            Change::Remove | Change::MarkStale | Change::Unmark => Vec::new(),
+        }
+    }
+
+    /// A node's data, if it is there.
+    fn data_of(&self, path: &str) -> Option<Option<Bytes>> {
+        match self.coordinator.peek(&ReadRequest::Get { path: path.into(), watch: None }) {
+            Ok(ReadResult::Data { data, .. }) => Some(data),
+            _ => None,
+        }
+    }
+
+    /// Removes what came by links that are gone, or that were silent for a day.
+    pub(super) async fn forget_imports(&self, links: &[&str]) {
+        let now = self.coordinator.replica().time().0;
+        let is_over = |link: &str, state: &ImportState| {
+            // A mark of unknown age is as old as this member's look at it.
+            let since = state.stale_since.filter(|since| since.0 > 0);
+            !links.contains(&link) || since.is_some_and(|since| now - since.0 > FORGOTTEN.as_millis() as i64)
+        };
+        let mut over: BTreeMap<String, BTreeMap<ServiceName, Change>> = BTreeMap::new();
+        self.discovery.with_catalog(|catalog| {
+            for (name, link, _) in catalog.imports().filter(|(_, link, state)| is_over(link, state)) {
+                over.entry(link.to_owned()).or_default().insert(name.clone(), Change::Remove);
+            }
+        });
+        for (link, changes) in over {
+            let services = changes.len();
+            match self.import(&link, changes).await {
+                Ok(_) => tracing::info!(link, services, "the instances of a linked cluster are removed"),
+                Err(error) => tracing::debug!(link, %error, "instances of a linked cluster are left"),
+            }
+        }
+    }
+}
+
+fn is_same(standing: Option<&[u8]>, import: &Import) -> bool {
+    Import::decode(standing.unwrap_or_default())
+        .is_ok_and(|standing| (standing.cluster, &standing.instances) == (import.cluster, &import.instances))
+}
+
+fn create_empty(path: String, mode: CreateMode) -> MultiOperation {
+    MultiOperation::Create(Create { path, data: None, acl: AclEntry::open(), mode })
+}

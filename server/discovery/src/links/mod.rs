@@ -1,0 +1,212 @@
+//! Links to other clusters: the leader connects to them, and writes into the log what they export.
+//!
+//! - [`record`]: a link as it stands in the tree, and how it does;
+//! - [`follower`]: the leader follows one other cluster, in a [`stream`] with one of its members; [`imports`]: what that says,
+//!   as writes;
+//! - [`exports`]: what others import from here; [`values`]: configuration, mirrored.
+//!
+//! Invariants:
+//! - what another cluster says goes through the log, so that all members name the same owners of keys;
+//! - every write is fenced by the term of the leader that received the data, so an import never replaces a newer one;
+//! - a silent cluster's instances are marked, and go only after a day;
+//! - a new leader or connection compares: nothing is cleared to be filled again;
+//! - what was imported is not exported.
+
+pub mod exports;
+pub mod follower;
+pub mod imports;
+pub mod record;
+pub mod stream;
+pub mod values;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::acl::{AclEntry, Identity};
+use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::layout::LINKS;
+use quorate_core::reply::ReadResult;
+use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::znode::CreateMode;
+use tokio::time::{Instant, sleep};
+
+use self::follower::Follower;
+use self::record::{Link, Standing};
+use self::stream::LinkConnector;
+use crate::Discovery;
+use quorate_coordination::Coordinator;
+use quorate_runtime::tasks::TaskGuard;
+
+/// A new cluster may take so long to follow this release's rules.
+const FIRST_UPGRADE: Duration = Duration::from_secs(5);
+/// How often the leader looks which links there are.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// Manages links to other clusters, and the services and configuration that cross them. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Links {
+    coordinator: Coordinator,
+    discovery: Discovery,
+}
+
+impl Links {
+    /// Creates the handle. The caller spawns [`Links::run_links`].
+    pub fn new(discovery: Discovery) -> Links {
+        Links { coordinator: discovery.coordinator().clone(), discovery }
+    }
+
+    /// Returns the leader's lag behind each linked cluster in milliseconds, or nothing if the leader does not respond.
+    pub async fn fetch_lags(&self) -> BTreeMap<String, u64> {
+        self.coordinator.replica().ask_link_lags().await
+    }
+
+    /// Links this cluster to another one. With `replace` a link of this name is changed.
+    ///
+    /// # Errors
+    /// `NodeExists` if there is one; those of [`Link::complete`].
+    pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
+        let link = link.complete()?;
+        let knows_links = || self.coordinator.local().with_state(|state| state.rules().knows_links());
+        // A new cluster raises its rules by itself, soon after its start.
+        let founded = Instant::now();
+        while !knows_links() && founded.elapsed() < FIRST_UPGRADE {
+            sleep(Duration::from_millis(100)).await;
+        }
+        if !knows_links() {
+            let detail =
+                "members of an older release may take part, and they know no links: quorate cluster upgrade";
+            return Err(Error::new(ErrorKind::Unimplemented, detail));
+        }
+        let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));
+        self.coordinator.make_nodes(parents, &[Identity::superuser()]).await?;
+        let data = serde_json::to_vec(&link);
+        let data = Some(data.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?.into());
+        let known = self.links().await?;
+        let operations = match known.iter().find(|(known, _)| known.name == link.name) {
+            Some(_) if !replace => {
+                let detail = format!("there is a link {} already: --replace changes it", link.name);
+                return Err(Error::new(ErrorKind::NodeExists, detail));
+            }
+            // Whoever changes a link may mean another cluster.
+            Some((_, standing)) => {
+                let forget = delete(link.standing_path());
+                let set = MultiOperation::SetData { path: link.path(), data, version: -1 };
+                standing.is_some().then_some(forget).into_iter().chain([set]).collect()
+            }
+            None => {
+                let (acl, mode) = (AclEntry::open(), CreateMode::Persistent);
+                vec![MultiOperation::Create(Create { path: link.path(), data, acl, mode })]
+            }
+        };
+        self.coordinator
+            .write(vec![Identity::superuser()], Operation::Multi(operations), None)
+            .await?
+            .result?;
+        Ok(())
+    }
+
+    /// Removes a link. The leader then removes the instances that came by it. Mirrored configuration stays.
+    ///
+    /// # Errors
+    /// `NoNode` if there is none.
+    pub async fn remove_link(&self, name: &str) -> Result<(), Error> {
+        let link = Link { name: name.to_owned(), ..Link::default() };
+        self.keep_values(&link).await?;
+        let all = Operation::DeleteRecursive { path: link.path(), version: -1, limit: 100_000 };
+        match self.coordinator.write(vec![Identity::superuser()], all, None).await?.result {
+            Err(error) if error.kind == ErrorKind::NoNode => {
+                Err(Error::new(ErrorKind::NoNode, format!("there is no link {name:?}: quorate link list")))
+            }
+            result => result.map(drop),
+        }
+    }
+
+    /// All links, by name, and how they do.
+    pub async fn links(&self) -> Result<Vec<(Link, Option<Standing>)>, Error> {
+        self.coordinator.wait_fresh(Consistency::Linearizable).await?;
+        self.known_links()
+    }
+
+    /// The same as this member knows it.
+    pub fn known_links(&self) -> Result<Vec<(Link, Option<Standing>)>, Error> {
+        let list = ReadRequest::List {
+            path: LINKS.into(),
+            after: None,
+            limit: 0,
+            with_stat: true,
+            with_data: true,
+            watch: None,
+        };
+        let children = match self.coordinator.peek(&list) {
+            Ok(ReadResult::Children { children, .. }) => children,
+            Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("unexpected result {other:?}"))),
+            Err(error) if error.kind == ErrorKind::NoNode => return Ok(Vec::new()),
+            Err(error) => return Err(error),
+        };
+        let mut links = Vec::new();
+        for child in children {
+            let changed = child.stat.unwrap_or_default().mzxid;
+            // What somebody wrote by hand may be none.
+            let link = child.data.and_then(|data| serde_json::from_slice::<Link>(&data).ok());
+            let Some(link) = link.map(|link| Link { name: child.name, changed, ..link }) else { continue };
+            let standing =
+                match self.coordinator.peek(&ReadRequest::Get { path: link.standing_path(), watch: None }) {
+                    Ok(ReadResult::Data { data: Some(data), .. }) => serde_json::from_slice(&data).ok(),
+                    _ => None,
+                };
+            links.push((link, standing));
+        }
+        Ok(links)
+    }
+
+    /// Deletes what lets another cluster import something, if it is there.
+    async fn withdraw(&self, path: String, identities: &[Identity]) -> Result<(), Error> {
+        let delete = Operation::Delete { path, version: -1 };
+        match self.coordinator.write(identities.to_vec(), delete, None).await?.result {
+            Err(error) if error.kind != ErrorKind::NoNode => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Follows linked clusters while this member leads, for as long as it lives.
+    pub async fn run_links(self, connector: impl LinkConnector) {
+        let connector: Arc<dyn LinkConnector> = Arc::new(connector);
+        let fenced = |leader| Links::new(self.discovery.fenced(leader));
+        self.coordinator.while_leader(|leader| fenced(leader).follow_links(connector.clone())).await;
+    }
+
+    /// Keeps one task running for each link, during one term.
+    async fn follow_links(self, connector: Arc<dyn LinkConnector>) {
+        let mut running: BTreeMap<String, (Link, TaskGuard)> = BTreeMap::new();
+        loop {
+            if let Ok(links) = self.known_links() {
+                running.retain(|_, (link, _)| links.iter().any(|(known, _)| known == link));
+                for (link, standing) in &links {
+                    if !running.contains_key(&link.name) {
+                        let follower =
+                            Follower::new(self.clone(), connector.clone(), link.clone(), standing.clone());
+                        let task = TaskGuard::spawn("link", follower.run());
+                        running.insert(link.name.clone(), (link.clone(), task));
+                    }
+                }
+                let names: Vec<&str> = links.iter().map(|(link, _)| link.name.as_str()).collect();
+                self.coordinator.replica().link_lags().keep(&names);
+                self.forget_imports(&names).await;
+            }
+            self.coordinator.replica().beat().next(LOOK).await;
+        }
+    }
+}
+
+fn delete(path: String) -> MultiOperation {
+    MultiOperation::Delete { path, version: -1 }
+}
+
+/// Clients may read what came by a link, and leave it as it is.
+fn create_readable(path: String, data: Bytes) -> MultiOperation {
+    let (acl, mode) = (AclEntry::readable(), CreateMode::Persistent);
+    MultiOperation::Create(Create { path, data: Some(data), acl, mode })
+}

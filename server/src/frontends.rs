@@ -1,0 +1,147 @@
+//! Starts a member's frontends, in two phases.
+//!
+//! The ports open before bootstrap, which can take until the other members have started. Meanwhile peers and probes
+//! are served, and clients get an error that says what the member waits for. [`Frontends::serve_clients`] ends that.
+
+use std::os::fd::AsFd;
+use std::sync::{Arc, OnceLock};
+
+use futures_util::StreamExt;
+use futures_util::stream::select;
+use quorate_frontends::administration::Administration;
+use quorate_frontends::console::logins::Logins;
+use quorate_frontends::console::samples::Samples;
+use quorate_frontends::{Backend, console, dns, grpc, http, peer_port, zookeeper};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::admin_socket;
+use quorate_transport::listener::Reception;
+use quorate_transport::security::acceptor::Gate;
+use tokio::net::TcpListener;
+use tokio::sync::{oneshot, watch};
+
+use crate::config::Config;
+use crate::error::ServerError;
+use crate::listeners::Listeners;
+use crate::member::Platform;
+use crate::systemd;
+
+/// The frontends of a member that does not serve clients yet.
+pub struct Frontends {
+    clients: Reception,
+    zookeeper: Vec<(TcpListener, Option<Gate>)>,
+    dns: Option<dns::Sockets>,
+    console: console::Door,
+    /// Is set once the member runs, for the HTTP frontend.
+    backend: Arc<OnceLock<Backend>>,
+    /// Dropping these stops the rejection of new clients.
+    rejecting: (oneshot::Sender<()>, Vec<TaskGuard>),
+    tasks: Vec<TaskGuard>,
+}
+
+impl Frontends {
+    /// Starts to serve peers and probes. `/readyz` fails once `stopping` is true.
+    pub fn open(
+        config: &Config,
+        listeners: Listeners,
+        platform: &Platform,
+        metrics: &Metrics,
+        stopping: watch::Receiver<bool>,
+    ) -> Result<Frontends, ServerError> {
+        let switch = &platform.switch;
+        let backend = Arc::new(OnceLock::new());
+        let probes = http::Door {
+            metrics: metrics.clone(),
+            backend: backend.clone(),
+            switch: switch.clone(),
+            stopping,
+        };
+        let console = console::Door {
+            inside: Arc::default(),
+            switch: switch.clone(),
+            logins: Logins::new(platform.environment.clone()),
+            may_write: config.console.as_ref().is_some_and(|console| console.may_write),
+            samples: Samples::default(),
+        };
+        let clients = Reception::open(listeners.clients);
+        let (started, has_started) = oneshot::channel();
+        let mut tasks = vec![
+            TaskGuard::spawn("systemd", systemd::report(probes.clone())),
+            TaskGuard::spawn("http", http::serve(listeners.http, config.http_hosts.clone(), probes)),
+            TaskGuard::spawn("peers", peer_port::serve(listeners.peers, switch.clone())),
+            TaskGuard::spawn(
+                "grpc during bootstrap",
+                grpc::waiting::refuse(clients.next_server(), switch.clone(), has_started),
+            ),
+        ];
+        if let Some((listener, settings)) = listeners.console.zip(config.console.as_ref()) {
+            tasks.push(TaskGuard::spawn(
+                "console",
+                console::serve(listener, settings.hosts.clone(), console.clone()),
+            ));
+        }
+        let mut rejecting = Vec::new();
+        for (listener, _) in &listeners.zookeeper {
+            rejecting.push(TaskGuard::spawn(
+                "zookeeper during bootstrap",
+                zookeeper::waiting::refuse(duplicate(listener)?),
+            ));
+        }
+        let Listeners { zookeeper, dns, .. } = listeners;
+        Ok(Frontends { clients, zookeeper, dns, console, backend, rejecting: (started, rejecting), tasks })
+    }
+
+    /// Starts to serve clients. Returns the tasks of all frontends.
+    pub fn serve_clients(
+        self,
+        config: &Config,
+        backend: &Backend,
+        administration: Administration,
+        environment: &Environment,
+    ) -> Vec<TaskGuard> {
+        let mut tasks = self.tasks;
+        let authenticator = &config.authenticator;
+        self.backend.get_or_init(|| backend.clone());
+        drop(self.rejecting);
+        self.console.inside.get_or_init(|| console::Inside {
+            backend: backend.clone(),
+            authenticator: authenticator.clone(),
+            administration: administration.clone(),
+        });
+        let connections = match admin_socket::open(&config.replica.data_dir) {
+            Ok(local) => select(self.clients.next_server(), local).boxed(),
+            Err(error) => {
+                tracing::warn!(%error, "cannot open the admin socket {}", admin_socket::NAME);
+                self.clients.next_server()
+            }
+        };
+        let grpc = grpc::serve(connections, backend.clone(), authenticator.clone(), administration.clone());
+        tasks.push(TaskGuard::spawn("grpc", async move {
+            let _listener = self.clients;
+            grpc.await;
+        }));
+        let frontend = zookeeper::Door::new(
+            backend,
+            authenticator.clone(),
+            administration,
+            config.zookeeper_connections,
+            config.zookeeper_reconfig,
+        );
+        for (listener, gate) in self.zookeeper {
+            tasks.push(TaskGuard::spawn("zookeeper", zookeeper::serve(frontend.clone(), listener, gate)));
+        }
+        if let Some((sockets, settings)) = self.dns.zip(config.dns.clone()) {
+            let answers =
+                dns::answers::Answers::new(backend.discovery.clone(), settings, environment.clone());
+            tasks.push(TaskGuard::spawn("dns", dns::serve(sockets, answers)));
+        }
+        tasks
+    }
+}
+
+/// Returns a second handle to the same listening socket.
+fn duplicate(listener: &TcpListener) -> Result<TcpListener, ServerError> {
+    let socket = listener.as_fd().try_clone_to_owned().and_then(|fd| TcpListener::from_std(fd.into()));
+    socket.map_err(ServerError::Runtime)
+}

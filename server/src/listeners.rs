@@ -1,0 +1,112 @@
+//! Binds a member's ports, and sets up TLS for them.
+
+use quorate_frontends::dns;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::listener::Arrivals;
+use quorate_transport::security::TlsMode;
+use quorate_transport::security::acceptor::{Gate, Port};
+use quorate_transport::security::certificates::{Certificates, Uses};
+use quorate_transport::security::dialer::Dialer;
+use quorate_transport::security::files::TlsError;
+use quorate_transport::security::metrics::{CertificateMeters, Refusals};
+use tokio::net::TcpListener;
+
+use crate::config::Config;
+use crate::error::ServerError;
+
+/// All ports of a member, bound but not yet served.
+pub struct Listeners {
+    pub clients: Arrivals,
+    pub peers: Arrivals,
+    pub http: Arrivals,
+    pub console: Option<Arrivals>,
+    /// The plain and the TLS port, as far as they are configured.
+    pub zookeeper: Vec<(TcpListener, Option<Gate>)>,
+    pub dns: Option<dns::Sockets>,
+}
+
+impl Listeners {
+    /// Binds every configured port.
+    pub async fn bind(config: &Config, gates: &Gates) -> Result<Listeners, ServerError> {
+        let tls = &config.tls;
+        let clients = listen("client_listen", &config.client_listen).await?;
+        let peers = listen("peer_listen", &config.peer_listen).await?;
+        let http = listen("http_listen", &config.http_listen).await?;
+        let mut listeners = Listeners {
+            clients: Arrivals::of_clients(clients, gates.at(Port::Clients, tls.clients)),
+            peers: Arrivals::of_anybody(peers, gates.at(Port::Members, tls.members)),
+            http: Arrivals::of_anybody(http, gates.at(Port::Http, tls.http)),
+            console: None,
+            zookeeper: Vec::new(),
+            dns: None,
+        };
+        if let Some(address) = &config.zookeeper_listen {
+            listeners.zookeeper.push((listen("zookeeper_listen", address).await?, None));
+        }
+        if let Some(address) = &config.zookeeper_tls_listen {
+            let gate = gates.at(Port::Zookeeper, TlsMode::Required);
+            listeners.zookeeper.push((listen("zookeeper_tls_listen", address).await?, Some(gate)));
+        }
+        if let Some(settings) = &config.dns {
+            let failed =
+                |source| ServerError::Listen { key: "dns_listen", address: settings.listen.clone(), source };
+            listeners.dns = Some(dns::listen(&settings.listen).await.map_err(failed)?);
+        }
+        if let Some(console) = &config.console {
+            // The console shows what clients may read, so it has the client port's TLS mode.
+            let listener = listen("console_listen", &console.listen).await?;
+            listeners.console = Some(Arrivals::of_clients(listener, gates.at(Port::Console, tls.clients)));
+        }
+        Ok(listeners)
+    }
+}
+
+/// The gates of all ports, which share the member's certificates.
+pub struct Gates {
+    pub certificates: Option<Certificates>,
+    refusals: Refusals,
+}
+
+impl Gates {
+    pub fn new(config: &Config, metrics: &Metrics, environment: &Environment) -> Result<Gates, TlsError> {
+        let tls = &config.tls;
+        let uses = Uses {
+            clients: tls.clients != TlsMode::Off || config.zookeeper_tls_listen.is_some(),
+            members: (tls.members != TlsMode::Off).then(|| tls.member_names.clone()),
+        };
+        let load =
+            |files| Certificates::load(files, uses, CertificateMeters::new(metrics), environment.clone());
+        let certificates = tls.files.clone().map(load).transpose()?;
+        if tls.clients == TlsMode::Required && config.zookeeper_listen.is_some() {
+            tracing::warn!(
+                "zookeeper_listen takes plain text beside client_tls = \"required\": zookeeper_tls_listen does not"
+            );
+        }
+        Ok(Gates { certificates, refusals: Refusals::new(metrics) })
+    }
+
+    fn at(&self, port: Port, mode: TlsMode) -> Gate {
+        Gate::new(port, mode, self.certificates.clone(), self.refusals.clone())
+    }
+
+    pub fn dialer(&self, mode: TlsMode) -> Dialer {
+        Dialer::new(mode, self.certificates.clone())
+    }
+
+    /// Takes up what changes in the certificates' files.
+    pub fn renewal(&self) -> Option<TaskGuard> {
+        let certificates = self.certificates.clone()?;
+        Some(TaskGuard::spawn("certificates", certificates.run_renewal()))
+    }
+}
+
+async fn listen(key: &'static str, address: &str) -> Result<TcpListener, ServerError> {
+    let bound = match TcpListener::bind(address).await {
+        // A machine without IPv6 has all its addresses in IPv4.
+        Err(_) if address.starts_with("[::]:") => TcpListener::bind(address.replace("[::]", "0.0.0.0")).await,
+        bound => bound,
+    };
+    bound.map_err(|source| ServerError::Listen { key, address: address.to_owned(), source })
+}

@@ -1,0 +1,144 @@
+//! Builds a member without its frontends: storage, consensus, coordination and their tasks.
+//!
+//! The simulator starts members here too, on its own [`Platform`].
+
+use std::sync::Arc;
+
+use quorate_consensus::bootstrap::{self, Founded};
+use quorate_consensus::peer_table::{Acquaintances, Introduction};
+use quorate_consensus::startup::{self, Disk};
+use quorate_consensus::{Replica, Wiring, cluster_id};
+use quorate_coordination::Coordinator;
+use quorate_coordination::deadlines::Deadlines;
+use quorate_frontends::Backend;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_state::local_state::{ApplyObserver, LocalState};
+use quorate_storage::boot_counter_file::StartsFile;
+use quorate_transport::peer::{PeerSwitch, PeerTransport};
+
+use crate::config::Config;
+use crate::error::ServerError;
+
+/// A member's access to the outside: the real machine, or the simulator.
+pub struct Platform {
+    /// The wall clock and randomness.
+    pub environment: Environment,
+    /// Sends messages to peers.
+    pub transport: Arc<dyn PeerTransport>,
+    /// Dispatches messages from peers.
+    pub switch: PeerSwitch,
+    /// Durable storage.
+    pub disk: Disk,
+    /// Is notified of every applied entry.
+    pub observer: Option<Arc<dyn ApplyObserver>>,
+}
+
+/// A running member, without its frontends.
+pub struct Member {
+    /// The components that frontends call.
+    pub backend: Backend,
+    /// The Raft replica.
+    pub replica: Replica,
+    /// This member's copy of the state.
+    pub local: Arc<LocalState>,
+    /// The background tasks, which end when dropped.
+    pub tasks: Vec<TaskGuard>,
+}
+
+/// Waits until this member may take part: it has data, has bootstrapped the cluster with the others, or may join.
+pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Founded, ServerError> {
+    let Platform { environment, transport, switch, disk, .. } = platform;
+    let files = disk.files.as_ref();
+    Ok(bootstrap::found_or_join(&config.replica, environment, transport.clone(), switch, files).await?)
+}
+
+impl Member {
+    /// Opens the data directory, starts Raft and the background tasks, and begins to serve peers.
+    pub async fn start(
+        config: &Config,
+        platform: &Platform,
+        founded: Founded,
+        metrics: Metrics,
+    ) -> Result<Member, ServerError> {
+        let Config { replica: config, limits, .. } = config;
+        let Platform { environment, transport, switch, disk, observer } = platform;
+        let starts_file = StartsFile::new(disk.files.clone(), &config.data_dir);
+        let starts = bootstrap::read_starts(&starts_file, config.member.0, &founded)?;
+        let acquaintances = Arc::new(Acquaintances::new(Introduction {
+            member: config.member.0,
+            cluster: founded.cluster,
+            starts,
+            is_verified: founded.is_verified,
+            mark: environment.random_u64(),
+            address: config.present.clone(),
+            named: config.founders.clone(),
+        }));
+        let opened = startup::open(config, disk, founded.is_new, &metrics, environment.random_u64())?;
+        let local = LocalState::new(config.member, opened.state, opened.applied_index);
+        let local = Arc::new(local.observed_by(observer.clone()));
+        let deadlines = Arc::new(Deadlines::default());
+        let started = startup::start_raft(
+            config,
+            &founded,
+            acquaintances.clone(),
+            opened.stores,
+            local.clone(),
+            transport.clone(),
+            &metrics,
+        )
+        .await?;
+        let (replica, mut tasks) = Replica::start(Wiring {
+            member: config.member,
+            cluster: founded.cluster,
+            raft: started.raft,
+            transport: transport.clone(),
+            touches: deadlines.clone(),
+            local: local.clone(),
+            snapshots: started.snapshots,
+            births: founded.births,
+            name_id: cluster_id::by_name(&config.cluster_name),
+            acquaintances,
+            starts_in_log: started.starts_in_log,
+            starts_file,
+            log: started.log,
+            suspension: started.suspension,
+            lease: config.timing.election_max,
+            heartbeat: config.timing.heartbeat,
+            environment: environment.clone(),
+            metrics: metrics.clone(),
+        });
+        switch.set(Arc::new(replica.peer_service()));
+        replica.greet_everybody().await?;
+        let coordinator = Coordinator::new(
+            config.member,
+            local.clone(),
+            replica.clone(),
+            limits.clone(),
+            deadlines,
+            metrics,
+            environment.random_u64() >> 1,
+        );
+        let backend = Backend::new(coordinator);
+        tasks.extend(spawn_tasks(&backend, &local));
+        Ok(Member { backend, replica, local, tasks })
+    }
+}
+
+/// Spawns the tasks that need nothing beyond the [`Platform`].
+fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>) -> [TaskGuard; 10] {
+    let Backend { coordinator, discovery, admin, .. } = backend;
+    [
+        TaskGuard::spawn("wakes", local.clone().run_wakes()),
+        TaskGuard::spawn("heartbeats", coordinator.clone().run_heartbeats()),
+        TaskGuard::spawn("serving", coordinator.clone().run_serving()),
+        TaskGuard::spawn("resends", coordinator.clone().run_resends()),
+        TaskGuard::spawn("expiry", coordinator.clone().run_expiry()),
+        TaskGuard::spawn("digests", admin.clone().run_comparisons()),
+        TaskGuard::spawn("directory", discovery.clone().run_directory()),
+        TaskGuard::spawn("first upgrade", admin.clone().run_first_upgrade()),
+        TaskGuard::spawn("reports", discovery.clone().run_reports()),
+        TaskGuard::spawn("published membership", admin.clone().run_publication()),
+    ]
+}

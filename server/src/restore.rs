@@ -1,0 +1,41 @@
+//! `quorated restore`: creates a data directory from a snapshot file.
+
+use std::path::{Path, PathBuf};
+
+use quorate_runtime::environment::Environment;
+use quorate_runtime::logging;
+
+use crate::config::Settings;
+use crate::error::ServerError;
+use crate::stdout::say;
+
+/// Makes a data directory out of a snapshot file, and says so: to people, or as JSON.
+pub fn run(
+    snapshot: &Path,
+    json: bool,
+    config_path: Option<PathBuf>,
+    settings: Settings,
+) -> Result<(), ServerError> {
+    let settings = match config_path {
+        Some(path) => settings.or(Settings::read(&path)?),
+        None => settings,
+    };
+    logging::install(settings.log_json.unwrap_or(false), "warn");
+    let config = settings.into_config()?;
+    let restored = quorate_consensus::restore::restore(&config.replica, snapshot, &Environment::system())?;
+    let (member, data_dir) = (config.replica.member, config.replica.data_dir.display());
+    if json {
+        let document = serde_json::json!({
+            "data_dir": config.replica.data_dir, "member": member.0, "znodes": restored.znodes, "zxid": restored.zxid,
+        });
+        say(&format!("{document}\n"));
+        return Ok(());
+    }
+    say(&format!(
+        "Restored {} znodes into {data_dir} for member {member}; transactions go on from {}.\n\
+         Start it: quorated serve --member-id {member} --data-dir {data_dir} …\n\
+         It is a new cluster of one member. Add others: quorate cluster add ID --peer H:P --client H:P, then promote.\n",
+        restored.znodes, restored.zxid,
+    ));
+    Ok(())
+}

@@ -1,0 +1,149 @@
+//! Checks what the compiler does not: the order of the server's crates, where libraries are used, that every file
+//! starts with a description, and that links in documents resolve.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The crates below `server/`, from the bottom up. Each may depend only on those before it.
+const LAYERS: [&str; 9] = [
+    "runtime",
+    "state",
+    "storage",
+    "transport",
+    "consensus",
+    "coordination",
+    "discovery",
+    "admin",
+    "frontends",
+];
+/// A larger crate should be split.
+const CRATE_LINES_MAX: usize = 15_000;
+
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("server/ is in the workspace").into()
+}
+
+fn files_below(folder: &Path, ending: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let Ok(entries) = fs::read_dir(folder) else { return found };
+    for entry in entries {
+        let path = entry.expect("a readable folder").path();
+        let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+        if path.is_dir() && name != "target" && !name.starts_with('.') {
+            found.extend(files_below(&path, ending));
+        } else if name.ends_with(ending) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    found
+}
+
+fn read(path: &Path) -> String {
+    fs::read_to_string(path).expect("a readable text file")
+}
+
+/// The code of a file: comment lines can name anything.
+fn code(path: &Path) -> String {
+    read(path).lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
+}
+
+fn sources(layer: &str) -> Vec<PathBuf> {
+    let files = files_below(&root().join("server").join(layer).join("src"), ".rs");
+    assert!(!files.is_empty(), "server/{layer} has no sources");
+    files
+}
+
+fn depends_on(layer: &str, package: &str) -> bool {
+    let manifest = read(&root().join("server").join(layer).join("Cargo.toml"));
+    manifest.lines().any(|line| line.split(['.', ' ']).next() == Some(package))
+}
+
+#[test]
+fn crates_depend_only_on_lower_layers() {
+    for (position, layer) in LAYERS.iter().enumerate() {
+        for higher in LAYERS[position + 1..].iter().chain(&["server"]) {
+            assert!(!depends_on(layer, &format!("quorate-{higher}")), "{layer} depends on {higher}");
+        }
+    }
+}
+
+#[test]
+fn no_crate_is_too_large() {
+    for layer in LAYERS {
+        let lines: usize = sources(layer).iter().map(|path| read(path).lines().count()).sum();
+        assert!(lines <= CRATE_LINES_MAX, "{layer} has {lines} lines");
+    }
+}
+
+#[test]
+fn frontends_do_not_bypass_the_coordinator() {
+    for lower in ["consensus", "storage", "state"] {
+        assert!(!depends_on("frontends", &format!("quorate-{lower}")), "frontends depends on {lower}");
+    }
+    for path in sources("frontends") {
+        let text = code(&path);
+        for accessor in [".replica()", ".local()"] {
+            assert!(!text.contains(accessor), "{} calls {accessor}", path.display());
+        }
+    }
+}
+
+#[test]
+fn openraft_and_sled_stay_in_their_crates() {
+    let users = |package| LAYERS.into_iter().filter(|layer| depends_on(layer, package)).collect::<Vec<_>>();
+    assert_eq!(users("openraft"), ["storage", "consensus"]);
+    assert_eq!(users("sled"), ["storage"]);
+}
+
+#[test]
+fn the_core_is_pure() {
+    let forbidden = [
+        "SystemTime",
+        "std::time::Instant",
+        "TcpStream",
+        "std::fs",
+        "std::thread",
+        "tokio",
+        "rand::",
+        "async fn",
+    ];
+    for path in files_below(&root().join("core/src"), ".rs") {
+        let text = code(&path);
+        for word in forbidden {
+            assert!(!text.contains(word), "{} names {word}", path.display());
+        }
+    }
+}
+
+#[test]
+fn every_source_file_starts_with_a_description() {
+    let directories =
+        ["core/src", "proto/src", "server/src", "client/src", "cli/src", "jepsen-tests/src", "bench/src"];
+    let files = directories.into_iter().flat_map(|directory| files_below(&root().join(directory), ".rs"));
+    let missing: Vec<PathBuf> = files
+        .chain(LAYERS.into_iter().flat_map(sources))
+        .filter(|path| !read(path).starts_with("//!"))
+        .collect();
+    assert!(missing.is_empty(), "these files do not start with //!: {missing:#?}");
+}
+
+#[test]
+fn links_in_documents_resolve() {
+    let mut broken = Vec::new();
+    for path in files_below(&root(), ".md") {
+        let text = read(&path);
+        let folder = path.parent().expect("a file has a folder");
+        for piece in text.split("](").skip(1) {
+            let target = piece.split(')').next().unwrap_or_default();
+            if target.starts_with("http") || target.starts_with('#') || target.is_empty() {
+                continue;
+            }
+            let file = target.split('#').next().unwrap_or_default();
+            if !folder.join(file).exists() {
+                broken.push(format!("{}: {target}", path.display()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
+}
