@@ -1,7 +1,8 @@
-//! Measures the cost of applying a command, with digest, change log and reply table.
+//! Measures the cost of applying a command, including the digest, change log and reply table updates.
 //!
-//! `cargo run --release -p quorate-core --example apply_speed [nodes]`: first the tree grows to that many
-//! nodes and the program reports the speed, which must not drop; then it measures single kinds of commands.
+//! Run `cargo run --release -p quorate-core --example apply_speed [nodes]`. The program first grows the tree
+//! to that many nodes and reports the create speed, which must not drop as the tree grows. It then measures
+//! individual kinds of commands.
 
 use std::time::Instant;
 
@@ -17,7 +18,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const ROUND: u64 = 200_000;
 
-/// A state with one session, and that session's commands.
+/// A state with one open session, and a generator of that session's commands.
 struct Bench {
     state: State,
     number: u64,
@@ -55,7 +56,7 @@ impl Bench {
         self.command(Operation::Create(Create { path, data, acl: AclEntry::open(), mode }))
     }
 
-    /// Applies commands prepared beforehand and reports the time each took on average.
+    /// Applies prebuilt commands and prints the average and worst time per command.
     fn run(&mut self, what: &str, commands: Vec<Command>) {
         let count = commands.len();
         let mut stamp = Stamp { time: Timestamp(1_700_000_000_000), entropy: [0; 16] };
@@ -71,18 +72,28 @@ impl Bench {
         }
         let each = start.elapsed().as_nanos() as f64 / count as f64;
         let cpu = (cpu_nanoseconds() - start_cpu) as f64 / count as f64;
-        println!("{what:48} {cpu:7.0} ns of CPU each ({each:.0} ns elapsed, worst {} µs)", worst / 1000);
+        println!(
+            "{what:48} {cpu:7.0} ns of CPU per command ({each:.0} ns elapsed, worst {} µs)",
+            worst / 1000
+        );
     }
 }
 
-/// Time on a CPU, which other work on the machine does not add to.
+/// Returns the CPU time used so far, which other load on the machine does not inflate.
 fn cpu_nanoseconds() -> u64 {
-    let statistics = std::fs::read_to_string("/proc/self/schedstat").expect("Linux keeps it");
-    statistics.split(' ').next().and_then(|field| field.parse().ok()).expect("the first field")
+    let statistics =
+        std::fs::read_to_string("/proc/self/schedstat").expect("read /proc/self/schedstat (Linux only)");
+    statistics
+        .split(' ')
+        .next()
+        .and_then(|field| field.parse().ok())
+        .expect("the first field of schedstat is a number")
 }
 
 fn main() {
-    let nodes = std::env::args().nth(1).map_or(1_000_000, |nodes| nodes.parse().expect("a number"));
+    let nodes = std::env::args()
+        .nth(1)
+        .map_or(1_000_000, |nodes| nodes.parse().expect("the node count must be a number"));
     let mut bench = Bench::new();
     let top = bench.create("/top".into());
     bench.run("create the parent", vec![top]);
@@ -99,7 +110,7 @@ fn main() {
             bench.create(path)
         })
         .collect();
-    bench.run("create in random order among them", commands);
+    bench.run("create children in random order", commands);
     let commands = (0..ROUND)
         .map(|_| {
             let path = format!("/top/n{:010}", bench.below(made));
@@ -107,14 +118,14 @@ fn main() {
             bench.command(Operation::SetData { path, data, version: -1 })
         })
         .collect();
-    bench.run("set 100 bytes of a random one", commands);
+    bench.run("set 100 bytes on a random node", commands);
     let commands = (0..ROUND)
         .map(|_| {
             let data = Some(Bytes::from(vec![2; 100]));
             bench.command(Operation::SetData { path: "/top/n0000000001".into(), data, version: -1 })
         })
         .collect();
-    bench.run("set 100 bytes of the same one", commands);
+    bench.run("set 100 bytes on the same node", commands);
     let commands = (0..ROUND / 10)
         .map(|_| {
             let operations = (0..10).map(|_| MultiOperation::SetData {
@@ -133,7 +144,7 @@ fn main() {
             bench.command(Operation::Delete { path, version: -1 })
         })
         .collect();
-    bench.run("delete, spread over them", commands);
+    bench.run("delete evenly spaced nodes", commands);
     let start = Instant::now();
     bench.state.freeze();
     println!("freeze {:?}", start.elapsed());
@@ -149,7 +160,7 @@ fn main() {
             bench.command(Operation::SetData { path, data, version: -1 })
         })
         .collect();
-    bench.run("set with a frozen view to save for", commands);
+    bench.run("set while a checkpoint view is frozen", commands);
     let start = Instant::now();
     let (mut records, mut bytes) = (0, 0);
     loop {

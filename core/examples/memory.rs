@@ -1,7 +1,7 @@
-//! Measures how much memory a million znodes need, besides their names and data.
+//! Measures the memory overhead of a million znodes, excluding their names and data.
 //!
-//! `cargo run --release -p quorate-core --example memory [nodes]`: each shape of tree runs in a process of
-//! its own and reports the resident memory that its nodes added. The limit is 150 bytes a node.
+//! Run `cargo run --release -p quorate-core --example memory [nodes]`. Each tree shape runs in its own
+//! process and reports the resident memory that its nodes added. The budget is 150 bytes per node.
 
 use std::process::Command as Process;
 
@@ -22,13 +22,13 @@ const DATA_BYTES: usize = 100;
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.as_slice() {
-        [shape, nodes] => measure(shape, nodes.parse().expect("the second argument is a number")),
+        [shape, nodes] => measure(shape, nodes.parse().expect("the node count must be a number")),
         _ => {
             let nodes = arguments.first().map_or("1000000", String::as_str);
-            let program = std::env::current_exe().expect("a running program has a path");
+            let program = std::env::current_exe().expect("find the current executable");
             for shape in SHAPES {
                 let status = Process::new(&program).args([shape, nodes]).status();
-                assert!(status.expect("the program can run itself").success());
+                assert!(status.expect("start the child process").success());
             }
         }
     }
@@ -40,7 +40,8 @@ fn measure(shape: &str, nodes: u32) {
         state.apply(&Stamp::default(), &Command { origin: Origin::House, identities: vec![], operation })
     };
     house(&mut state, Operation::Set(Setting::ChangeLogBytes(1 << 20)));
-    // A session owns 100,000 ephemerals at most, so there are many, taking turns.
+    // A session can own at most 100,000 ephemeral nodes, so spread the creates round-robin over several
+    // sessions.
     let sessions = u64::from(nodes) / 50_000 + 1;
     for _ in 0..sessions {
         let open = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
@@ -63,7 +64,7 @@ fn measure(shape: &str, nodes: u32) {
         let applied = state.apply(&stamp, &Command { origin, identities: vec![], operation });
         assert!(matches!(applied.answer, Answer::Reply(reply) if reply.result.is_ok()));
     };
-    // The log of changes and everything else that does not grow with the tree is full before the count begins.
+    // Warm up, so that the change log and other bounded structures are full before the measurement starts.
     create(&mut state, "/top".into(), CreateMode::Persistent, b"");
     for warm_up in 0..30_000 {
         create(&mut state, format!("/top/w{warm_up}"), CreateMode::Persistent, &[0; DATA_BYTES]);
@@ -105,7 +106,7 @@ fn measure(shape: &str, nodes: u32) {
     let grown = resident_bytes() - before;
     let payload = names_bytes + added * DATA_BYTES as u64;
     println!(
-        "{shape:20} {added} nodes: {:6.1} MiB resident, {:5.1} bytes a node beyond {:5.1} of name and data",
+        "{shape:20} {added} nodes: {:6.1} MiB resident, {:5.1} bytes of overhead per node, plus {:5.1} of name and data",
         grown as f64 / 1048576.0,
         (grown as f64 - payload as f64) / added as f64,
         payload as f64 / added as f64,
@@ -113,7 +114,11 @@ fn measure(shape: &str, nodes: u32) {
 }
 
 fn resident_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux tells the resident size");
-    let pages: u64 = statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("the second field");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("read /proc/self/statm (Linux only)");
+    let pages: u64 = statm
+        .split(' ')
+        .nth(1)
+        .and_then(|pages| pages.parse().ok())
+        .expect("the second field of statm is a number");
     pages * 4096
 }

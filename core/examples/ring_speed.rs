@@ -1,7 +1,7 @@
-//! How fast the ring is: `cargo run --release -p quorate-core --example ring_speed`.
+//! Benchmarks the hash ring: `cargo run --release -p quorate-core --example ring_speed`.
 //!
-//! 1,000 members with 160 points each: look-ups of distinct keys, with and without hashing the key,
-//! building the ring, and rebuilding it after one change. Prints medians of many rounds.
+//! With 1,000 members of 160 points each, it measures lookups of distinct keys (with and without hashing the
+//! key), building the ring, and updating it after one membership change. Prints the medians of many rounds.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -38,7 +38,7 @@ fn lookups(name: &str, placement: &dyn Placement, keys: &[String], hashes: &[u64
     }
     let each = |rounds, count: usize| median(rounds).as_secs_f64() * 1e9 / count as f64;
     println!(
-        "{name}: look-up {:.1} ns a hash, {:.1} ns a key",
+        "{name}: lookup {:.1} ns by hash, {:.1} ns by key",
         each(plain, hashes.len()),
         each(hashed, keys.len())
     );
@@ -61,7 +61,7 @@ fn main() {
         start.elapsed()
     });
     println!("build: {:?}", median(build.collect()));
-    // With stable sizes one change leaves everybody else's points alone.
+    // With stable sizing, a membership change does not affect the other members' points.
     let ring = Ring::new(members(MEMBERS), Sizing::default());
     let mut fewer = members(MEMBERS);
     fewer.remove(500);
@@ -77,11 +77,11 @@ fn main() {
     };
     println!("stable sizes, {} points:", ring.len());
     println!(
-        "  one leaves: {:?}, one joins: {:?}",
+        "  remove one member: {:?}, add one member: {:?}",
         update(&ring, &fewer),
         update(&smaller, &members(MEMBERS))
     );
     let start = Instant::now();
     black_box(Ring::new(members(MEMBERS), Sizing::default()));
-    println!("  built anew: {:?}", start.elapsed());
+    println!("  full rebuild: {:?}", start.elapsed());
 }

@@ -1,6 +1,7 @@
-//! Random commands against a naive model, and against other copies of the same state.
+//! Property tests that run random commands against the core, and compare it with a naive reference model and
+//! with other replicas of the same state.
 //!
-//! `PROPTEST_CASES` sets how often each property is tried.
+//! `PROPTEST_CASES` sets the number of cases per property.
 
 mod naive;
 mod runs;
@@ -22,10 +23,10 @@ use quorate_core::watches::{WatcherId, Watches};
 use runs::config;
 use steps::{Step, aim, bare, identities, steps};
 
-/// Steps in one run.
+/// The maximum number of steps in one test case.
 const LENGTH: usize = 100;
 
-/// What is promised of an answer: everything but the words, and passwords, which nobody can guess.
+/// Strips the parts of a result that the model cannot predict: error detail texts and session passwords.
 fn promised(mut applied: Applied) -> Applied {
     match &mut applied.answer {
         Answer::Reply(reply) | Answer::Repeat(reply) => *reply = promised_reply(reply),
@@ -47,7 +48,7 @@ fn promised_reply(reply: &WriteReply) -> WriteReply {
     reply
 }
 
-/// The model learns a new session's password.
+/// Copies a newly opened session's password into the model.
 fn learn(model: &mut Model, applied: &Applied) {
     if let Answer::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(attachment)), .. }) =
         &applied.answer
@@ -57,7 +58,7 @@ fn learn(model: &mut Model, applied: &Applied) {
     }
 }
 
-/// What clients do with watches between writes.
+/// A watch operation that a client performs between writes.
 #[derive(Clone, Debug)]
 enum WatchStep {
     Add { watcher: u64, id: u64, path: String, kind: WatchKind, with_value: bool },
@@ -135,7 +136,7 @@ fn hear(applied: &Applied, watches: &mut Watches, naive: &mut NaiveWatches) {
     }
 }
 
-/// Everything that a reader can see.
+/// Asserts that all state visible to a reader matches the model.
 fn compare(state: &State, model: &Model) {
     let root = identities(4);
     let caller = Caller { identities: &root, session: None };
@@ -201,7 +202,7 @@ fn list(path: &str, after: Option<String>, limit: u32, with_all: bool) -> ReadRe
     }
 }
 
-/// What somebody may see of one node, by pages.
+/// Asserts that a caller with the given identities sees the same node and paginated children as in the model.
 fn compare_as(state: &State, model: &Model, path: &str, who: &[Identity], limit: u32) {
     let caller = Caller { identities: who, session: None };
     let node = &model.nodes[path];
@@ -223,7 +224,7 @@ fn compare_as(state: &State, model: &Model, path: &str, who: &[Identity], limit:
                     break;
                 }
             }
-            other => panic!("a list of {path} was answered {other:?}"),
+            other => panic!("unexpected result of listing {path}: {other:?}"),
         }
     }
     let expected = model.children(path).into_iter().map(|name| {
@@ -242,9 +243,9 @@ fn compare_as(state: &State, model: &Model, path: &str, who: &[Identity], limit:
 fn reloaded(state: &State) -> State {
     let mut loader = StateLoader::new();
     for record in state.all_records() {
-        loader.push(&record.key, &record.value).expect("records of a state load");
+        loader.push(&record.key, &record.value).expect("load a record");
     }
-    loader.finish().expect("records of a state load")
+    loader.finish().expect("finish loading the state")
 }
 
 type Records = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -256,7 +257,7 @@ fn records(state: &State) -> Records {
     records.into_iter().collect()
 }
 
-/// Plays steps on a state beside a model, which says what the steps are aimed at.
+/// Applies steps to both a state and the model. The model also resolves each step's session and node.
 struct Stage {
     model: Model,
     clock: i64,
@@ -268,7 +269,7 @@ impl Stage {
         Stage { model: Model::new(), clock: 1000, count: 0 }
     }
 
-    /// Applies a step to the state and the model, which must agree.
+    /// Applies a step to the state and the model, and asserts that they agree.
     fn apply(&mut self, step: &Step, state: &mut State) -> Option<(Applied, quorate_core::command::Command)> {
         self.count += 1;
         let (stamp, command) = aim(step, &mut self.clock, self.count, &self.model)?;
@@ -317,7 +318,7 @@ proptest! {
             let (mut clock, count) = (stage.clock, stage.count + 1);
             let command = aim(step, &mut clock, count, &stage.model);
             let Some((applied, _)) = stage.apply(step, &mut one) else { continue };
-            let (stamp, command) = command.expect("aimed in the same way");
+            let (stamp, command) = command.expect("the step resolves as it did for the first state");
             prop_assert_eq!(applied, other.apply(&stamp, &command));
             prop_assert_eq!(one.digest(), other.digest());
         }
@@ -335,7 +336,7 @@ proptest! {
                 prop_assert_eq!(one.digest(), other.digest());
             }
             let Some((applied, _)) = stage.apply(step, &mut one) else { continue };
-            let (stamp, command) = command.expect("aimed in the same way");
+            let (stamp, command) = command.expect("the step resolves as it did for the first state");
             prop_assert_eq!(applied, other.apply(&stamp, &command));
         }
         compare(&other, &stage.model);
@@ -343,7 +344,7 @@ proptest! {
         prop_assert_eq!(other.digest(), other.recompute_digest());
     }
 
-    /// A checkpoint: the frozen view is drained a little at a time while commands go on.
+    /// Simulates a checkpoint: the frozen view is drained in small chunks while commands keep being applied.
     #[test]
     fn a_frozen_view_is_the_state_when_it_was_frozen(
         steps in steps(LENGTH),
@@ -380,7 +381,7 @@ proptest! {
     }
 }
 
-/// Writes one part of the frozen view to the store; whether that was all.
+/// Writes one chunk of the frozen view to `stored`. Returns true once the view is exhausted.
 fn store(state: &mut State, bytes: usize, stored: &mut Records) -> bool {
     let chunk = state.frozen_chunk(bytes);
     for write in &chunk {

@@ -1,4 +1,4 @@
-//! A quota's counted usage always matches the tree, and a hard limit is never exceeded.
+//! Tests that a quota's tracked usage always matches the tree, and that a hard limit is never exceeded.
 
 mod runs;
 
@@ -23,7 +23,7 @@ enum Step {
     Write(MultiOperation),
     Multi(Vec<MultiOperation>),
     DeleteAll(String),
-    /// The session ends and its ephemerals go; another is opened.
+    /// Closes the session, which deletes its ephemeral nodes, and opens a new one.
     End,
     Restart,
 }
@@ -67,7 +67,7 @@ struct Stage {
 }
 
 impl Stage {
-    /// A quota on /q, which is there.
+    /// Creates a state with an open session, the node /q and a quota on it.
     fn new() -> Stage {
         let mut stage = Stage { state: State::new(), session: 0, number: 0 };
         stage.open();
@@ -106,7 +106,7 @@ impl Stage {
             self.state.apply(&Stamp::default(), &Command { origin, identities: Vec::new(), operation });
         match applied.answer {
             Answer::Reply(reply) => reply,
-            other => panic!("a write in order was answered {other:?}"),
+            other => panic!("unexpected outcome of an in-order write: {other:?}"),
         }
     }
 
@@ -125,16 +125,16 @@ impl Stage {
         };
         let reply = self.write(operation);
         if reply.result.is_err() {
-            assert_eq!(self.usage(), before, "a refusal changed the usage");
+            assert_eq!(self.usage(), before, "a rejected write changed the usage");
         }
     }
 
     fn restart(&mut self) {
         let mut loader = StateLoader::new();
         for record in self.state.all_records() {
-            loader.push(&record.key, &record.value).expect("records of a state load");
+            loader.push(&record.key, &record.value).expect("load a record");
         }
-        self.state = loader.finish().expect("records of a state load");
+        self.state = loader.finish().expect("finish loading the state");
     }
 
     fn check(&self) {
@@ -144,7 +144,7 @@ impl Stage {
         assert_eq!(self.state.digest(), self.state.recompute_digest());
     }
 
-    /// Nodes and bytes at and below /q, counted one by one.
+    /// Returns the number of nodes and data bytes in the subtree /q, counted by traversing it.
     fn usage(&self) -> (u64, u64) {
         let mut left = vec!["/q".to_owned()];
         let (mut count, mut bytes) = (0, 0);
@@ -174,7 +174,7 @@ impl Stage {
     fn data(&self, path: &str) -> String {
         match self.read(ReadRequest::Get { path: path.into(), watch: None }) {
             Ok(ReadResult::Data { data: Some(data), .. }) => String::from_utf8_lossy(&data).into_owned(),
-            other => panic!("{path} reads as {other:?}"),
+            other => panic!("unexpected result of reading {path}: {other:?}"),
         }
     }
 
@@ -226,9 +226,9 @@ fn a_transaction_counts_a_large_subtree_once_and_again_but_not_without_end() {
     let stats = "/zookeeper/quota/a/zookeeper_stats";
     let again = [create(stats.into()), MultiOperation::Delete { path: stats.into(), version: -1 }];
     let refusal = stage.write(Operation::Multi(again.iter().cycle().take(10_000).cloned().collect()));
-    let error = refusal.result.expect_err("this would take minutes");
+    let error = refusal.result.expect_err("recounting the subtree 5,000 times must be rejected");
     assert_eq!((error.kind, error.operation), (ErrorKind::TooLarge, Some(4)));
-    // What was taken back can be had in a transaction of its own.
+    // The rolled-back create succeeds in a transaction of its own.
     assert!(stage.write(alone(again[0].clone())).result.is_ok());
     assert_eq!(stage.data(stats), "count=60001,bytes=0");
     assert_eq!(stage.state.digest(), stage.state.recompute_digest());

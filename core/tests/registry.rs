@@ -1,5 +1,5 @@
-//! The registry on the real state: registrations are writes, dead instances are ended sessions, and a catalog
-//! that follows the changes equals one that loads the tree.
+//! Tests the service registry on the real state machine: a registration is a write, an instance is removed
+//! when its session ends, and a catalog that is updated incrementally equals one loaded from the tree.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use quorate_core::ring::Placement;
 use quorate_core::state::{Answer, Caller, State};
 use quorate_core::znode::CreateMode;
 
-/// A state, and a catalog that follows its changes.
+/// A state, and a catalog that is updated incrementally from its changes.
 struct World {
     state: State,
     followed: Catalog,
@@ -42,7 +42,7 @@ impl World {
                     let read = ReadRequest::Get { path: change.path.to_string(), watch: None };
                     let caller = Caller { identities: &[], session: None };
                     let Ok(ReadResult::Data { data, stat }) = self.state.read(&read, &caller) else {
-                        panic!("a node that was just written is there");
+                        panic!("failed to read a node that was just written");
                     };
                     self.followed.put(&change.path, data.as_deref(), &stat);
                 }
@@ -70,7 +70,7 @@ impl World {
     fn write_in(&mut self, session: SessionId, operation: Operation) -> Result<WriteResult, ErrorKind> {
         let number = self.written.entry(session).or_default();
         *number += 1;
-        let epoch = self.state.session(session).expect("open").epoch;
+        let epoch = self.state.session(session).expect("the session is open").epoch;
         let number = WriteNumber(*number);
         self.apply(Origin::Session { session, epoch, number, acknowledged: WriteNumber(0) }, operation)
     }
@@ -104,7 +104,7 @@ impl World {
         self.followed.service(name).cloned()
     }
 
-    /// Loads a catalog from the tree, as a member does that has just started.
+    /// Loads a catalog from the tree, as a member does at startup.
     fn load(&self) -> Catalog {
         let mut catalog = Catalog::default();
         let mut open = vec![layout::ROOT.to_string()];
@@ -121,7 +121,7 @@ impl World {
             let Ok(ReadResult::Children { children, .. }) = self.state.read(&list, &caller) else { continue };
             for child in children {
                 let path = format!("{path}/{}", child.name);
-                catalog.put(&path, child.data.as_deref(), &child.stat.expect("asked for"));
+                catalog.put(&path, child.data.as_deref(), &child.stat.expect("with_stat was set"));
                 open.push(path);
             }
         }
@@ -159,13 +159,13 @@ fn instance(id: &str) -> Instance {
 fn an_instance_lives_with_its_session() {
     let (mut world, orders) = (World::new(), name("orders"));
     let session = world.open_session();
-    world.register(&orders, &instance("a"), Some(session)).expect("registers");
-    world.register(&orders, &instance("b"), None).expect("registers");
-    assert_eq!(world.service(&orders).expect("there").entries().len(), 2);
+    world.register(&orders, &instance("a"), Some(session)).expect("register");
+    world.register(&orders, &instance("b"), None).expect("register");
+    assert_eq!(world.service(&orders).expect("service exists").entries().len(), 2);
     world.check_that_loading_finds_the_same();
     let close = Operation::CloseSession { session, reason: CloseReason::ByOperator };
-    world.write(close).expect("closes");
-    let service = world.service(&orders).expect("there");
+    world.write(close).expect("close the session");
+    let service = world.service(&orders).expect("service exists");
     assert_eq!(service.entries().len(), 1);
     assert_eq!(service.version(), world.state.zxid());
     world.check_that_loading_finds_the_same();
@@ -177,25 +177,26 @@ fn duplicates_are_refused_and_higher_generations_replace() {
     let (first, second) = (world.open_session(), world.open_session());
     let mut record = instance("a");
     record.generation = 7;
-    world.register(&orders, &record, Some(first)).expect("registers");
-    // The owner may change its record; nobody else may take its name.
+    world.register(&orders, &record, Some(first)).expect("register");
+    // The owning session may update the instance. Another session cannot register the same id without a
+    // higher generation.
     record.weight = 5;
-    world.register(&orders, &record, Some(first)).expect("updates");
+    world.register(&orders, &record, Some(first)).expect("update the instance");
     assert_eq!(world.register(&orders, &record, Some(second)), Err(ErrorKind::NodeExists));
     record.generation = 6;
     assert_eq!(world.register(&orders, &record, Some(second)), Err(ErrorKind::NodeExists));
     record.generation = 8;
-    let before = world.service(&orders).expect("there");
-    world.register(&orders, &record, Some(second)).expect("replaces");
-    let after = world.service(&orders).expect("there");
-    assert_eq!(after.entry("a").expect("there").owner, second);
-    // At once: nobody saw the service without it.
+    let before = world.service(&orders).expect("service exists");
+    world.register(&orders, &record, Some(second)).expect("replace the instance");
+    let after = world.service(&orders).expect("service exists");
+    assert_eq!(after.entry("a").expect("instance exists").owner, second);
+    // The replacement is atomic: the instance never appears as removed.
     assert_eq!(after.since(&before).removed, Vec::<String>::new());
     assert_eq!(after.since(&before).put.len(), 1);
-    // The former owner's end takes nothing with it.
+    // Closing the previous owner's session does not remove the new registration.
     let close = Operation::CloseSession { session: first, reason: CloseReason::ByOperator };
-    world.write(close).expect("closes");
-    assert_eq!(world.service(&orders).expect("there").entries().len(), 1);
+    world.write(close).expect("close the session");
+    assert_eq!(world.service(&orders).expect("service exists").entries().len(), 1);
     world.check_that_loading_finds_the_same();
 }
 
@@ -204,33 +205,47 @@ fn what_was_judged_of_a_registration_does_not_touch_the_one_in_its_place() {
     let (mut world, orders) = (World::new(), name("orders"));
     let (first, second) = (world.open_session(), world.open_session());
     let old = Instance { health: Health::Critical, ..instance("a") };
-    world.register(&orders, &old, Some(first)).expect("registers");
-    let judged = world.service(&orders).expect("there").entry("a").expect("there").clone();
+    world.register(&orders, &old, Some(first)).expect("register");
+    let judged = world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
     let new = Instance { generation: 1, address: "10.0.0.2".into(), ..old.clone() };
-    world.register(&orders, &new, Some(second)).expect("replaces");
-    let standing = world.service(&orders).expect("there").entry("a").expect("there").clone();
-    assert_eq!(standing.version, judged.version, "or the version alone would tell them apart");
-    // What a check found, the old process's update and farewell, and a generation between.
+    world.register(&orders, &new, Some(second)).expect("replace the instance");
+    let standing =
+        world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
+    assert_eq!(
+        standing.version, judged.version,
+        "equal versions, so that only the guard can detect the replacement"
+    );
+    // Late writes based on the old registration: a health check result, an update, a re-registration with a
+    // higher generation, and a deregistration.
     let found = Instance { health: Health::Passing, ..old.clone() };
     let update = Instance { weight: 5, ..old.clone() };
     let between = Instance { generation: 1, ..old.clone() };
     let late = [
-        (first, registration::change(&orders, &judged, &found).expect("valid")),
-        (first, registration::register(&orders, &update, Some(first), Some(&judged)).expect("its owner")),
-        (first, registration::register(&orders, &between, Some(first), Some(&judged)).expect("higher")),
+        (first, registration::change(&orders, &judged, &found).expect("valid change")),
+        (
+            first,
+            registration::register(&orders, &update, Some(first), Some(&judged))
+                .expect("the owner may update"),
+        ),
+        (
+            first,
+            registration::register(&orders, &between, Some(first), Some(&judged))
+                .expect("the generation is higher"),
+        ),
         (first, registration::deregister(&orders, &judged)),
     ];
     for (session, write) in late {
         assert_eq!(world.write_in(session, write.clone()), Err(ErrorKind::GuardFailed), "{write:?}");
-        assert_eq!(world.service(&orders).expect("there").entry("a"), Some(&standing));
+        assert_eq!(world.service(&orders).expect("service exists").entry("a"), Some(&standing));
     }
-    // A change of the same registration is told as such.
+    // An outdated write to the same registration fails with BadVersion instead of GuardFailed.
     let change = registration::change(&orders, &standing, &Instance { weight: 2, ..new.clone() });
-    world.write(change.expect("valid")).expect("changes");
+    world.write(change.expect("valid change")).expect("change the instance");
     assert_eq!(world.write(registration::deregister(&orders, &standing)), Err(ErrorKind::BadVersion));
-    let changed = world.service(&orders).expect("there").entry("a").expect("there").clone();
-    world.write(registration::deregister(&orders, &changed)).expect("removes");
-    assert!(world.service(&orders).expect("there").entries().is_empty());
+    let changed =
+        world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
+    world.write(registration::deregister(&orders, &changed)).expect("deregister");
+    assert!(world.service(&orders).expect("service exists").entries().is_empty());
 }
 
 #[test]
@@ -240,15 +255,15 @@ fn a_version_is_answered_or_gone_but_never_wrong() {
     for id in 0..40 {
         let mut record = instance(&format!("i{id}"));
         record.address = format!("10.0.0.{id}");
-        world.register(&orders, &record, None).expect("registers");
-        let service = world.service(&orders).expect("there");
+        world.register(&orders, &record, None).expect("register");
+        let service = world.service(&orders).expect("service exists");
         owners.push((service.version(), service.ring().locate(b"key", 1)[0].instance.id.clone()));
     }
     let mut gone = 0;
     for (version, owner) in &owners {
         match world.followed.service_at(&orders, *version) {
             Ok(found) => {
-                let found = found.expect("there");
+                let found = found.expect("service exists");
                 assert_eq!(
                     (found.version(), &found.ring().locate(b"key", 1)[0].instance.id),
                     (*version, owner)
@@ -261,10 +276,14 @@ fn a_version_is_answered_or_gone_but_never_wrong() {
         }
     }
     assert_eq!(gone, 40 - 17);
-    // In force since its version, until the next.
+    // A version stays current for all later zxids, until the service changes again.
     let later = Zxid(world.state.zxid().0 + 100);
-    let found = world.followed.service_at(&orders, later).expect("in force").expect("there");
-    assert_eq!(found.version(), owners.last().expect("some").0);
+    let found = world
+        .followed
+        .service_at(&orders, later)
+        .expect("the current version is retained")
+        .expect("service exists");
+    assert_eq!(found.version(), owners.last().expect("owners is not empty").0);
 }
 
 #[test]
@@ -274,10 +293,10 @@ fn the_critical_are_left_out_until_too_many_are() {
         let mut record = instance(id);
         record.address = format!("{id}.example");
         (record.health, record.mode) = (health, mode);
-        world.register(&orders, &record, None).expect("registers");
+        world.register(&orders, &record, None).expect("register");
     };
     let serving = |world: &World| {
-        let (entries, is_panicking) = world.service(&orders).expect("there").serving();
+        let (entries, is_panicking) = world.service(&orders).expect("service exists").serving();
         (entries.iter().map(|entry| entry.instance.id.clone()).collect::<String>(), is_panicking)
     };
     for id in ["a", "b", "c", "d"] {
@@ -288,9 +307,9 @@ fn the_critical_are_left_out_until_too_many_are() {
     set(&mut world, "b", Health::Warning, Mode::Maintenance);
     assert_eq!(serving(&world), ("cd".into(), false));
     set(&mut world, "c", Health::Critical, Mode::Serving);
-    assert_eq!(serving(&world), ("acd".into(), true), "one of three is less than half");
+    assert_eq!(serving(&world), ("acd".into(), true), "one usable instance of three triggers panic mode");
     let usable = Filter { usable_only: true, ..Filter::default() };
-    assert_eq!(world.service(&orders).expect("there").filtered(&usable).count(), 1);
+    assert_eq!(world.service(&orders).expect("service exists").filtered(&usable).count(), 1);
 }
 
 #[test]
@@ -299,65 +318,66 @@ fn a_draining_owner_is_named_until_it_is_gone() {
     for id in ["a", "b", "c"] {
         let mut record = instance(id);
         record.address = format!("{id}.example");
-        world.register(&orders, &record, None).expect("registers");
+        world.register(&orders, &record, None).expect("register");
     }
     let hashes: Vec<u64> = (0..500u64).map(|key| quorate_core::ring::hash_key(key.to_string())).collect();
-    let service = world.service(&orders).expect("there");
+    let service = world.service(&orders).expect("service exists");
     let ring = service.ring();
     assert!(hashes.iter().all(|hash| service.handing_over(*hash).is_none()));
-    let mut record = service.entry("b").expect("there").instance.clone();
+    let mut record = service.entry("b").expect("instance exists").instance.clone();
     record.mode = Mode::Draining { window_ms: 1000 };
-    let change = registration::change(&orders, service.entry("b").expect("there"), &record).expect("valid");
-    world.write(change).expect("drains");
-    let draining = world.service(&orders).expect("there");
+    let change = registration::change(&orders, service.entry("b").expect("instance exists"), &record)
+        .expect("valid change");
+    world.write(change).expect("drain the instance");
+    let draining = world.service(&orders).expect("service exists");
     for hash in &hashes {
-        let owned = ring.entries[ring.ring.owner(*hash).expect("owned")].instance.id == "b";
+        let owned = ring.entries[ring.ring.owner(*hash).expect("the ring is not empty")].instance.id == "b";
         assert_eq!(draining.handing_over(*hash).is_some(), owned);
-        let owner = draining.ring().ring.owner(*hash).expect("owned");
+        let owner = draining.ring().ring.owner(*hash).expect("the ring is not empty");
         assert_ne!(draining.ring().entries[owner].instance.id, "b");
     }
-    let remove = registration::deregister(&orders, draining.entry("b").expect("there"));
-    world.write(remove).expect("leaves");
-    let after = world.service(&orders).expect("there");
+    let remove = registration::deregister(&orders, draining.entry("b").expect("instance exists"));
+    world.write(remove).expect("deregister");
+    let after = world.service(&orders).expect("service exists");
     assert!(hashes.iter().all(|hash| after.handing_over(*hash).is_none()));
 }
 
 #[test]
 fn policies_and_strays_are_followed_and_an_empty_service_is_forgotten() {
     let (mut world, orders) = (World::new(), name("orders"));
-    world.register(&orders, &instance("a"), None).expect("registers");
+    world.register(&orders, &instance("a"), None).expect("register");
     let policy = Policy { balancing: Balancing::Maglev, ..Policy::default() };
     let create = |path: String, data: &[u8]| {
         let data = Some(data.to_vec().into());
         Operation::Create(Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent })
     };
-    world.write(create(orders.policy_path(), &policy.encode())).expect("creates");
-    assert_eq!(world.service(&orders).expect("there").policy(), policy);
-    // What others write by hand harms nobody.
-    world.write(create(orders.instance_path("junk"), b"not a record")).expect("creates");
-    world.write(create(orders.instance_path("liar"), &instance("other").encode())).expect("creates");
-    world.write(create(format!("{}/notes", orders.path()), b"")).expect("creates");
-    let service = world.service(&orders).expect("there");
+    world.write(create(orders.policy_path(), &policy.encode())).expect("create the node");
+    assert_eq!(world.service(&orders).expect("service exists").policy(), policy);
+    // Invalid nodes written directly to the tree do not affect the valid instances.
+    world.write(create(orders.instance_path("junk"), b"not a record")).expect("create the node");
+    world.write(create(orders.instance_path("liar"), &instance("other").encode())).expect("create the node");
+    world.write(create(format!("{}/notes", orders.path()), b"")).expect("create the node");
+    let service = world.service(&orders).expect("service exists");
     assert_eq!((service.entries().len(), service.unreadable()), (1, 2));
     assert_eq!(service.version(), world.state.zxid());
     world.check_that_loading_finds_the_same();
-    // Metadata beyond what the change log keeps is read from the node.
+    // Data too large for the change log is read from the node instead.
     let mut large = instance("large");
     large.metadata.insert("notes".into(), "x".repeat(10_000));
-    world.register(&orders, &large, None).expect("registers");
+    world.register(&orders, &large, None).expect("register");
     world.check_that_loading_finds_the_same();
-    let last = world.service(&orders).expect("there").version();
+    let last = world.service(&orders).expect("service exists").version();
     let all = Operation::DeleteRecursive { path: orders.path(), version: -1, limit: 100 };
-    world.write(all).expect("deletes");
+    world.write(all).expect("delete the service");
     assert!(world.service(&orders).is_none());
     world.check_that_loading_finds_the_same();
-    // Whoever had a version of it cannot be told that nothing has changed since.
+    // A client that knew a version of the deleted service must get a gap error, not "unchanged".
     for catalog in [&world.followed, &world.load()] {
         for version in [last, world.state.zxid()] {
-            let gap = catalog.service_at(&orders, version).expect_err("not remembered");
+            let gap = catalog.service_at(&orders, version).expect_err("the version is not retained");
             assert_eq!(gap.kind, ErrorKind::WatchGap);
         }
-        assert!(catalog.service_at(&name("never"), Zxid(0)).expect("nothing to remember").is_none());
+        assert!(catalog.service_at(&name("never"), Zxid(0)).expect("version 0 has no gap").is_none());
     }
 }
 
@@ -367,16 +387,16 @@ fn linked_clusters_serve_when_the_own_one_does_not() {
     let write = |world: &mut World, path: String, data: &[u8]| {
         let data = Some(data.to_vec().into());
         let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent };
-        world.write(Operation::Create(create)).expect("created");
+        world.write(Operation::Create(create)).expect("create the node");
         world.check_that_loading_finds_the_same();
     };
     let serving = |world: &World| {
-        let service = world.service(&orders).expect("there");
+        let service = world.service(&orders).expect("service exists");
         let ids = service.serving().0.iter().map(|entry| entry.instance.id.clone()).collect::<Vec<_>>();
         ids.join(" ")
     };
     for id in ["a", "b"] {
-        world.register(&orders, &instance(id), None).expect("registered");
+        world.register(&orders, &instance(id), None).expect("register");
     }
     let import = |ids: &[&str], version| {
         let imported = |id: &&str| Imported { instance: instance(id), registered: 7, changed: version };
@@ -385,39 +405,44 @@ fn linked_clusters_serve_when_the_own_one_does_not() {
     write(&mut world, format!("{}/imports", orders.path()), b"");
     write(&mut world, orders.import_path("west"), &import(&["a", "c"], 9).encode());
     write(&mut world, orders.import_path("north"), &import(&["a"], 9).encode());
-    assert_eq!(serving(&world), "a b", "the own ones are enough");
-    let service = world.service(&orders).expect("there");
+    assert_eq!(serving(&world), "a b", "the local instances suffice");
+    let service = world.service(&orders).expect("service exists");
     assert_eq!(service.entries().len(), 5);
-    assert_eq!(service.entry("a.west").expect("there").path(&orders), orders.import_path("west"));
+    assert_eq!(service.entry("a.west").expect("instance exists").path(&orders), orders.import_path("west"));
 
     let policy = Policy { failover_clusters: vec!["west".into()], ..Policy::default() };
     write(&mut world, orders.policy_path(), &policy.encode());
     for id in ["a", "b"] {
-        let entry = world.service(&orders).expect("there").entry(id).expect("there").clone();
+        let entry =
+            world.service(&orders).expect("service exists").entry(id).expect("instance exists").clone();
         let ill = Instance { health: Health::Critical, ..entry.instance.clone() };
-        world.write(registration::change(&orders, &entry, &ill).expect("valid")).expect("changed");
+        world
+            .write(registration::change(&orders, &entry, &ill).expect("valid change"))
+            .expect("change the instance");
     }
-    assert_eq!(serving(&world), "a.west c.west", "in the policy's order");
+    assert_eq!(serving(&world), "a.west c.west", "failover follows the policy's order");
     write(&mut world, format!("{}/stale", orders.import_path("west")), b"");
-    assert_eq!(serving(&world), "a.north", "a silent cluster is the last");
+    assert_eq!(serving(&world), "a.north", "a stale cluster is the last resort");
     let set = |path, import: Import| Operation::SetData { path, data: Some(import.encode()), version: -1 };
-    world.write(set(orders.import_path("west"), import(&["c"], 12))).expect("set");
+    world.write(set(orders.import_path("west"), import(&["c"], 12))).expect("set the data");
     world.check_that_loading_finds_the_same();
-    assert!(world.service(&orders).expect("there").entry("c.west").expect("there").is_stale);
+    assert!(
+        world.service(&orders).expect("service exists").entry("c.west").expect("instance exists").is_stale
+    );
     let delete = |path| Operation::Delete { path, version: -1 };
-    world.write(delete(format!("{}/stale", orders.import_path("west")))).expect("deleted");
+    world.write(delete(format!("{}/stale", orders.import_path("west")))).expect("delete the node");
     assert_eq!(serving(&world), "c.west");
     world.check_that_loading_finds_the_same();
     for link in ["west", "north"] {
-        world.write(delete(orders.import_path(link))).expect("deleted");
+        world.write(delete(orders.import_path(link))).expect("delete the node");
     }
-    assert_eq!(serving(&world), "a b", "nobody else: too many are critical to be believed");
+    assert_eq!(serving(&world), "a b", "without imports, panic mode uses the critical instances");
     world.check_that_loading_finds_the_same();
 
     write(&mut world, format!("{}/exports", orders.path()), b"");
     write(&mut world, orders.export_path("east"), b"");
     assert_eq!(world.followed.exported("east").count(), 1);
-    world.write(delete(orders.export_path("east"))).expect("deleted");
+    world.write(delete(orders.export_path("east"))).expect("delete the node");
     assert_eq!(world.followed.exported("east").count(), 0);
     world.check_that_loading_finds_the_same();
 }
@@ -428,7 +453,9 @@ fn the_data_of_a_services_own_node_costs_it_no_earlier_version() {
     let name = ServiceName::new("", "orders").expect("a name");
     let create = |world: &mut World, path: String, data: Option<bytes::Bytes>| {
         let mode = CreateMode::Persistent;
-        world.write(Operation::Create(Create { path, data, acl: AclEntry::open(), mode })).expect("created");
+        world
+            .write(Operation::Create(Create { path, data, acl: AclEntry::open(), mode }))
+            .expect("create the node");
     };
     let path = name.path();
     for (end, _) in path.char_indices().skip(1).filter(|(_, letter)| *letter == '/') {
@@ -437,13 +464,18 @@ fn the_data_of_a_services_own_node_costs_it_no_earlier_version() {
     create(&mut world, path.clone(), None);
     create(&mut world, name.instance_path("a").rsplit_once('/').expect("a parent").0.into(), None);
     create(&mut world, name.instance_path("a"), Some(Instance::new("a", "10.0.0.1", 80).encode()));
-    let first = world.service(&name).expect("there").version();
+    let first = world.service(&name).expect("service exists").version();
     create(&mut world, name.instance_path("b"), Some(Instance::new("b", "10.0.0.2", 80).encode()));
     for _ in 0..20 {
         let set = Operation::SetData { path: path.clone(), data: Some("a note".into()), version: -1 };
-        world.write(set).expect("set");
+        world.write(set).expect("set the data");
     }
-    let then = world.followed.service_at(&name, first).expect("remembered").expect("there").clone();
+    let then = world
+        .followed
+        .service_at(&name, first)
+        .expect("the version is retained")
+        .expect("service exists")
+        .clone();
     assert_eq!(then.entries().len(), 1);
     world.check_that_loading_finds_the_same();
 }

@@ -1,7 +1,7 @@
-//! A watcher that reconnects gets every event exactly once and in order, or is told of a gap.
+//! Tests that a watcher that reconnects receives every event exactly once and in order, or gets a gap error.
 //!
-//! The connection may break anywhere, even between two events of one transaction, and the member may restart
-//! meanwhile. Each watch resumes after the last position that it has seen.
+//! The connection may drop at any point, even between two events of one transaction, and the member may
+//! restart in the meantime. Each watch resumes after the last position that it has seen.
 
 mod naive;
 mod runs;
@@ -23,28 +23,29 @@ use quorate_core::znode::CreateMode;
 use runs::config;
 use steps::{Step, aim};
 
-/// Steps in one run.
+/// The maximum number of steps in one test case.
 const LENGTH: usize = 200;
 
-/// What happens between commands.
+/// One action of a test schedule.
 #[derive(Clone, Debug)]
 enum Event {
-    /// So many commands are applied.
+    /// Applies this many commands.
     Commands(usize),
-    /// The client leaves a watch, from now on or from the beginning of time.
+    /// Registers a watch that starts at the current position, or at the very first one if `from_start` is
+    /// set.
     Watch {
         path: &'static str,
         kind: WatchKind,
         from_start: bool,
     },
-    /// The connection breaks; this many events that were sent never arrived.
+    /// Drops the connection. The last `lost` events that were sent never reach the client.
     Disconnect {
         lost: usize,
     },
     Resume {
         restarted: bool,
     },
-    /// The change log is emptied.
+    /// Empties the change log.
     Cut,
 }
 
@@ -68,19 +69,19 @@ fn happenings() -> impl Strategy<Value = Vec<Event>> {
     proptest::collection::vec(event, LENGTH / 4)
 }
 
-/// A watch as its client knows it.
+/// The client-side state of a watch.
 #[derive(Debug)]
 struct Kept {
     path: &'static str,
     kind: WatchKind,
-    /// Behind this it wants to hear everything.
+    /// The watch must receive every matching event after this position.
     start: Position,
-    /// The last position that it heard, or a later one up to which it has heard everything.
+    /// The position to resume from: all events up to it have been received.
     position: Position,
-    /// A one-shot watch ends with what it hears.
+    /// Whether this is a one-shot watch that has fired.
     is_over: bool,
     heard: Vec<Arrived>,
-    /// From where to where it was told that it missed something.
+    /// The position ranges for which the watch got a gap error.
     gaps: Vec<(Position, Position)>,
 }
 
@@ -92,18 +93,18 @@ struct Arrived {
     path: String,
 }
 
-/// The client, its connection and the member.
+/// The test fixture: one client, its connection and one member.
 struct Stage {
     state: State,
     watches: Watches,
     model: Model,
     clock: i64,
     count: u64,
-    /// Everything that ever changed.
+    /// The complete history of changes.
     changes: Vec<Change>,
     kept: Vec<Kept>,
     is_connected: bool,
-    /// What went to the client on this connection: the watch, and what to tell it.
+    /// The events sent on this connection, each with its watch's index and that watch's previous position.
     sent: Vec<(usize, Arrived, Position)>,
 }
 
@@ -143,7 +144,7 @@ impl Stage {
         }
     }
 
-    /// The model must know passwords to aim at sessions.
+    /// Copies a newly opened session's password into the model, which needs it to resolve later steps.
     fn learn(&mut self, answer: &quorate_core::state::Answer) {
         use quorate_core::reply::{WriteReply, WriteResult};
         if let quorate_core::state::Answer::Reply(WriteReply {
@@ -156,7 +157,8 @@ impl Stage {
         }
     }
 
-    /// Empties the change log. The model has none; it notes that two transactions passed.
+    /// Empties the change log. The model has no change log, so it applies two no-op transactions to keep its
+    /// zxid in step.
     fn cut(&mut self) {
         let stamp = quorate_core::command::Stamp::default();
         let set = |setting| Command {
@@ -196,7 +198,7 @@ impl Stage {
         self.watches.remove_watcher(CLIENT);
         assert_eq!(self.watches.counts(), Default::default());
         let zxid = self.state.zxid();
-        // What never arrived was never heard; its watches are where they were before.
+        // Undo the delivery of the lost events, so that their watches resume from their previous positions.
         let arrived = self.sent.len().saturating_sub(lost);
         for (index, _, before) in self.sent.drain(..).rev().take(lost) {
             let watch = &mut self.kept[index];
@@ -204,7 +206,7 @@ impl Stage {
             watch.position = before;
             watch.is_over = false;
         }
-        // A heartbeat had told that everything arrived.
+        // In some cases, simulate a heartbeat response that confirmed delivery up to the current zxid.
         if arrived % 2 == 1 && lost == 0 {
             self.kept.iter_mut().for_each(|watch| watch.position = Position::after(zxid));
         }
@@ -217,9 +219,9 @@ impl Stage {
         if restarted {
             let mut loader = StateLoader::new();
             for record in self.state.all_records() {
-                loader.push(&record.key, &record.value).expect("records of a state load");
+                loader.push(&record.key, &record.value).expect("load a record");
             }
-            self.state = loader.finish().expect("records of a state load");
+            self.state = loader.finish().expect("finish loading the state");
         }
         self.is_connected = true;
         for index in 0..self.kept.len() {
@@ -227,7 +229,7 @@ impl Stage {
         }
     }
 
-    /// What a member does with a watch that names a position: tell what it missed, then leave it.
+    /// Resumes one watch as a member does: replays the missed events, then registers the watch.
     fn resume_one(&mut self, index: usize) {
         let Stage { state, watches, kept, sent, changes, .. } = self;
         let watch = &kept[index];
@@ -239,7 +241,10 @@ impl Stage {
             Ok(missed) => {
                 for change in missed {
                     assert!(change.position > position);
-                    assert!(changes.contains(&change), "the log keeps what was told: {change:?}");
+                    assert!(
+                        changes.contains(&change),
+                        "the change log returned a change that never happened: {change:?}"
+                    );
                     for (event, acl) in Watches::replay(id, path, kind, false, &change) {
                         check_event(&event, &acl, &change);
                         assert_eq!(event.watches, [id]);
@@ -254,7 +259,10 @@ impl Stage {
                 assert_eq!(error.kind, ErrorKind::WatchGap);
                 let now = Position::after(state.zxid());
                 let is_lost = |change: &&Change| change.position > position && change.position <= now;
-                assert!(changes.iter().any(|change| is_lost(&change)), "a gap without anything lost");
+                assert!(
+                    changes.iter().any(|change| is_lost(&change)),
+                    "got a gap error although no change was missed"
+                );
                 kept[index].gaps.push((position, now));
                 kept[index].position = now;
             }
@@ -262,7 +270,7 @@ impl Stage {
         watches.add(CLIENT, id, path, kind, false);
     }
 
-    /// Each watch heard what there was for it to hear.
+    /// Asserts that each watch received exactly the matching events outside its gaps.
     fn check(&self) {
         for watch in &self.kept {
             let is_in_gap =
@@ -291,7 +299,7 @@ fn arrive(kept: &mut [Kept], sent: &mut Vec<(usize, Arrived, Position)>, index: 
     watch.is_over = watch.kind.is_one_shot();
 }
 
-/// Live or replayed, an event says the same.
+/// Asserts that an event matches its change, whether the event is live or replayed.
 fn check_event(event: &WatchEvent, acl: &std::sync::Arc<[AclEntry]>, change: &Change) {
     let body = &event.body;
     assert_eq!(body.position, change.position);
@@ -329,8 +337,8 @@ proptest! {
     }
 }
 
-/// The log leaves in blocks: from every position it answers all that came later, or tells a gap
-/// because something is missing.
+/// The change log is evicted in blocks. From any position it returns all later changes, or a gap error if
+/// some were evicted.
 #[test]
 fn a_long_log_answers_from_every_position_or_tells_a_gap() {
     let mut state = State::new();
@@ -361,18 +369,18 @@ fn a_long_log_answers_from_every_position_or_tells_a_gap() {
             }
             Err(_) => {
                 gaps += 1;
-                assert_eq!(answers, 0, "a gap behind an answer");
+                assert_eq!(answers, 0, "got a gap error after an earlier position could be replayed");
             }
         }
     }
-    assert!(gaps > 300 && answers > 100, "{gaps} gaps, {answers} answers");
-    assert_eq!(state.counts().changes, answers - 1, "what cannot be answered is what is not kept");
+    assert!(gaps > 300 && answers > 100, "{gaps} gaps, {answers} replays");
+    assert_eq!(state.counts().changes, answers - 1, "every retained change can be replayed");
     let end = Position::after(state.zxid());
-    assert_eq!(state.changes_since(end).expect("nothing is missing behind the end").count(), 0);
+    assert_eq!(state.changes_since(end).expect("the last position has no gap").count(), 0);
 }
 
-/// The smallest case that a position for the whole connection would get wrong: two watches hear of
-/// one change, and the connection breaks between the two events.
+/// The smallest case that a single position per connection would get wrong: one change triggers two watches,
+/// and the connection drops between the two events.
 #[test]
 fn a_position_belongs_to_a_watch() {
     let mut state = State::new();
@@ -384,13 +392,13 @@ fn a_position_belongs_to_a_watch() {
     state.apply(&Default::default(), &command);
     let heard = Position { zxid: Zxid(1), ordinal: 0 };
     let behind = |position| -> Vec<EventKind> {
-        let changes = state.changes_since(position).expect("the log holds everything");
+        let changes = state.changes_since(position).expect("no change was evicted");
         changes
             .flat_map(|change| Watches::replay(WatchId(2), "/", WatchKind::Child, false, &change))
             .map(|(event, _)| event.body.kind)
             .collect()
     };
-    // The exists watch on /a heard of the creation; the child watch on / never heard its own event.
+    // The exists watch on /a received the create event; the child watch on / missed its event.
     assert_eq!(behind(heard), []);
     assert_eq!(behind(Position::default()), [EventKind::NodeChildrenChanged]);
 }

@@ -1,7 +1,8 @@
-//! The ring and its alternatives: golden vectors of gRFC A42, and the properties promised.
+//! Tests the hash ring and the alternative placement algorithms: golden vectors for gRFC A42, and the
+//! documented properties.
 //!
-//! The golden vectors come from a second implementation of the construction (Python, with the
-//! reference XXH64), the one whose predictions real gRPC and Envoy clients followed.
+//! The golden vectors come from an independent implementation (Python, with the reference XXH64), whose
+//! predictions matched the behaviour of real gRPC and Envoy clients.
 
 use std::collections::HashSet;
 
@@ -128,7 +129,8 @@ fn one_change_moves_only_the_newcomers_or_the_victims_keys() {
     }
 }
 
-/// The trap that [`Sizing::Stable`] avoids: a fixed minimum changes everybody's points.
+/// Shows the problem that [`Sizing::Stable`] avoids: with a fixed minimum size, removing one member changes
+/// the points of all others.
 #[test]
 fn a_fixed_minimum_moves_keys_between_those_who_stay() {
     let hashes = hashes(20_000);
@@ -220,13 +222,13 @@ proptest! {
             let walk: Vec<usize> = placement.walk(hash).collect();
             prop_assert_eq!(walk.first().copied(), placement.owner(hash));
             prop_assert_eq!(walk.len(), walk.iter().collect::<HashSet<_>>().len());
-            // A ring too small for its members gives some of them no point.
+            // If the ring is too small for its members, some of them get no points.
             prop_assert!(walk.len() == weights.len() || algorithm == Algorithm::Ring && weights.len() > 16);
         }
     }
 
-    /// A ring that is updated again and again is the ring built at once; and the look-up's short
-    /// cut finds what a plain search finds.
+    /// An incrementally updated ring equals one built from scratch, and the optimized lookup agrees with a
+    /// linear search.
     #[test]
     fn an_updated_ring_is_the_ring_built_anew(steps in proptest::collection::vec(weights(), 1..6), sizing in sizing()) {
         let mut ring = Ring::new([], sizing);

@@ -1,12 +1,12 @@
-//! Runs the scenario scripts in scripts/: acceptance tests of the rules that read without Rust.
+//! Runs the scenario scripts in scripts/: acceptance tests of the semantics, readable without knowing Rust.
 //!
-//! Each file holds one scenario: a comment that cites the headings of docs/semantics.md that it shows
-//! (`# docs/semantics.md: Sequential names`), then blocks of commands, `---` and their answers.
-//! scripts/README.md explains the commands. Every script runs twice: as it is, and with the state
-//! written to records and loaded again after every command, which must change nothing.
+//! Each file holds one scenario: a comment that cites the headings of docs/semantics.md that it covers (`#
+//! docs/semantics.md: Sequential names`), then blocks of commands, `---` and their expected output.
+//! scripts/README.md explains the commands. Every script runs twice: once normally, and once with the state
+//! serialized and reloaded after every command, which must not change the output.
 //!
-//! `UPDATE_SCRIPTS=1 cargo test -p quorate-core --test scripts` rewrites the answers. Compare the
-//! difference with docs/semantics.md before you keep it: the page is right, not the output.
+//! `UPDATE_SCRIPTS=1 cargo test -p quorate-core --test scripts` rewrites the expected output. Check the diff
+//! against docs/semantics.md before you keep it: that page is the specification.
 
 mod scenario;
 
@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 use scenario::script::Script;
 use scenario::world::{Restarts, World};
 
-/// Headings of docs/semantics.md that need more than the core, each with a test that shows it.
+/// Headings of docs/semantics.md that cannot be tested with the core alone, each with the test that covers
+/// it.
 const SHOWN_ELSEWHERE: [(&str, &str); 6] = [
     ("Durability", "jepsen-tests/tests/clusters/failover.rs"),
     ("Consistency of reads", "jepsen-tests/tests/clusters/run.rs"),
@@ -26,7 +27,7 @@ const SHOWN_ELSEWHERE: [(&str, &str); 6] = [
     ("Slow and broken links between members", "jepsen-tests/tests/clusters/stalled_links.rs"),
 ];
 
-/// The rules of docs/semantics.md: its third-level headings.
+/// Returns the third-level headings of docs/semantics.md, each of which names one guarantee.
 fn headings() -> BTreeSet<String> {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/semantics.md");
     let text = std::fs::read_to_string(page).expect("docs/semantics.md is in the repository");
@@ -35,9 +36,9 @@ fn headings() -> BTreeSet<String> {
 
 fn files() -> Vec<PathBuf> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let entries = std::fs::read_dir(&folder).expect("the folder of scripts is beside this file");
+    let entries = std::fs::read_dir(&folder).expect("open the scripts directory");
     let mut files: Vec<PathBuf> = entries
-        .map(|entry| entry.expect("the folder can be read").path())
+        .map(|entry| entry.expect("read the scripts directory").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "script"))
         .collect();
     files.sort();
@@ -46,7 +47,7 @@ fn files() -> Vec<PathBuf> {
 }
 
 fn load(file: &Path) -> Script {
-    let text = std::fs::read_to_string(file).expect("a listed file can be read");
+    let text = std::fs::read_to_string(file).expect("read the script");
     Script::parse(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()))
 }
 
@@ -58,10 +59,10 @@ fn scripts_answer_what_they_say() {
         let script = load(&file);
         let played = script.play(&mut World::new(Restarts::Never));
         if update {
-            // By renaming, as other tests may read the files at the same time.
+            // Replace the file atomically, because other tests may be reading it concurrently.
             let fresh = file.with_extension("fresh");
-            std::fs::write(&fresh, played.text()).expect("the folder of scripts can be written");
-            std::fs::rename(&fresh, &file).expect("the folder of scripts can be written");
+            std::fs::write(&fresh, played.text()).expect("write the updated script");
+            std::fs::rename(&fresh, &file).expect("replace the script");
         } else if let Some(difference) = script.difference(&played) {
             failures.push(format!("{}:{difference}", file.display()));
         }

@@ -1,5 +1,5 @@
-//! The generated code of other projects' APIs, as far as they are spoken (`proto/generate` writes it). Its style is its
-//! generator's, so the lints and the formatter stay outside.
+//! Generated code for the subsets of third-party APIs that Quorate implements. `proto/generate` writes it, so
+//! lints and rustfmt are disabled here.
 
 #![allow(clippy::all, clippy::unwrap_used, missing_docs, rustdoc::all)]
 

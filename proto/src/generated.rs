@@ -1,5 +1,5 @@
-//! The generated code of all packages (`proto/generate` writes it). Its style is its generator's, so the lints
-//! and the formatter stay outside.
+//! Generated code for Quorate's own protobuf packages. `proto/generate` writes it, so lints and rustfmt are
+//! disabled here.
 
 #![allow(clippy::all, clippy::unwrap_used, missing_docs, rustdoc::all)]
 

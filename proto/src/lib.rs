@@ -1,9 +1,9 @@
 //! The gRPC API of Quorate, and its conversion to the core's types.
 //!
 //! - [`v1`]: the public API, generated from `proto/quorate/v1/*.proto`, clients and servers;
-//! - [`quorate`]: all packages, also the one that members use among themselves;
-//! - [`xds`]: what Envoy and gRPC's own clients ask for services;
-//! - [`keda`]: what KEDA asks to scale a service;
+//! - [`quorate`]: all packages, including the peer protocol between members;
+//! - [`xds`]: the xDS API, for Envoy and proxyless gRPC clients;
+//! - [`keda`]: KEDA's external scaler API;
 //! - [`rpc`]: the code that generated clients and servers share;
 //! - [`convert`]: messages to the core's types and back, and gRPC statuses to errors and back;
 //! - [`zookeeper`]: ZooKeeper's protocol, for the server's port and the CLI's client.

@@ -1,9 +1,10 @@
-//! A second, simple implementation of the rules, written from docs/semantics.md and not from the core: plain
-//! maps, whole copies instead of undo, everything computed on demand. It is slow, and easy to check.
+//! A naive reference model of the state machine, written from docs/semantics.md rather than from the core. It
+//! uses plain maps, copies the state instead of undoing changes, and computes everything on demand. It is
+//! slow, but easy to review.
 //!
-//! [`sessions`] and [`nodes`] apply commands, [`watches`] finds who gets events.
+//! [`sessions`] and [`nodes`] apply commands, and [`watches`] matches events to watches.
 
-// Each test binary uses its part of this.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
 
 pub mod nodes;
@@ -22,7 +23,7 @@ use quorate_core::reply::WriteReply;
 use quorate_core::settings::Settings;
 use quorate_core::znode::Stat;
 
-/// Everything replicated.
+/// The model of the whole replicated state.
 #[derive(Clone, Debug)]
 pub struct Model {
     pub zxid: u64,
@@ -31,10 +32,10 @@ pub struct Model {
     pub sessions: BTreeMap<u64, Session>,
     pub last_session: u64,
     pub requests: BTreeMap<RequestId, WriteReply>,
-    /// Request ids issued before this are forgotten.
+    /// Request ids issued before this time (in milliseconds) have been evicted.
     pub forgotten_before: i64,
     pub settings: Settings,
-    /// How many changes there were, ever.
+    /// The total number of changes so far.
     pub changes: u64,
 }
 
@@ -51,11 +52,11 @@ pub struct Node {
     pub mtime: i64,
     pub version: i32,
     pub aversion: i32,
-    /// Children ever created.
+    /// The number of children ever created under this node.
     pub creates: i32,
 }
 
-/// What a node's life depends on.
+/// The kind of a node, which determines its lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Persistent,
@@ -67,7 +68,7 @@ pub enum Kind {
 /// A session.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Learned from the first answer: the model cannot guess it either.
+    /// Copied from the core's reply to the open, because the model cannot predict it.
     pub password: [u8; 16],
     pub member: u64,
     pub epoch: u64,
@@ -77,10 +78,10 @@ pub struct Session {
     pub replies: BTreeMap<u64, WriteReply>,
 }
 
-/// A refusal: details are for people, so the model has none.
+/// The model's error type. It has only a kind, because detail texts are not part of the API contract.
 pub type Refusal = ErrorKind;
 
-/// A transaction under way.
+/// A transaction in progress.
 pub struct Transaction<'a> {
     pub zxid: u64,
     pub session: Option<u64>,
@@ -89,7 +90,7 @@ pub struct Transaction<'a> {
 }
 
 impl Model {
-    /// A new cluster.
+    /// Creates the state of a new cluster, with only the reserved nodes.
     pub fn new() -> Model {
         let read_only =
             vec![AclEntry { permissions: Permissions::READ, scheme: "world".into(), id: "anyone".into() }];
@@ -124,29 +125,29 @@ impl Model {
         }
     }
 
-    /// The node that a path names; the empty path is the root.
+    /// Returns the node at `path`. The empty path means the root.
     pub fn at(&self, path: &str) -> Option<&Node> {
         self.nodes.get(if path.is_empty() { "/" } else { path })
     }
 
-    /// Names of a node's children.
+    /// Returns the names of a node's children.
     pub fn children(&self, path: &str) -> Vec<String> {
         let prefix = if path == "/" { "/".to_owned() } else { format!("{path}/") };
         let below = self.nodes.keys().filter_map(|path| path.strip_prefix(&prefix));
         below.filter(|rest| !rest.is_empty() && !rest.contains('/')).map(str::to_owned).collect()
     }
 
-    /// Paths of everything below a node.
+    /// Returns the paths of all descendants of a node.
     pub fn descendants(&self, path: &str) -> Vec<String> {
         let prefix = if path == "/" { "/".to_owned() } else { format!("{path}/") };
         self.nodes.keys().filter(|path| path.starts_with(&prefix) && *path != "/").cloned().collect()
     }
 
-    /// What clients see of a node that is there.
+    /// Returns the Stat of an existing node.
     pub fn stat(&self, path: &str) -> Stat {
         let node = &self.nodes[path];
         let children = self.children(path).len() as i32;
-        // The reserved nodes were not created by anybody, but they are children all the same.
+        // Reserved nodes count as children, although they never incremented `creates`.
         let creates = node.creates;
         Stat {
             czxid: Zxid(node.czxid),
@@ -166,7 +167,7 @@ impl Model {
         }
     }
 
-    /// Notes what happened to a node; to be called after the change, or before a deletion.
+    /// Records a change of a node in `transaction`. Call it after a create or update, but before a deletion.
     fn note(&self, transaction: &mut Transaction<'_>, kind: ChangeKind, path: &str) {
         let node = &self.nodes[path];
         let data = match kind {
@@ -190,7 +191,7 @@ impl Model {
     }
 }
 
-/// The path above one; the root's is the root.
+/// Returns the parent's path. The root is its own parent.
 pub fn parent_of(path: &str) -> &str {
     match path.rfind('/') {
         None | Some(0) => "/",
@@ -198,7 +199,7 @@ pub fn parent_of(path: &str) -> &str {
     }
 }
 
-/// Whether somebody with these identities may do any of `wanted`.
+/// Returns whether the ACL `list` grants these identities any of the permission bits in `wanted`.
 pub fn may(list: &[AclEntry], wanted: u8, identities: &[Identity]) -> bool {
     let is = |scheme: &str, id: &str| identities.iter().any(|who| who.scheme == scheme && who.id == id);
     is("super", "")

@@ -1,4 +1,4 @@
-//! What writes do to nodes, by docs/semantics.md ("Nodes", "Transactions", "Access control").
+//! The model of writes to nodes, following docs/semantics.md ("Nodes", "Transactions", "Access control").
 
 use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::change::ChangeKind;
@@ -39,7 +39,7 @@ impl Model {
             return Err(Refusal::BadArguments);
         }
         let acl = stored_acl(acl, transaction.identities)?;
-        let above = &path[..path.rfind('/').expect("looked for above")];
+        let above = &path[..path.rfind('/').expect("the path contains a slash")];
         let parent = self.at(above).ok_or(Refusal::NoNode)?;
         if !may(&parent.acl, CREATE, transaction.identities) {
             return Err(Refusal::NoAuth);
@@ -115,7 +115,7 @@ impl Model {
         Ok(WriteResult::DeletedRecursive { count })
     }
 
-    /// Children before parents, siblings from the last name to the first.
+    /// Removes a subtree: children before parents, and siblings in reverse name order.
     fn remove_all(&mut self, transaction: &mut Transaction<'_>, path: &str) {
         for name in self.children(path).into_iter().rev() {
             self.remove_all(transaction, &format!("{path}/{name}"));
@@ -130,7 +130,7 @@ impl Model {
         {
             return Err(Refusal::BadArguments);
         }
-        let above = &path[..path.rfind('/').expect("looked for above")];
+        let above = &path[..path.rfind('/').expect("the path contains a slash")];
         let parent = self.at(above).ok_or(Refusal::NoNode)?;
         if !may(&parent.acl, DELETE, transaction.identities) {
             return Err(Refusal::NoAuth);
@@ -139,10 +139,10 @@ impl Model {
         expect(version, node.version)
     }
 
-    /// Takes a childless node away.
+    /// Removes a childless node.
     pub fn remove(&mut self, transaction: &mut Transaction<'_>, path: &str) {
         self.note(transaction, ChangeKind::Deleted, path);
-        self.nodes.remove(path).expect("the caller has looked");
+        self.nodes.remove(path).expect("the caller checked that the node exists");
         self.nodes.get_mut(parent_of(path)).expect("every node has a parent").pzxid = transaction.zxid;
     }
 
@@ -166,7 +166,7 @@ impl Model {
     /// Changes a node's data.
     pub fn put_data(&mut self, transaction: &mut Transaction<'_>, path: &str, data: Option<bytes::Bytes>) {
         let time = self.time;
-        let node = self.nodes.get_mut(path).expect("the caller has looked");
+        let node = self.nodes.get_mut(path).expect("the caller checked that the node exists");
         node.data = data;
         node.version += 1;
         (node.mzxid, node.mtime) = (transaction.zxid, time);
@@ -192,7 +192,7 @@ impl Model {
         Ok(WriteResult::AclSet(self.stat(path)))
     }
 
-    /// All or nothing: what happened before the failure is forgotten with the copy.
+    /// Applies a multi atomically. On failure, restores a copy of the nodes and returns the failing index.
     pub fn multi(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -251,7 +251,7 @@ impl Model {
         if holds { Ok(WriteResult::Checked) } else { Err(Refusal::GuardFailed) }
     }
 
-    /// The fencing token of a lock's holder.
+    /// Returns the fencing token of the holder of the lock at `path`, if there is one.
     pub fn holder(&self, path: &str) -> Option<u64> {
         let (contenders, others): (Vec<_>, Vec<_>) =
             self.children(path).into_iter().partition(|name| name.starts_with("lock-") && name != "lock-");
@@ -265,7 +265,7 @@ fn expect(expected: i32, version: i32) -> Result<(), Refusal> {
     if expected == -1 || expected == version { Ok(()) } else { Err(Refusal::BadVersion) }
 }
 
-/// Item 37, as far as the test's paths go.
+/// Validates a path ("Paths" in docs/semantics.md), covering only the cases that the tests generate.
 fn check_path(path: &str) -> Result<(), Refusal> {
     let names = match path.strip_prefix('/') {
         Some("") => return Ok(()),
@@ -277,7 +277,8 @@ fn check_path(path: &str) -> Result<(), Refusal> {
     if names.split('/').any(is_bad) { Err(Refusal::BadArguments) } else { Ok(()) }
 }
 
-/// Item 61.
+/// Returns the ACL to store: expands "auth" entries, removes duplicates, and rejects an invalid or empty
+/// list.
 fn stored_acl(list: &[AclEntry], identities: &[Identity]) -> Result<Vec<AclEntry>, Refusal> {
     let mut stored: Vec<AclEntry> = Vec::new();
     for entry in list {

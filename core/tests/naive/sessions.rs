@@ -1,4 +1,4 @@
-//! Whether a command applies: checks its session, its number and its retries.
+//! The model of command execution: checks a command's session and write number, and deduplicates retries.
 
 use quorate_core::command::{CloseReason, Command, Operation, Origin, Stamp};
 use quorate_core::error::Error;
@@ -9,7 +9,7 @@ use quorate_core::state::{Answer, Applied};
 
 use super::{Kind, Model, Refusal, Session, Transaction};
 
-/// What executing an operation gave.
+/// The result of executing an operation.
 struct Executed {
     reply: WriteReply,
     changes: Vec<quorate_core::change::Change>,
@@ -17,7 +17,8 @@ struct Executed {
 }
 
 impl Model {
-    /// What the core must answer to this command, details and passwords apart.
+    /// Applies a command and returns the result that the core must produce, except for error details and
+    /// passwords.
     pub fn apply(&mut self, stamp: &Stamp, command: &Command) -> Applied {
         self.time = self.time.max(stamp.time.0);
         self.forgotten_before = self.forgotten_before.max(self.time - self.settings.request_window_ms);
@@ -104,7 +105,8 @@ impl Model {
         Executed { reply, changes: transaction.changes, ended }
     }
 
-    /// What takes no zxid: attachments, and housekeeping that comes too late.
+    /// Executes an operation that consumes no zxid, such as an attach or an outdated expiry. Returns `None`
+    /// if the operation needs a transaction.
     fn without_transaction(&mut self, operation: &Operation) -> Option<Result<WriteResult, Refusal>> {
         let is_idle = match operation {
             Operation::Attach { session, password, member, timeout_ms } => {
@@ -166,7 +168,7 @@ impl Model {
             Operation::Attach { .. }
             | Operation::DigestMark
             | Operation::Upgrade { .. }
-            | Operation::Started { .. } => unreachable!("they take no transaction"),
+            | Operation::Started { .. } => unreachable!("handled by without_transaction"),
         };
         result.map_err(|kind| (kind, None))
     }
@@ -186,7 +188,7 @@ impl Model {
         WriteResult::SessionOpened(attachment)
     }
 
-    /// Item 16: all ephemerals, one zxid, by path.
+    /// Closes a session and deletes all of its ephemeral nodes under one zxid, in path order.
     fn close(
         &mut self,
         transaction: &mut Transaction<'_>,

@@ -1,4 +1,4 @@
-//! Finds who gets an event: goes through one long list of watches for each change.
+//! The model of watches: scans one flat list of all watches for each change.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +10,11 @@ use super::parent_of;
 /// A watch: watcher, id, path, kind.
 pub type Watch = (u64, u64, String, WatchKind);
 
-/// What one connection hears: watcher, event, path, its watches, whether the value is wanted.
+/// An event delivered to one connection: watcher, event kind, path, watch ids, whether the value was
+/// requested.
 pub type Heard = (u64, EventKind, String, Vec<u64>, bool);
 
-/// All watches, with whether they want values.
+/// All registered watches, each mapped to whether it requested values.
 #[derive(Clone, Debug, Default)]
 pub struct NaiveWatches {
     pub watches: BTreeMap<Watch, bool>,
@@ -27,7 +28,7 @@ impl NaiveWatches {
         is_new
     }
 
-    /// Whether there was anything to remove.
+    /// Removes the matching watches, and returns whether there were any.
     pub fn remove(&mut self, watcher: u64, id: Option<u64>, path: &str, kind: Option<WatchKind>) -> bool {
         let before = self.watches.len();
         self.watches.retain(|watch, _| {
@@ -76,7 +77,7 @@ impl NaiveWatches {
     }
 }
 
-/// The events of a change, in order.
+/// Returns the events that a change produces, in order.
 pub fn events(change: &Change) -> Vec<(EventKind, String)> {
     let path = change.path.to_string();
     let parent = parent_of(&path).to_owned();
@@ -91,7 +92,7 @@ pub fn events(change: &Change) -> Vec<(EventKind, String)> {
     }
 }
 
-/// Whether a watch hears an event.
+/// Returns whether a watch of this kind on `watched` matches `event` on `path`.
 pub fn hears(kind: WatchKind, watched: &str, event: EventKind, path: &str) -> bool {
     use EventKind::*;
     let is_below = watched == "/" || path.starts_with(&format!("{watched}/"));
@@ -103,7 +104,7 @@ pub fn hears(kind: WatchKind, watched: &str, event: EventKind, path: &str) -> bo
     }
 }
 
-/// Data and exists watches share one list.
+/// Maps exists watches to data watches, because both kinds share one list.
 fn listed(kind: WatchKind) -> WatchKind {
     if kind == WatchKind::Exists { WatchKind::Data } else { kind }
 }

@@ -1,9 +1,9 @@
-//! How often a property is tried: so often that all of the core's tests take less than a minute,
-//! or as often as `PROPTEST_CASES` says.
+//! The proptest configuration. The default case counts keep the core's tests under a minute in total;
+//! `PROPTEST_CASES` overrides them.
 
 use proptest::test_runner::Config;
 
-/// The settings of a property that is tried `cases` times unless the environment says otherwise.
+/// Returns a configuration that runs `cases` cases, unless `PROPTEST_CASES` is set.
 pub fn config(cases: u32) -> Config {
     let cases = match std::env::var_os("PROPTEST_CASES") {
         Some(_) => Config::default().cases,

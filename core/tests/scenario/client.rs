@@ -1,4 +1,4 @@
-//! A client in a script: a session, its connection, and what it has sent.
+//! The state of a scripted client: its session, its connection and the writes that it has sent.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +7,20 @@ use quorate_core::command::Operation;
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::watches::WatcherId;
 
-/// One named client.
+/// A client that a script refers to by name, such as `s1`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub session: SessionId,
     pub password: [u8; 16],
-    /// The latest attachment's.
+    /// The epoch of the session's latest attachment.
     pub epoch: AttachEpoch,
-    /// Gone once the session has moved or ended.
+    /// The current connection. `None` after a disconnect, or once the session has moved or ended.
     pub connection: Option<Connection>,
-    /// The last number used.
+    /// The last write number that the session has used.
     pub last_number: WriteNumber,
-    /// The highest number whose reply it has.
+    /// The highest write number for which the client has received a reply.
     pub answered: WriteNumber,
-    /// All writes, to be sent again.
+    /// All writes sent so far, kept for `resend`.
     pub sent: BTreeMap<WriteNumber, Operation>,
 }
 
@@ -28,11 +28,11 @@ pub struct Client {
 #[derive(Clone, Debug)]
 pub struct Connection {
     pub watcher: WatcherId,
-    /// Everything proved on it.
+    /// The identities authenticated on this connection.
     pub identities: Vec<Identity>,
 }
 
-/// What a connection has proved before it says anything: its address.
+/// Returns the identities that a new connection has before it authenticates: only its IP address.
 pub fn first_identities() -> Vec<Identity> {
     vec![Identity { scheme: "ip".into(), id: "10.0.0.1".into() }]
 }

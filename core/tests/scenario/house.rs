@@ -1,4 +1,5 @@
-//! The cluster's own commands in scripts, such as expiring sessions, and what operators look at.
+//! Script commands for the leader's internal operations, such as session expiry, and for inspecting the
+//! state.
 
 use quorate_core::acl::Identity;
 use quorate_core::cluster::Start;
@@ -12,18 +13,23 @@ use super::words::Words;
 use super::world::{World, answer};
 
 impl World {
-    /// `house expire-session s1`, `house expire /a`, `house set name=value`, `house publish text`, `house mark`,
-    /// `house upgrade rules=2 cluster=7`, `house started member=1 number=3`.
+    /// Runs an internal operation of the leader: `leader expire-session s1`, `leader expire /a`, `leader set
+    /// name=value`, `leader publish text`, `leader mark`, `leader upgrade version=2 cluster=7` or `leader
+    /// started member=1 number=3`.
     pub fn house(&mut self, words: &mut Words) {
         let operation = match words.next().as_str() {
             "expire-session" => {
-                let client = self.clients.get(&words.next()).expect("house knows sessions by their clients");
+                let client =
+                    self.clients.get(&words.next()).expect("expire-session needs the name of a client");
                 let epoch = words.number("epoch").map_or(client.epoch, AttachEpoch);
                 Operation::CloseSession { session: client.session, reason: CloseReason::Expired { epoch } }
             }
             "expire" => {
                 let path = words.next();
-                let judged = self.judged.get(&path).unwrap_or_else(|| panic!("judge {path} first"));
+                let judged = self
+                    .judged
+                    .get(&path)
+                    .unwrap_or_else(|| panic!("run `scan {path}` before expiring the node"));
                 let (czxid, mzxid, pzxid) = (judged.czxid, judged.mzxid, judged.pzxid);
                 Operation::ExpireNode { path, czxid, mzxid, pzxid }
             }
@@ -31,31 +37,32 @@ impl World {
             "publish" => Operation::PublishConfig { text: words.next().into() },
             "mark" => Operation::DigestMark,
             "upgrade" => Operation::Upgrade {
-                rules: words.number("rules").expect("a version"),
+                rules: words.number("version").expect("upgrade needs version="),
                 release: "test".into(),
-                cluster: words.number("cluster").expect("an id"),
+                cluster: words.number("cluster").expect("upgrade needs cluster="),
             },
             "started" => Operation::Started {
-                member: MemberId(words.number("member").expect("a member")),
-                start: Start { number: words.number("number").expect("a number"), mark: 5 },
+                member: MemberId(words.number("member").expect("started needs member=")),
+                start: Start { number: words.number("number").expect("started needs number="), mark: 5 },
             },
-            verb => panic!("the house cannot {verb}"),
+            verb => panic!("unknown leader command: {verb}"),
         };
         let applied = self.apply(Origin::House, Vec::<Identity>::new(), operation);
-        self.say("house", answer(&applied.answer, Detail::Short));
+        self.say("leader", answer(&applied.answer, Detail::Short));
         self.close_ended(applied.ended_session);
     }
 
-    /// Remembers what the leader sees of a TTL or container node now.
+    /// Records the current zxids of a TTL or container node for a later `leader expire`, as the leader's
+    /// expiry scan does.
     pub fn judge(&mut self, path: &str) {
         let node = self.state.expirable_nodes().find(|node| node.path == path);
         let node = node.unwrap_or_else(|| panic!("{path} is neither a TTL nor a container node"));
         self.judged.insert(path.to_owned(), node);
     }
 
-    /// `close-session s1 [wrong-password] [by-operator]`.
+    /// Parses `close-session s1 [wrong-password] [by-operator]` into an operation.
     pub fn close_operation(&self, words: &mut Words) -> Operation {
-        let client = self.clients.get(&words.next()).expect("sessions go by their clients' names");
+        let client = self.clients.get(&words.next()).expect("close-session needs the name of a client");
         let reason = match (words.flag("by-operator"), words.flag("wrong-password")) {
             (true, _) => CloseReason::ByOperator,
             (false, true) => CloseReason::ByPassword([9; 16]),
@@ -64,7 +71,7 @@ impl World {
         Operation::CloseSession { session: client.session, reason }
     }
 
-    /// `expirable`: what the leader may have to remove some time, by path.
+    /// Runs `expirable`: prints the TTL and container nodes, sorted by path.
     pub fn show_expirable(&mut self) {
         let mut nodes: Vec<_> = self.state.expirable_nodes().collect();
         nodes.sort_by(|one, other| one.path.cmp(&other.path));
@@ -79,16 +86,16 @@ impl World {
         }
     }
 
-    /// `cluster`: what the cluster has agreed on about itself.
+    /// Runs `cluster`: prints the cluster version, the cluster id and each member's boot counter.
     pub fn show_cluster(&mut self) {
         let record = self.state.cluster();
         let starts: Vec<String> =
             record.starts.iter().map(|(member, start)| format!("{member}:{}", start.number)).collect();
-        let text = format!("rules={} id={} starts={}", record.rules, record.id, starts.join(","));
+        let text = format!("version={} id={} boots={}", record.rules, record.id, starts.join(","));
         self.say("cluster", text);
     }
 
-    /// `state`: sizes.
+    /// Runs `state`: prints the zxid and the size statistics of the state.
     pub fn show_counts(&mut self) {
         let counts = self.state.counts();
         let (znodes, bytes, sessions) = (counts.znodes, counts.data_bytes, counts.sessions);
@@ -103,7 +110,7 @@ impl World {
         );
     }
 
-    /// `watches`: the counts.
+    /// Runs `watches`: prints the number of watches, watched paths and watching connections.
     pub fn show_watches(&mut self) {
         let counts = self.watches.counts();
         let (watches, paths, watchers) = (counts.watches, counts.paths, counts.watchers);
@@ -111,15 +118,15 @@ impl World {
     }
 }
 
-/// `change-log-bytes=1000` and the like.
+/// Parses a setting such as `change-log-bytes=1000`.
 pub fn setting(words: &mut Words) -> Setting {
     let mut choices = [
-        words.number("rules-version").map(Setting::RulesVersion),
+        words.number("cluster-version").map(Setting::RulesVersion),
         words.number("change-log-bytes").map(Setting::ChangeLogBytes),
         words.number("change-value-bytes").map(Setting::ChangeValueBytes),
         words.number("request-table-bytes").map(Setting::RequestTableBytes),
         words.number("request-window-ms").map(Setting::RequestWindowMs),
         words.option("enforce-quota").map(|text| Setting::EnforceQuota(text == "yes")),
     ];
-    choices.iter_mut().find_map(Option::take).expect("a setting is name=value")
+    choices.iter_mut().find_map(Option::take).expect("expected a known setting as name=value")
 }

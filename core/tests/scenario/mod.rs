@@ -1,7 +1,8 @@
-//! Plays scripts: one state, its watches and some clients.
+//! The script interpreter: runs scenario scripts against one state, its watches and a set of clients.
 //!
-//! [`script`] reads files, [`world`] runs commands as a member does (apply, then events, then the reply),
-//! [`words`] splits a command line, [`operations`] turns it into a command, [`show`] prints the answer.
+//! [`script`] parses script files, [`words`] tokenizes a command line, and [`operations`] turns the tokens
+//! into an operation. [`world`] runs commands in the same order as a member (apply, then events, then the
+//! reply), and [`show`] formats the results.
 
 pub mod client;
 pub mod house;

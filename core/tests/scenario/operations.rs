@@ -1,4 +1,4 @@
-//! Turns the words of a write into an operation: `create /a data=x seq`, `multi … ; …`.
+//! Parses a script's write commands, such as `create /a data=x seq` or `multi … ; …`, into operations.
 
 use bytes::Bytes;
 use quorate_core::acl::AclEntry;
@@ -9,7 +9,7 @@ use quorate_core::znode::CreateMode;
 
 use super::words::Words;
 
-/// The write that a verb and its words ask for; `None` if the verb is no write.
+/// Parses a write command. Returns `None` if `verb` is not a write.
 pub fn operation(verb: &str, words: &mut Words) -> Option<Operation> {
     Some(match verb {
         "create" => Operation::Create(create(words)),
@@ -27,7 +27,7 @@ pub fn operation(verb: &str, words: &mut Words) -> Option<Operation> {
             let path = words.next();
             Operation::SetAcl { path, acl: acl(words), version: version(words) }
         }
-        "refused" => Operation::Refused(Error::new(ErrorKind::TooLarge, words.next())),
+        "rejected" => Operation::Refused(Error::new(ErrorKind::TooLarge, words.next())),
         "multi" => {
             let parts = std::iter::from_fn(|| words.next_part());
             Operation::Multi(parts.map(multi_operation).collect())
@@ -46,7 +46,7 @@ fn multi_operation(mut words: Words) -> MultiOperation {
         }
         "check" => MultiOperation::Check { path: words.next(), version: version(&mut words) },
         "guard" => MultiOperation::Guard(guard(&mut words)),
-        verb => panic!("a multi cannot {verb}"),
+        verb => panic!("unknown multi operation: {verb}"),
     };
     words.finish();
     operation
@@ -60,7 +60,7 @@ fn guard(words: &mut Words) -> Guard {
         "modified" => Guard::Modified { zxid: zxid("zxid"), path },
         "created" => Guard::Created { zxid: zxid("zxid"), path },
         "absent" => Guard::Absent { path },
-        _ => panic!("no guard is called {kind}"),
+        _ => panic!("unknown guard kind: {kind}"),
     }
 }
 
@@ -81,11 +81,11 @@ fn mode(words: &mut Words) -> CreateMode {
         (None, false, false, true) => CreateMode::Container,
         (Some(ttl_ms), false, false, false) => CreateMode::Ttl { ttl_ms },
         (Some(ttl_ms), false, true, false) => CreateMode::TtlSequential { ttl_ms },
-        _ => panic!("no node is all of that"),
+        _ => panic!("invalid combination of ttl=, eph, seq and container"),
     }
 }
 
-/// `data=x`, `size=1000`, `null`, or nothing: empty.
+/// Parses a node's data: `data=x`, `size=1000` or `null`. Defaults to empty data.
 fn data(words: &mut Words) -> Option<Bytes> {
     if words.flag("null") {
         return None;
@@ -100,7 +100,7 @@ fn version(words: &mut Words) -> i32 {
     words.number("version").unwrap_or(-1)
 }
 
-/// `acl=world:anyone:r,digest:bob:hash:cdrwa`, `acl=none`, or nothing: open.
+/// Parses an ACL: `acl=world:anyone:r,digest:bob:hash:cdrwa` or `acl=none`. Defaults to the open ACL.
 fn acl(words: &mut Words) -> Vec<AclEntry> {
     match words.option("acl") {
         None => AclEntry::open(),
@@ -112,6 +112,6 @@ fn acl(words: &mut Words) -> Vec<AclEntry> {
 fn entry(text: &str) -> AclEntry {
     let (who, permissions) = text.rsplit_once(':').expect("an ACL entry is scheme:id:permissions");
     let (scheme, id) = who.split_once(':').expect("an ACL entry is scheme:id:permissions");
-    let permissions = permissions.parse().expect("permissions");
+    let permissions = permissions.parse().expect("ACL permissions are letters from cdrwa");
     AclEntry { permissions, scheme: scheme.into(), id: id.into() }
 }

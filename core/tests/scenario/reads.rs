@@ -1,4 +1,4 @@
-//! Reads and watches in scripts. A read registers its watch in the same step, as on a member.
+//! Script commands for reads and watches. A read registers its watch atomically, as on a real member.
 
 use quorate_core::acl::{self, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
@@ -13,7 +13,7 @@ use super::words::Words;
 use super::world::World;
 
 impl World {
-    /// A client's read, or what it does with watches.
+    /// Runs a read or watch command for the client `name`, and prints the result.
     pub fn read(&mut self, name: &str, verb: &str, words: &mut Words, detail: Detail) {
         let client = self.clients.get(name).unwrap_or_else(|| panic!("{name} has no session"));
         let session = client.session;
@@ -55,7 +55,8 @@ impl World {
         (id, path, kind, since, with_value): (WatchId, String, WatchKind, Option<Position>, bool),
     ) -> Result<ReadResult, Error> {
         quorate_core::path::validate(&path)?;
-        let watcher = self.clients[name].connection.as_ref().expect("the caller has looked").watcher;
+        let watcher =
+            self.clients[name].connection.as_ref().expect("the caller checked the connection").watcher;
         let mut heard = Vec::new();
         let mut is_gone = false;
         if let Some(since) = since {
@@ -80,7 +81,7 @@ impl World {
         Ok(ReadResult::Watch)
     }
 
-    /// `rearm since=5 data:/a exists:/b child:/c`: ZooKeeper's setWatches.
+    /// Runs `rearm since=5 data:/a exists:/b child:/c`, the equivalent of ZooKeeper's setWatches.
     fn rearm_all(&mut self, name: &str, watcher: WatcherId, words: &mut Words) {
         let since = Zxid(words.number("since").expect("rearm needs since=zxid"));
         while let Some(word) = words.next_if_any() {
@@ -104,7 +105,8 @@ impl World {
     }
 }
 
-/// Which watch a read leaves: a data or child watch only on success, an exists watch on a missing node too.
+/// Returns the watch that a read registers, if any. Data and child watches are registered only on success; an
+/// exists watch is also registered on a missing node.
 fn watch_to_leave<'a>(
     request: &'a ReadRequest,
     result: &Result<ReadResult, Error>,
@@ -154,7 +156,7 @@ fn request(verb: &str, words: &mut Words) -> ReadRequest {
         }
         "watch" => {
             let path = words.next();
-            let kind = watch_kind(&words.next()).expect("a watch has a kind");
+            let kind = watch_kind(&words.next()).expect("watch needs a specific kind");
             let id = WatchId(words.number("id").unwrap_or(0));
             let since = words.option("since").map(|text| position(&text));
             ReadRequest::AddWatch { id, path, kind, since, with_value: words.flag("value") }
@@ -171,11 +173,11 @@ fn request(verb: &str, words: &mut Words) -> ReadRequest {
             let path = words.next();
             ReadRequest::CheckWatch { path, kind: words.next_if_any().and_then(|kind| watch_kind(&kind)) }
         }
-        _ => panic!("no client can {verb}"),
+        _ => panic!("unknown client command: {verb}"),
     }
 }
 
-/// `any` is none.
+/// Parses a watch kind. Returns `None` for `any`.
 fn watch_kind(name: &str) -> Option<WatchKind> {
     match name {
         "data" => Some(WatchKind::Data),
@@ -184,11 +186,11 @@ fn watch_kind(name: &str) -> Option<WatchKind> {
         "persistent" => Some(WatchKind::Persistent),
         "recursive" => Some(WatchKind::Recursive),
         "any" => None,
-        _ => panic!("no watch is called {name}"),
+        _ => panic!("unknown watch kind: {name}"),
     }
 }
 
-/// `5.2` is an event, `5` is behind all of transaction 5.
+/// Parses an event position: `5.2` is event 2 of zxid 5, and `5` is after all events of zxid 5.
 fn position(text: &str) -> Position {
     let parse = |text: &str| text.parse().expect("a position is zxid or zxid.ordinal");
     match text.split_once('.') {

@@ -1,29 +1,30 @@
-//! A script file: comments, blocks of commands, `---`, expected output up to an empty line.
+//! The script file format: comments and blocks. A block is commands, `---`, and the expected output up to the
+//! next empty line.
 
 use std::fmt::Write as _;
 
 use super::world::World;
 
-/// A file, taken apart.
+/// A parsed script file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Script {
     blocks: Vec<Block>,
-    /// Comments behind the last block.
+    /// Comments after the last block.
     tail: Vec<String>,
 }
 
-/// Commands and what they answer.
+/// A group of commands and their output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Block {
-    /// The first command's line in the file.
+    /// The line number of the first command.
     line: usize,
-    /// Comments, commands and empty lines, as they stand.
+    /// The comments, commands and empty lines before `---`, verbatim.
     input: Vec<String>,
     output: Vec<String>,
 }
 
 impl Script {
-    /// Takes a file apart.
+    /// Parses the text of a script file.
     pub fn parse(text: &str) -> Result<Script, String> {
         let (mut blocks, mut input) = (Vec::new(), Vec::new());
         let mut lines = text.lines().enumerate();
@@ -41,7 +42,7 @@ impl Script {
             blocks.push(Block { line: index + 1 - before, input: std::mem::take(&mut input), output });
         }
         if let Some(command) = input.iter().find(|line| is_command(line)) {
-            return Err(format!("{command:?} stands behind the last block"));
+            return Err(format!("{command:?} is not followed by ---"));
         }
         while input.last().is_some_and(|line| line.is_empty()) {
             input.pop();
@@ -49,7 +50,7 @@ impl Script {
         Ok(Script { blocks, tail: input })
     }
 
-    /// The headings of docs/semantics.md that the first comment cites.
+    /// Returns the headings of docs/semantics.md that the script's first comment cites.
     pub fn headings(&self) -> Vec<String> {
         let comments = self.blocks.first().map_or(&[][..], |block| &block.input);
         comments
@@ -60,7 +61,7 @@ impl Script {
             .collect()
     }
 
-    /// The same commands with what the world answers now.
+    /// Runs the commands in `world`, and returns a copy of the script with the actual output.
     pub fn play(&self, world: &mut World) -> Script {
         let mut played = self.clone();
         for block in &mut played.blocks {
@@ -72,7 +73,7 @@ impl Script {
         played
     }
 
-    /// Where another playing of the same script differs first.
+    /// Returns a diff of the first block whose output differs in `played`, or `None` if all blocks match.
     pub fn difference(&self, played: &Script) -> Option<String> {
         let (expected, got) =
             self.blocks.iter().zip(&played.blocks).find(|(expected, got)| expected.output != got.output)?;
@@ -94,7 +95,7 @@ impl Script {
         Some(text)
     }
 
-    /// The file.
+    /// Formats the script as the text of a script file.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for block in &self.blocks {

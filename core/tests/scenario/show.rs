@@ -1,4 +1,4 @@
-//! Prints what comes back, one line where possible.
+//! Formats replies and events as script output, on one line where possible.
 
 use std::fmt::Write as _;
 
@@ -13,13 +13,13 @@ use quorate_core::znode::Stat;
 /// How much of a Stat to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Detail {
-    /// The version.
+    /// Only the data version.
     Short,
-    /// Everything.
+    /// All fields.
     Full,
 }
 
-/// A write's reply with its transaction.
+/// Formats a write's reply, including its zxid.
 pub fn write_reply(reply: &WriteReply, detail: Detail) -> String {
     match &reply.result {
         Ok(result) => {
@@ -66,7 +66,8 @@ fn attachment(attached: &Attachment) -> String {
     format!("session={session} epoch={} timeout={timeout_ms} last-write={}", epoch.0, last_applied.0)
 }
 
-/// A refusal: the kind, ZooKeeper's code, where in a multi. Details are for people and not promised.
+/// Formats an error: its kind, its ZooKeeper code, and the failing operation's index in a multi. The detail
+/// text is omitted because it is not part of the API contract.
 pub fn refusal(error: &Error) -> String {
     let mut text = format!("{:?} {}", error.kind, error.kind.zookeeper_code());
     if let Some(index) = error.operation {
@@ -75,7 +76,7 @@ pub fn refusal(error: &Error) -> String {
     text
 }
 
-/// What was read.
+/// Formats the result of a read.
 pub fn read_result(result: &Result<ReadResult, Error>, detail: Detail) -> String {
     let result = match result {
         Ok(result) => result,
@@ -196,7 +197,8 @@ fn acl(list: &[AclEntry]) -> String {
     list.iter().map(show).collect::<Vec<_>>().join(",")
 }
 
-/// An event: what, where, its position, the watches (unless it is the nameless one), the value if wanted.
+/// Formats an event: its kind, path and position, the watch ids (unless the only id is the default, 0), and
+/// the value if the watch requested it.
 pub fn event(event: &WatchEvent) -> String {
     let body = &event.body;
     let mut text =
@@ -205,7 +207,7 @@ pub fn event(event: &WatchEvent) -> String {
         let ids: Vec<String> = event.watches.iter().map(|id| id.0.to_string()).collect();
         let _ = write!(text, " watch={}", ids.join(","));
     }
-    // Who hears that children changed gets no value: it would be the child's.
+    // A children-changed event carries no value, because the value would be the child's.
     if event.with_value && body.kind != EventKind::NodeChildrenChanged {
         let value = match &body.value {
             Value::Kept(data) => value(data.as_ref()),

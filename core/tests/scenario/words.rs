@@ -1,11 +1,11 @@
 //! Splits a command line into words: `create /a data="x y" seq`.
 //!
-//! Blanks separate words, and quotes keep blanks. `\0` and `\u{1f}` are characters. A word that no command
-//! uses is an error in the script.
+//! Spaces separate words, except inside double quotes. `\0` and `\u{1f}` are character escapes. A word that
+//! the command does not consume is an error in the script.
 
 use std::collections::VecDeque;
 
-/// The words of one command that have not been taken yet.
+/// The words of one command that have not been consumed yet.
 #[derive(Clone, Debug)]
 pub struct Words {
     line: String,
@@ -13,7 +13,7 @@ pub struct Words {
 }
 
 impl Words {
-    /// Takes a line apart.
+    /// Splits `line` into words.
     pub fn new(line: &str) -> Words {
         let (mut words, mut word, mut started, mut quoted) = (VecDeque::new(), String::new(), false, false);
         let mut characters = line.chars();
@@ -43,17 +43,17 @@ impl Words {
         Words { line: line.to_owned(), words }
     }
 
-    /// The next word, whatever it is.
+    /// Consumes the next word. Panics if there is none.
     pub fn next(&mut self) -> String {
         self.words.pop_front().unwrap_or_else(|| panic!("a word is missing in {:?}", self.line))
     }
 
-    /// The next word if there is one.
+    /// Consumes the next word, if there is one.
     pub fn next_if_any(&mut self) -> Option<String> {
         self.words.pop_front()
     }
 
-    /// The words up to the next `;`, as a command of their own.
+    /// Consumes the words up to the next `;`, and returns them as a separate command.
     pub fn next_part(&mut self) -> Option<Words> {
         if self.words.is_empty() {
             return None;
@@ -64,28 +64,28 @@ impl Words {
         Some(Words { line: self.line.clone(), words })
     }
 
-    /// Takes this word if it is there.
+    /// Consumes the word `flag`, and returns whether it was present.
     pub fn flag(&mut self, flag: &str) -> bool {
         let place = self.words.iter().position(|word| word == flag);
         place.and_then(|place| self.words.remove(place)).is_some()
     }
 
-    /// Takes `name=value` if it is there.
+    /// Consumes `name=value`, if present, and returns the value.
     pub fn option(&mut self, name: &str) -> Option<String> {
         let is_named = |word: &String| word.strip_prefix(name).is_some_and(|rest| rest.starts_with('='));
         let place = self.words.iter().position(is_named)?;
         self.words.remove(place).map(|word| word[name.len() + 1..].to_owned())
     }
 
-    /// Takes `name=number` if it is there.
+    /// Consumes `name=number`, if present, and returns the parsed number.
     pub fn number<N: std::str::FromStr>(&mut self, name: &str) -> Option<N> {
         let text = self.option(name)?;
-        Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number in {:?}", self.line)))
+        Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is not a number in {:?}", self.line)))
     }
 
-    /// Nothing may be left.
+    /// Panics if any word has not been consumed.
     pub fn finish(self) {
-        assert!(self.words.is_empty(), "do not know {:?} in {:?}", self.words, self.line);
+        assert!(self.words.is_empty(), "unexpected words {:?} in {:?}", self.words, self.line);
     }
 }
 

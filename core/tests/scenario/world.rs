@@ -1,5 +1,5 @@
-//! One member's state and watches, and the clients of a script, driven as a member drives them:
-//! apply, then the events, then the reply, all in one step.
+//! The environment of a script: one member's state and watches, and the scripted clients. Like a real member,
+//! it applies a command, delivers the events and then sends the reply, all in one step.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +16,19 @@ use super::operations::operation;
 use super::show::{self, Detail};
 use super::words::Words;
 
-/// Whether the state goes through its records and back between commands.
+/// Whether the state is serialized to records and reloaded between commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restarts {
     Never,
     AfterEveryCommand,
 }
 
-/// The stage.
+/// The state, watches and clients that a script operates on.
 pub struct World {
     pub state: State,
     pub watches: Watches,
     pub clients: BTreeMap<String, Client>,
-    /// What the leader saw of TTL and container nodes when the script said `judge`.
+    /// The TTL and container nodes as they were when the script last ran `scan` on them, by path.
     pub judged: BTreeMap<String, ExpirableNode>,
     /// The leader's clock, in milliseconds.
     pub clock: i64,
@@ -39,7 +39,7 @@ pub struct World {
 }
 
 impl World {
-    /// A new cluster, and nobody there.
+    /// Creates an empty cluster without clients.
     pub fn new(restarts: Restarts) -> World {
         World {
             state: State::new(),
@@ -61,9 +61,9 @@ impl World {
         match who.as_str() {
             "tick" => self.clock += words.next().parse::<i64>().expect("tick takes milliseconds"),
             "clock" => self.clock = words.next().parse().expect("clock takes milliseconds"),
-            "house" => self.house(&mut words),
+            "leader" => self.house(&mut words),
             "cluster" => self.show_cluster(),
-            "judge" => self.judge(&words.next()),
+            "scan" => self.judge(&words.next()),
             "unary" => self.unary(&mut words),
             "state" => self.show_counts(),
             "watches" => self.show_watches(),
@@ -73,19 +73,19 @@ impl World {
         }
         words.finish();
         let (kept, recomputed) = (self.state.digest(), self.state.recompute_digest());
-        assert_eq!(kept, recomputed, "the digest has drifted after {line:?}");
+        assert_eq!(kept, recomputed, "the incremental digest differs from the recomputed one after {line:?}");
         if self.restarts == Restarts::AfterEveryCommand {
             self.restart();
         }
     }
 
-    /// What was printed since this was last asked.
+    /// Returns the output since the previous call, and clears it.
     pub fn take_output(&mut self) -> Vec<String> {
         let lines = std::mem::take(&mut self.output);
         lines.iter().flat_map(|line| line.split('\n')).map(str::to_owned).collect()
     }
 
-    /// Prints a line.
+    /// Appends a line to the output, prefixed with the name of its source.
     pub fn say(&mut self, who: &str, what: impl AsRef<str>) {
         self.output.push(format!("{who}: {}", what.as_ref()));
     }
@@ -94,14 +94,15 @@ impl World {
     fn restart(&mut self) {
         let mut loader = StateLoader::new();
         for record in self.state.all_records() {
-            loader.push(&record.key, &record.value).expect("records of a state load");
+            loader.push(&record.key, &record.value).expect("load a record");
         }
-        let loaded = loader.finish().expect("records of a state load");
+        let loaded = loader.finish().expect("finish loading the state");
         assert_eq!(loaded.digest(), self.state.digest(), "a reload changed the digest");
         self.state = loaded;
     }
 
-    /// Applies a command: the events go out before anybody is answered.
+    /// Applies a command and prints the watch events that it triggers. The caller prints the reply
+    /// afterwards.
     pub fn apply(&mut self, origin: Origin, identities: Vec<Identity>, operation: Operation) -> Applied {
         self.commands += 1;
         let mut entropy = [0; 16];
@@ -124,7 +125,8 @@ impl World {
         applied
     }
 
-    /// Ends the connection of the session that a command ended, behind its answer.
+    /// Closes the connections of the session that a command ended, if any. Call this after printing the
+    /// reply.
     pub fn close_ended(&mut self, ended: Option<SessionId>) {
         let Some(session) = ended else { return };
         let names: Vec<String> = self
@@ -139,7 +141,7 @@ impl World {
         }
     }
 
-    /// A connection goes, and its watches with it; the session stays.
+    /// Drops the connection of client `name` and removes its watches. The session stays open.
     pub fn disconnect(&mut self, name: &str) {
         let client = self.clients.get_mut(name).unwrap_or_else(|| panic!("{name} has no session"));
         if let Some(connection) = client.connection.take() {
@@ -195,7 +197,7 @@ impl World {
         let session = words.number("session").map_or(client.session, SessionId);
         let password = if words.flag("wrong-password") { [9; 16] } else { client.password };
         let holds = words.number("ack").map_or(client.answered, WriteNumber);
-        // A member asks this before it proposes anything.
+        // A real member performs this check before it proposes the attach.
         if words.number("seen").is_some_and(|seen| self.state.zxid().0 < seen) {
             return self.say(name, show::refusal(&ErrorKind::MemberBehind.into()));
         }
@@ -210,12 +212,12 @@ impl World {
         if is_attached {
             for (number, reply) in self.state.replies_after(session, holds) {
                 let reply = show::write_reply(&reply, Detail::Short);
-                self.say(name, format!("kept reply {}: {reply}", number.0));
+                self.say(name, format!("resent reply {}: {reply}", number.0));
             }
         }
     }
 
-    /// Prints the answer to an open or attach; the connection is the session's if it succeeded.
+    /// Prints the reply to an open or attach and, on success, gives the client a new connection.
     fn connected(&mut self, name: &str, reply: Result<WriteReply, Error>) {
         let reply = reply.expect("a call without a request id is never stale");
         self.say(name, show::write_reply(&reply, Detail::Short));
@@ -249,10 +251,11 @@ impl World {
         let acknowledged = words.number("ack").unwrap_or(0);
         let client = self.clients.get(name).unwrap_or_else(|| panic!("{name} has no session"));
         let number = words.number("number").map_or_else(
-            || *client.sent.last_key_value().expect("something was sent before it is sent again").0,
+            || *client.sent.last_key_value().expect("resend needs an earlier write").0,
             WriteNumber,
         );
-        let operation = client.sent.get(&number).expect("only what was sent is sent again").clone();
+        let operation =
+            client.sent.get(&number).expect("resend needs the number of an earlier write").clone();
         let epoch = words.number("epoch").map_or(client.epoch, AttachEpoch);
         self.write(name, number, epoch, acknowledged, operation, detail);
     }
@@ -284,7 +287,7 @@ impl World {
         self.close_ended(applied.ended_session);
     }
 
-    /// Applies a call. `Err` is an answer that consumed nothing.
+    /// Applies a write without a session. `Err` means that the write was not applied and consumed no zxid.
     fn call(
         &mut self,
         request: Option<RequestId>,
@@ -296,11 +299,11 @@ impl World {
         match applied.answer {
             Answer::Reply(reply) => Ok(reply),
             Answer::Stale(error) => Err(error),
-            other => panic!("a call was answered {other:?}"),
+            other => panic!("unexpected outcome of a call: {other:?}"),
         }
     }
 
-    /// A write without a session: `unary request=r1 issued=1000 create /a`.
+    /// Runs a write without a session, such as `unary request=r1 issued=1000 create /a`.
     fn unary(&mut self, words: &mut Words) {
         let detail = if words.flag("full") { Detail::Full } else { Detail::Short };
         let request = words.option("request").map(|name| {
@@ -312,7 +315,7 @@ impl World {
         let operation = match verb.as_str() {
             "close-session" => self.close_operation(words),
             "open-session" => Operation::OpenSession { timeout_ms: 10_000, member: MemberId(1) },
-            verb => operation(verb, words).unwrap_or_else(|| panic!("unary {verb} is no write")),
+            verb => operation(verb, words).unwrap_or_else(|| panic!("unary {verb} is not a write")),
         };
         let origin = Origin::Call { member: MemberId(1), ticket: self.commands, request };
         let applied = self.apply(origin, first_identities(), operation);
@@ -321,11 +324,11 @@ impl World {
     }
 }
 
-/// What became of a command.
+/// Formats the outcome of applying a command.
 pub fn answer(answer: &Answer, detail: Detail) -> String {
     match answer {
         Answer::Reply(reply) => show::write_reply(reply, detail),
-        Answer::Repeat(reply) => format!("again: {}", show::write_reply(reply, detail)),
+        Answer::Repeat(reply) => format!("duplicate: {}", show::write_reply(reply, detail)),
         Answer::Forgotten => "forgotten: the client had acknowledged the reply".into(),
         Answer::Gap { expected } => format!("gap: resend from {}", expected.0),
         Answer::Stale(error) => format!("not applied: {}", show::refusal(error)),

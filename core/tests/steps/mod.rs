@@ -1,9 +1,9 @@
-//! Random steps: what clients, the leader and faults might do next.
+//! Generates random test steps: actions of clients and the leader, and the effects of faults.
 //!
-//! A step names sessions and nodes by numbers. [`aim`] turns it into a command for sessions and nodes that
+//! A step refers to sessions and nodes by index. [`aim`] resolves it to a command on sessions and nodes that
 //! exist, so that many steps have an effect.
 
-// Each test binary uses its part of this.
+// Each test binary uses only part of this module.
 #![allow(dead_code)]
 
 use bytes::Bytes;
@@ -20,16 +20,16 @@ use quorate_core::znode::CreateMode;
 
 use crate::naive::{Kind, Model};
 
-/// What happens next.
+/// One random step of a test case.
 #[derive(Clone, Debug)]
 pub struct Step {
-    /// How far the leader's clock is from the last one; it may go back.
+    /// The change of the leader's clock since the previous step, in milliseconds. May be negative.
     pub tick: i64,
     pub who: u8,
     pub what: What,
 }
 
-/// Who does what. Sessions and nodes are counted around.
+/// The action of a step. Session and node indexes wrap around the number that exist.
 #[derive(Clone, Debug)]
 pub enum What {
     Open { member: u64, timeout_ms: u32 },
@@ -50,18 +50,18 @@ pub enum What {
 #[derive(Clone, Copy, Debug)]
 pub enum Numbering {
     Next,
-    /// So many before the next one.
+    /// A repeated number: this many before the next expected one.
     Repeat(u8),
-    /// So many behind the next one.
+    /// A skipped number: this many after the next expected one.
     Gap(u8),
 }
 
-/// Random steps.
+/// Returns a strategy for sequences of at most `count` random steps.
 pub fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
     let tick = prop_oneof![4 => Just(0i64), 3 => 0i64..2000, 1 => -3000i64..0];
     let who = prop_oneof![1 => 0u8..4, 1 => Just(4u8)];
     let step = (tick, who, what()).prop_map(|(tick, who, what)| Step { tick, who, what });
-    // Without a session little happens.
+    // Start with two open sessions, because most steps need one.
     let open = |member| Step { tick: 0, who: 0, what: What::Open { member, timeout_ms: 5000 } };
     vec(step, 1..count - 1).prop_map(move |mut steps| {
         steps.splice(0..0, [open(1), open(2)]);
@@ -153,7 +153,8 @@ fn create() -> impl Strategy<Value = Create> {
     (new_path(), data(), acl(), mode).prop_map(|(path, data, acl, mode)| Create { path, data, acl, mode })
 }
 
-/// Where to create: `?7/b` is a child of the seventh node that there is.
+/// Returns a strategy for paths to create. The placeholder `?7/b` means child `b` of the existing node that
+/// index 7 selects.
 fn new_path() -> impl Strategy<Value = String> {
     let name = || prop_oneof![4 => Just("a"), 4 => Just("b"), 4 => Just("c"), 2 => Just("n-"), 2 => Just("lock-"), 1 => Just("")];
     prop_oneof![
@@ -163,7 +164,8 @@ fn new_path() -> impl Strategy<Value = String> {
     ]
 }
 
-/// What to do something to: mostly a node that there is, `?7`.
+/// Returns a strategy for the target path of an operation: usually a placeholder such as `?7` for an existing
+/// node.
 fn path() -> impl Strategy<Value = String> {
     prop_oneof![
         16 => (any::<u16>()).prop_map(|node| format!("?{node}")),
@@ -197,7 +199,7 @@ fn data() -> impl Strategy<Value = Option<Bytes>> {
     prop_oneof![
         10 => Just(None),
         40 => vec(b'a'..=b'z', 0..24).prop_map(|data| Some(data.into())),
-        // Beyond what one record holds.
+        // Data too large for a single stored record.
         1 => (60_000usize..200_000).prop_map(|size| Some(vec![b'x'; size].into()))
     ]
 }
@@ -225,7 +227,8 @@ fn acl() -> impl Strategy<Value = Vec<AclEntry>> {
     ]
 }
 
-/// Everybody who writes here: nobody, an address, bob, bob and eve, root, nobody.
+/// Returns the identities of a test caller: 1 is an IP address, 2 adds bob, 3 is bob and eve, 4 is the
+/// superuser, and any other value is anonymous.
 pub fn identities(who: u8) -> Vec<Identity> {
     let is = |scheme: &str, id: &str| Identity { scheme: scheme.into(), id: id.into() };
     match who {
@@ -237,7 +240,7 @@ pub fn identities(who: u8) -> Vec<Identity> {
     }
 }
 
-/// The command that a step means now; `None` if there is nothing to do it to.
+/// Resolves a step to a command against the current model. Returns `None` if the step has no possible target.
 pub fn aim(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(Stamp, Command)> {
     *clock = (*clock + step.tick).max(1);
     let mut entropy = [0; 16];
@@ -265,7 +268,8 @@ pub fn aim(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(S
         }
         What::Call { request, operation } => {
             let request = request.map(|(name, issued)| {
-                // The same name is issued at one of few times, so that it comes again.
+                // Round the issue time to 4 s, so that the same request id recurs and exercises
+                // deduplication.
                 let issued = Timestamp((*clock + issued) / 4000 * 4000);
                 RequestId { issued, nonce: [name; 16] }
             });
@@ -318,7 +322,7 @@ fn origin(model: &Model, id: u64, number: Numbering, is_late: bool, acknowledges
     }
 }
 
-/// Mostly one that there is, sometimes one that was or will be.
+/// Picks a session id: usually of an open session, sometimes of a closed or future one.
 fn pick_session(model: &Model, session: u8) -> Option<u64> {
     let ids: Vec<u64> = model.sessions.keys().copied().collect();
     match ids.len() {
@@ -329,12 +333,12 @@ fn pick_session(model: &Model, session: u8) -> Option<u64> {
     }
 }
 
-/// The reserved nodes only now and then.
+/// Picks the path of an existing node. Reserved nodes are picked only occasionally.
 fn pick_node(model: &Model, node: u16) -> String {
     let place = usize::from(node);
     let made: Vec<&String> = model.nodes.keys().filter(|path| model.nodes[*path].czxid > 0).collect();
     if made.is_empty() || place % 16 == 15 {
-        model.nodes.keys().nth(place / 16 % model.nodes.len()).expect("counted around").clone()
+        model.nodes.keys().nth(place / 16 % model.nodes.len()).expect("the index is in range").clone()
     } else {
         made[place / 16 % made.len()].clone()
     }
@@ -376,16 +380,16 @@ fn aimed(mut operation: Operation, model: &Model) -> Operation {
 fn aim_path(path: &mut String, model: &Model) {
     let Some(rest) = path.strip_prefix('?') else { return };
     let (node, name) = rest.split_once('/').map_or((rest, None), |(node, name)| (node, Some(name)));
-    let node = pick_node(model, node.parse().expect("made of a number"));
+    let node = pick_node(model, node.parse().expect("the placeholder contains a number"));
     *path = match name {
         None => node,
-        // Five levels are enough to find what goes wrong with levels.
+        // Limit the depth: five levels are enough to expose bugs that depend on nesting.
         Some(name) if node == "/" || node.matches('/').count() > 4 => format!("/{name}"),
         Some(name) => format!("{node}/{name}"),
     };
 }
 
-/// Some guards hold.
+/// Resolves a guard's path and usually sets its zxid to the actual value, so that some guards hold.
 fn aim_guard(guard: &mut Guard, model: &Model) {
     let (Guard::Lock { path, .. }
     | Guard::Modified { path, .. }
@@ -402,7 +406,7 @@ fn aim_guard(guard: &mut Guard, model: &Model) {
     }
 }
 
-/// An error without its words, which are for people.
+/// Returns `error` without its human-readable detail.
 pub fn bare(error: &Error) -> Error {
     Error { detail: String::new(), ..error.clone() }
 }

@@ -9,7 +9,7 @@ use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Where the generated files of one folder of .proto files go, and in whose style.
+/// A directory of .proto files, with the output directory and style of its generated code.
 struct Job {
     protos: &'static str,
     generated: &'static str,
@@ -18,9 +18,9 @@ struct Job {
 
 #[derive(Clone, Copy)]
 enum Style {
-    /// Written against `quorate_proto::rpc`, with descriptors for reflection.
+    /// Services use `quorate_proto::rpc`, and descriptors are written for gRPC reflection.
     Quorate,
-    /// The same without descriptors: others have the whole ones.
+    /// Like `Quorate`, but without descriptors: these files are subsets of third-party APIs.
     Foreign,
     /// tonic's own clients and servers.
     Tonic,
@@ -32,7 +32,7 @@ const JOBS: [Job; 3] = [
     Job { protos: "bench/proto", generated: "bench/src/generated", style: Style::Tonic },
 ];
 
-/// The repository.
+/// Returns the root directory of the repository.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
@@ -40,7 +40,7 @@ pub fn repository() -> PathBuf {
 /// Writes all generated files below `target`, laid out as in the repository.
 ///
 /// # Errors
-/// A .proto file does not compile, or a file cannot be written.
+/// Fails if a .proto file does not compile or an output file cannot be written.
 pub fn generate(target: &Path) -> Result<(), Box<dyn Error>> {
     for job in JOBS {
         let protos = repository().join(job.protos);
@@ -75,8 +75,8 @@ pub fn generate(target: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Makes modules of the files that prost-build has named for their packages: `quorate.v1.rs` becomes
-/// `quorate/v1.rs`, and says what it is.
+/// Moves prost-build's per-package files into a module tree (`quorate.v1.rs` becomes `quorate/v1.rs`), and
+/// prepends a module comment to each.
 fn lay_out(out: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(out)? {
         let file = entry?.path();
@@ -87,17 +87,17 @@ fn lay_out(out: &Path) -> std::io::Result<()> {
         fs::remove_file(&file)?;
         fs::create_dir_all(module.parent().unwrap_or(out))?;
         let description = format!(
-            "//! The package `{package}`. `cargo run --manifest-path proto/generate/Cargo.toml` writes it: change the .proto files."
+            "//! Generated code for `{package}`. Do not edit: change the .proto files and run `cargo run --manifest-path proto/generate/Cargo.toml`."
         );
         fs::write(module, format!("{description}\n\n{code}"))?;
     }
     Ok(())
 }
 
-/// The generated files below `root`, by their path from there.
+/// Returns the sorted paths of the generated files below `root`, relative to `root`.
 ///
 /// # Errors
-/// A folder cannot be read.
+/// Fails if a directory cannot be read.
 pub fn generated_files(root: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for job in JOBS {

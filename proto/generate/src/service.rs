@@ -5,13 +5,13 @@ use std::fmt::Write;
 
 use prost_build::{Comments, Method, Service, ServiceGenerator};
 
-/// Writes services against `quorate_proto::rpc`.
+/// Generates service code that uses `quorate_proto::rpc`.
 pub struct Generator;
 
 impl ServiceGenerator for Generator {
     fn generate(&mut self, service: Service, out: &mut String) {
         let text = client(&service).and_then(|client| Ok(client + &server(&service)?));
-        out.push_str(&text.expect("a string takes all that is written"));
+        out.push_str(&text.expect("writing to a String cannot fail"));
     }
 }
 
@@ -20,7 +20,7 @@ fn client(service: &Service) -> Result<String, std::fmt::Error> {
     let name = &service.name;
     writeln!(out, "/// The client of {name}.")?;
     writeln!(out, "pub mod {}_client {{ use crate::rpc::prelude::*;", snake(name))?;
-    writeln!(out, "/// Names the service to [`Client`].\n#[derive(Debug)] pub enum {name}Methods {{}}")?;
+    writeln!(out, "/// Marker type that selects this service for [`Client`].\n#[derive(Debug)] pub enum {name}Methods {{}}")?;
     out.push_str(&doc(&service.comments));
     writeln!(out, "pub type {name}Client<T> = Client<{name}Methods, T>;")?;
     writeln!(out, "impl<T> Client<{name}Methods, T> where T: GrpcService<Body>, T::Error: Into<StdError>,")?;
@@ -62,7 +62,7 @@ fn client(service: &Service) -> Result<String, std::fmt::Error> {
 fn server(service: &Service) -> Result<String, std::fmt::Error> {
     let mut out = String::new();
     let name = &service.name;
-    writeln!(out, "/// The server's side of {name}.")?;
+    writeln!(out, "/// The server side of {name}.")?;
     writeln!(out, "pub mod {}_server {{ use crate::rpc::prelude::*;", snake(name))?;
     writeln!(out, "/// The service's full name.\npub const SERVICE_NAME: &str = {:?};", full_name(service))?;
     out.push_str(&doc(&service.comments));
@@ -75,7 +75,7 @@ fn server(service: &Service) -> Result<String, std::fmt::Error> {
             Kind::Streaming => (format!("Streaming<{input}>"), format!("Self::{}Stream", method.proto_name)),
         };
         if method.server_streaming {
-            writeln!(out, "/// What [`{name}::{}`] answers with.", method.name)?;
+            writeln!(out, "/// The response stream of [`{name}::{}`].", method.name)?;
             writeln!(
                 out,
                 "type {}Stream: Stream<Item = Result<{output}, Status>> + Send + 'static;",
@@ -104,7 +104,7 @@ fn server(service: &Service) -> Result<String, std::fmt::Error> {
     Ok(out)
 }
 
-/// The entry of a method in the table of the service that `trait_name` implements.
+/// Returns the code of `method`'s entry in the dispatch table of the service trait `trait_name`.
 fn entry(trait_name: &str, method: &Method) -> String {
     let name = &method.name;
     match kind(method) {
@@ -149,7 +149,7 @@ fn kind(method: &Method) -> Kind {
         (false, true) => Kind::ServerStreaming,
         (true, true) => Kind::Streaming,
         (true, false) => {
-            panic!("{}: requests that stream to one response are not supported yet", method.proto_name)
+            panic!("{}: client-streaming RPCs are not supported yet", method.proto_name)
         }
     }
 }
@@ -162,7 +162,7 @@ fn path(service: &Service, method: &Method) -> String {
     format!("/{}/{}", full_name(service), method.proto_name)
 }
 
-/// A message's type as seen from a module inside its package's.
+/// Returns the Rust path of a message type, relative to a submodule of its package.
 fn rust_type(name: &str) -> String {
     if name.starts_with("::") || name == "()" { name.to_owned() } else { format!("super::{name}") }
 }

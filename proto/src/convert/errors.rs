@@ -1,4 +1,4 @@
-//! Converts refusals to error details, and to gRPC statuses that carry them.
+//! Converts core errors to and from error details and the gRPC statuses that carry them.
 
 use prost::Message;
 use quorate_core::error::{Error, ErrorKind};
@@ -7,10 +7,10 @@ use tonic::{Code, Status};
 use super::WireError;
 use crate::v1;
 
-/// Names the detail inside google.rpc.Status.
+/// The type URL of the error detail inside google.rpc.Status.
 const DETAIL_TYPE: &str = "type.googleapis.com/quorate.v1.ErrorDetail";
 
-/// google.rpc.Status, of which gRPC's `grpc-status-details-bin` carries the encoding.
+/// google.rpc.Status, which gRPC sends in the `grpc-status-details-bin` trailer.
 #[derive(Clone, PartialEq, Message)]
 struct RpcStatus {
     #[prost(int32, tag = "1")]
@@ -21,7 +21,8 @@ struct RpcStatus {
     details: Vec<prost_types::Any>,
 }
 
-/// Both directions of the kinds from one list, so that none can be forgotten in one of them.
+/// Generates both error kind conversions and the gRPC code mapping from one list, so that they cannot
+/// diverge.
 macro_rules! kinds {
     ($($kind:ident => $code:ident,)*) => {
         impl From<ErrorKind> for v1::ErrorKind {
@@ -41,8 +42,8 @@ macro_rules! kinds {
             }
         }
 
-        /// The gRPC code that fits a kind: what generic clients and proxies do with it is right.
-        /// Only refusals after which a blind retry is harmless are UNAVAILABLE.
+        /// Returns the gRPC code for an error kind, chosen so that generic clients and proxies react
+        /// correctly. Only errors that are always safe to retry map to UNAVAILABLE.
         pub fn code(kind: ErrorKind) -> Code {
             match kind { $(ErrorKind::$kind => Code::$code,)* }
         }
@@ -84,7 +85,7 @@ kinds! {
     Internal => Internal,
 }
 
-/// A code's name in metrics.
+/// Returns the metric label value for a gRPC code.
 pub fn name_of(code: Code) -> &'static str {
     match code {
         Code::Ok => "ok",
@@ -129,12 +130,13 @@ impl TryFrom<v1::ErrorDetail> for Error {
     }
 }
 
-/// A refusal as a gRPC status with an [`v1::ErrorDetail`].
+/// Converts an error to a gRPC status that carries a [`v1::ErrorDetail`].
 pub fn status_from_error(error: &Error) -> Status {
     status_with_code(code(error.kind), error)
 }
 
-/// The same under another code: clients demand that the details name the status' own.
+/// Like [`status_from_error`], but with an explicit gRPC code. The code is also written into the details,
+/// because clients require both codes to match.
 pub fn status_with_code(code: Code, error: &Error) -> Status {
     let message = error.to_string();
     let detail = v1::ErrorDetail::from(error.clone());
@@ -143,11 +145,10 @@ pub fn status_with_code(code: Code, error: &Error) -> Status {
     Status::with_details(code, message, rpc.encode_to_vec().into())
 }
 
-/// The refusal in a gRPC status.
+/// Extracts the error from a gRPC status.
 ///
-/// A status without our detail comes from gRPC itself (a lost connection, a deadline, a proxy).
-/// Such a call may or may not have taken effect, so it never becomes a kind that says "nothing
-/// happened".
+/// A status without an error detail comes from gRPC itself (a lost connection, a deadline, a proxy). Such a
+/// call may or may not have taken effect, so it never maps to a kind that guarantees that it had no effect.
 pub fn error_from_status(status: &Status) -> Error {
     if let Some(error) = detail_of(status) {
         return error;

@@ -32,7 +32,7 @@ fn event_kind(kind: i32) -> Result<EventKind, WireError> {
 }
 
 impl From<&WatchEvent> for v1::WatchEvent {
-    /// The body is shared with other connections, so its path is copied; its value is not.
+    /// Copies the path, because the event body is shared with other connections. The value is not copied.
     fn from(event: &WatchEvent) -> v1::WatchEvent {
         let body = &event.body;
         let value = event.with_value.then(|| match &body.value {

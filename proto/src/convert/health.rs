@@ -22,7 +22,7 @@ pub fn evaluate(response: &mut v1::HealthResponse) -> Evaluation {
     evaluation
 }
 
-/// Returns how far a member's clock is ahead of the cluster's time: by its own report, or else by another's.
+/// Returns how far member `id`'s clock is ahead of the cluster time, preferring the member's own report.
 pub fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
     let own = statuses(response).filter(|status| status.member_id == id);
     let known =
@@ -30,15 +30,15 @@ pub fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
     own.chain(statuses(response)).find_map(known)
 }
 
-/// Returns whether the member with this status was removed, by its own knowledge or by the newest membership in
-/// `response`.
+/// Returns whether the member with this status was removed, according to itself or to the newest membership
+/// in `response`.
 pub fn is_removed(response: &v1::HealthResponse, status: &v1::StatusResponse) -> bool {
     let Some(own) = &status.diagnostics else { return false };
     let others = statuses(response).filter(|other| other.member_id != status.member_id);
     let newest =
         others.filter_map(|other| other.diagnostics.as_ref()).max_by_key(|other| other.membership_index);
     let is_dropped = |newest: &v1::Diagnostics| {
-        // A member that is joining is in no membership that it knows, but in the newest one.
+        // A joining member knows no membership that includes it, but the newest membership does include it.
         own.membership_index > 0
             && newest.membership_index >= own.membership_index
             && !newest.member_ids.contains(&status.member_id)

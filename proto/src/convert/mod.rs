@@ -6,12 +6,12 @@
 //! - [`values`]: stats, ACLs, credentials, consistency, kinds, request ids;
 //! - [`writes`]: operations and multis; [`reads`]: reads and watches;
 //! - [`requests`]: the session stream's requests;
-//! - [`results`] and [`replies`]: answers; [`events`]: watch events;
+//! - [`results`] and [`replies`]: responses; [`events`]: watch events;
 //! - [`registry`], [`ring`](mod@ring): instances, policies and rings;
 //! - [`health`]: the members' reports, and their evaluation;
-//! - [`errors`]: refusals as error details and as gRPC statuses.
+//! - [`errors`]: errors as error details and as gRPC statuses.
 //!
-//! The core and the server's admission check paths and limits, not this code.
+//! Paths and limits are not validated here, but by the core and by the server's admission checks.
 
 pub mod errors;
 pub mod events;
@@ -35,29 +35,29 @@ pub use values::{bytes16, consistency_or_default};
 
 use quorate_core::error::{Error, ErrorKind};
 
-/// A message that cannot be understood: which field, and why.
+/// An invalid wire message. Each variant names the offending field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// A field that must be there is not (or none of a oneof's).
+    /// A required field or oneof is not set.
     #[error("{field} is missing")]
     Missing {
-        /// The field, or the oneof.
+        /// The name of the field or oneof.
         field: &'static str,
     },
-    /// An enum's value that this version does not know.
+    /// An enum field has a value that this release does not know.
     #[error("{field} has the unknown value {value}")]
     UnknownValue {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// What it held.
+        /// The unknown value.
         value: i32,
     },
-    /// A field whose content cannot be.
+    /// A field has an invalid value.
     #[error("{field} {problem}")]
     Malformed {
-        /// The field.
+        /// The name of the field.
         field: &'static str,
-        /// What is wrong with it.
+        /// A description of the problem, phrased to follow the field name.
         problem: &'static str,
     },
 }
@@ -68,7 +68,7 @@ impl From<WireError> for Error {
     }
 }
 
-/// The content of a field that must be there.
+/// Returns the value of a required field, or [`WireError::Missing`].
 fn required<T>(value: Option<T>, field: &'static str) -> Result<T, WireError> {
     value.ok_or(WireError::Missing { field })
 }

@@ -1,4 +1,4 @@
-//! Converts reads and watch requests. requests.rs has those of the session stream.
+//! Converts reads and watch requests. [`super::requests`] wraps them for the session stream.
 
 use quorate_core::request::{ReadRequest, WatchId};
 
@@ -40,7 +40,7 @@ impl TryFrom<v1::MultiRead> for ReadRequest {
             Ok(match required(read.operation, "reads.operation")? {
                 Operation::Get(v1::Get { watch_id: Some(_), .. })
                 | Operation::List(v1::List { watch_id: Some(_), .. }) => {
-                    let problem = "has no place among several reads: watch in a read of its own";
+                    let problem = "is not allowed in a multi read: set the watch with a separate read";
                     return Err(WireError::Malformed { field: "reads.watch_id", problem });
                 }
                 Operation::Get(get) => get.into(),
@@ -85,7 +85,7 @@ impl TryFrom<v1::CheckWatch> for ReadRequest {
     }
 }
 
-/// A read inside a multi read: gets and lists only.
+/// Converts one read of a multi read to its wire form. Fails unless it is a get or a list.
 pub(super) fn inner_read(read: ReadRequest) -> Result<v1::Read, WireError> {
     use v1::read::Operation;
     let operation = match read {
@@ -98,7 +98,7 @@ pub(super) fn inner_read(read: ReadRequest) -> Result<v1::Read, WireError> {
             with_data,
             watch_id: watch.map(|id| id.0),
         }),
-        _ => return Err(WireError::Malformed { field: "reads", problem: "takes gets and lists only" }),
+        _ => return Err(WireError::Malformed { field: "reads", problem: "may only contain gets and lists" }),
     };
     Ok(v1::Read { operation: Some(operation) })
 }

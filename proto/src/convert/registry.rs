@@ -12,7 +12,7 @@ use quorate_core::ring::size::RING_POINTS_DEFAULT;
 use super::{WireError, required};
 use crate::v1;
 
-/// What an instance's check is when a field is 0.
+/// Returns `default` if a health check field is 0 (unset), and `value` otherwise.
 fn or_default(value: u32, default: u32) -> u32 {
     if value == 0 { default } else { value }
 }
@@ -63,13 +63,13 @@ impl From<Status> for v1::InstanceStatus {
     }
 }
 
-/// A health on the wire.
+/// Parses a `v1::Health` value.
 pub fn health(value: i32) -> Result<Health, WireError> {
     let known = v1::Health::try_from(value);
     Ok(known.map_err(|_| WireError::UnknownValue { field: "health", value })?.into())
 }
 
-/// A mode on the wire, with its window.
+/// Parses a `v1::Mode` value. `window_ms` is the drain window, which only applies to draining.
 pub fn mode(value: i32, window_ms: u32) -> Result<Mode, WireError> {
     match v1::Mode::try_from(value) {
         Ok(v1::Mode::Serving) => Ok(Mode::Serving),
@@ -133,7 +133,7 @@ impl TryFrom<v1::Instance> for Instance {
     fn try_from(wire: v1::Instance) -> Result<Instance, WireError> {
         let mut ports = BTreeMap::new();
         for (name, port) in wire.ports {
-            let problem = "has a port beyond 65535";
+            let problem = "has a port above 65535";
             let port =
                 port.try_into().map_err(|_| WireError::Malformed { field: "instance.ports", problem })?;
             ports.insert(name, port);
@@ -160,7 +160,7 @@ impl TryFrom<v1::Instance> for Instance {
     }
 }
 
-/// An instance with what the cluster knows of it.
+/// Converts a wire instance to a registry entry, including the output-only fields that the cluster sets.
 pub fn entry(wire: v1::Instance) -> Result<Entry, WireError> {
     use quorate_core::id::{SessionId, Zxid};
     let (registered, changed) = (Zxid(wire.registered_zxid), Zxid(wire.changed_zxid));

@@ -1,4 +1,4 @@
-//! Converts the session stream's replies: a result or a refusal, with a write's number or a read's xid.
+//! Converts the session stream's replies: a result or an error, with a write's number or a read's xid.
 
 use quorate_core::error::Error;
 use quorate_core::id::{WriteNumber, Zxid};
@@ -8,26 +8,26 @@ use super::{WireError, required};
 use crate::v1;
 use crate::v1::reply::Outcome;
 
-/// A reply to a session, understood.
+/// A decoded reply from the session stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionReply {
-    /// To a write.
+    /// The reply to a write.
     Write {
-        /// Of the write.
+        /// The write's sequence number.
         number: WriteNumber,
-        /// What it did.
+        /// The outcome of the write.
         reply: WriteReply,
     },
-    /// To anything else.
+    /// The reply to any other request.
     Read {
-        /// Of the request.
+        /// The request's xid.
         xid: u64,
-        /// What was read.
+        /// The outcome of the read.
         reply: ReadReply,
     },
 }
 
-/// The answer to a session's write.
+/// Builds the wire reply to a session's write.
 pub fn reply_to_write(number: WriteNumber, reply: WriteReply) -> v1::Reply {
     let outcome = match reply.result {
         Ok(result) => Outcome::Write(result.into()),
@@ -36,7 +36,7 @@ pub fn reply_to_write(number: WriteNumber, reply: WriteReply) -> v1::Reply {
     v1::Reply { xid: 0, write_number: number.0, zxid: reply.zxid.0, outcome: Some(outcome) }
 }
 
-/// The answer to a session's read.
+/// Builds the wire reply to a session's read.
 pub fn reply_to_read(xid: u64, reply: ReadReply) -> v1::Reply {
     let outcome = match reply.result {
         Ok(result) => Outcome::Read(result.into()),
@@ -57,7 +57,10 @@ impl TryFrom<v1::Reply> for SessionReply {
                 Outcome::Write(result) => Ok(result.try_into()?),
                 Outcome::Error(error) => Err(Error::try_from(error)?),
                 Outcome::Read(_) => {
-                    return Err(WireError::Malformed { field: "reply.read", problem: "answers a write" });
+                    return Err(WireError::Malformed {
+                        field: "reply.read",
+                        problem: "is set in the reply to a write",
+                    });
                 }
             };
             Ok(SessionReply::Write { number: WriteNumber(write_number), reply: WriteReply { zxid, result } })

@@ -15,42 +15,42 @@ use super::{WireError, required};
 use crate::v1;
 use crate::v1::request::Operation as Wire;
 
-/// A request of a session, understood.
+/// A decoded request from the session stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionRequest {
     /// A write.
     Write {
-        /// Its place among the session's writes.
+        /// The write's sequence number within the session.
         number: WriteNumber,
-        /// What to do.
+        /// The operation to apply.
         operation: Operation,
     },
     /// A read, or a change of the connection's watches.
     Read {
-        /// Comes back with the reply.
+        /// The request id, which the reply echoes.
         xid: u64,
-        /// What to read.
+        /// The read to perform.
         request: ReadRequest,
-        /// How fresh.
+        /// The required consistency level.
         consistency: Consistency,
     },
-    /// A proof of another identity.
+    /// Authenticates an additional identity.
     Auth {
-        /// Comes back with the reply.
+        /// The request id, which the reply echoes.
         xid: u64,
-        /// Such as `digest`.
+        /// The authentication scheme, such as `digest`.
         scheme: String,
-        /// The scheme's own.
+        /// The scheme-specific credential.
         credential: Bytes,
     },
 }
 
 impl SessionRequest {
-    /// Understands a request of `session`.
+    /// Converts a wire request that was received on `session`.
     ///
     /// # Errors
-    /// Names the field that is missing or makes no sense. The caller still has the request's xid
-    /// and write number, which a reply needs, if it took them before.
+    /// Fails if a field is missing or invalid. `request` is consumed, so the caller must first copy the xid
+    /// and write number that an error reply needs.
     pub fn from_wire(request: v1::Request, session: SessionId) -> Result<SessionRequest, WireError> {
         let v1::Request { xid, write_number, consistency, operation } = request;
         let request: ReadRequest = match required(operation, "requests.operation")? {
@@ -105,10 +105,10 @@ fn write(number: u64, operation: Operation) -> Result<SessionRequest, WireError>
     Ok(SessionRequest::Write { number: WriteNumber(number), operation })
 }
 
-/// A write as a session sends it.
+/// Builds the wire request for a session's write.
 ///
 /// # Errors
-/// The operation is one that only the cluster itself issues.
+/// Fails if the operation is internal to the cluster and cannot be sent by a client.
 pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Request, WireError> {
     let operation = match operation {
         Operation::Create(create) => Wire::Create(create.into()),
@@ -140,16 +140,19 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         | Operation::DigestMark
         | Operation::Upgrade { .. }
         | Operation::Started { .. } => {
-            return Err(WireError::Malformed { field: "operation", problem: "is not for sessions" });
+            return Err(WireError::Malformed {
+                field: "operation",
+                problem: "is internal and cannot be sent on a session",
+            });
         }
     };
     Ok(v1::Request { xid: 0, write_number: number.0, consistency: None, operation: Some(operation) })
 }
 
-/// A read as a session sends it.
+/// Builds the wire request for a session's read.
 ///
 /// # Errors
-/// A multi read that contains anything but gets and lists.
+/// Fails if a multi read contains anything other than gets and lists.
 pub fn read_request(
     xid: u64,
     request: ReadRequest,

@@ -30,7 +30,8 @@ impl From<WriteResult> for v1::WriteResult {
                 WireWrite::Multi(v1::MultiResult { results: results.into_iter().map(Into::into).collect() })
             }
             WriteResult::SessionClosed => WireWrite::SessionClosed(v1::Done {}),
-            // Attachments answer a Connect and travel as Connected; no reply carries their password.
+            // An attachment is sent as `Connected` in the handshake. Replies never carry the session
+            // password.
             WriteResult::Done | WriteResult::SessionOpened(_) | WriteResult::Attached(_) => {
                 WireWrite::Done(v1::Done {})
             }
@@ -177,7 +178,7 @@ impl From<v1::SessionInfo> for SessionInfo {
     }
 }
 
-/// The greeting for a session that was opened or attached here.
+/// Builds the handshake response for a session that was opened or resumed on `member`.
 pub fn connected(attachment: Attachment, member: MemberId, zxid: quorate_core::id::Zxid) -> v1::Connected {
     v1::Connected {
         session_id: attachment.session.0,

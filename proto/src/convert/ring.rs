@@ -5,7 +5,7 @@ use quorate_core::ring::Placement;
 
 use crate::v1;
 
-/// A service's ring: all that is needed to build it.
+/// Returns the parameters and members that a client needs to build the ring of `service`.
 pub fn ring(service: &Service) -> v1::GetRingResponse {
     let current = service.ring();
     let members = current.ring.members().iter().zip(current.ring.shares()).enumerate();

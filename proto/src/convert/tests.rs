@@ -1,4 +1,4 @@
-//! Every value of the core survives a round trip, and invalid messages are refused by field.
+//! Tests that core values survive a round trip, and that errors for invalid messages name the field.
 
 use bytes::Bytes;
 use prost::Message;
@@ -40,7 +40,7 @@ fn create(mode: CreateMode, data: Option<Bytes>, acl: Vec<AclEntry>) -> Create {
     Create { path: "/a".into(), data, acl, mode }
 }
 
-/// Through bytes and back, as between two processes.
+/// Encodes and decodes `message`, as sending it to another process would.
 fn over_the_wire<M: Message + Default>(message: M) -> M {
     M::decode(message.encode_to_vec().as_slice()).expect("a message decodes from its own encoding")
 }
@@ -85,7 +85,9 @@ fn every_write_arrives_unchanged() {
     }
     for operation in writes {
         let number = WriteNumber(17);
-        let sent = over_the_wire(write_request(number, operation.clone()).expect("sessions may say this"));
+        let sent = over_the_wire(
+            write_request(number, operation.clone()).expect("the operation is valid on a session"),
+        );
         assert_eq!(SessionRequest::from_wire(sent, SESSION), Ok(SessionRequest::Write { number, operation }));
     }
 }
@@ -126,7 +128,9 @@ fn every_read_arrives_unchanged() {
     }
     for request in reads {
         for consistency in [Consistency::Linearizable, Consistency::Session, Consistency::AtLeast(Zxid(7))] {
-            let sent = over_the_wire(read_request(5, request.clone(), consistency).expect("no odd multi"));
+            let sent = over_the_wire(
+                read_request(5, request.clone(), consistency).expect("the read can be encoded"),
+            );
             assert_eq!(
                 SessionRequest::from_wire(sent, SESSION),
                 Ok(SessionRequest::Read { xid: 5, request: request.clone(), consistency })
@@ -138,9 +142,10 @@ fn every_read_arrives_unchanged() {
 #[test]
 fn a_watch_among_several_reads_is_refused_by_name() {
     let watching = ReadRequest::Get { path: "/a".into(), watch: Some(WatchId(1)) };
-    let request =
-        read_request(5, ReadRequest::Multi(vec![watching]), Consistency::Session).expect("no odd multi");
-    let refused = SessionRequest::from_wire(over_the_wire(request), SESSION).expect_err("it would be lost");
+    let request = read_request(5, ReadRequest::Multi(vec![watching]), Consistency::Session)
+        .expect("the read can be encoded");
+    let refused = SessionRequest::from_wire(over_the_wire(request), SESSION)
+        .expect_err("a watch in a multi read is invalid");
     assert!(refused.to_string().contains("reads.watch_id"), "{refused}");
 }
 
@@ -247,8 +252,9 @@ fn a_status_without_detail_never_claims_that_nothing_happened() {
 
 #[test]
 fn nonsense_is_refused_by_the_name_of_its_field() {
-    let refused =
-        |request: v1::Request| SessionRequest::from_wire(request, SESSION).expect_err("nonsense").to_string();
+    let refused = |request: v1::Request| {
+        SessionRequest::from_wire(request, SESSION).expect_err("the request is invalid").to_string()
+    };
     use v1::request::Operation as Wire;
     let request =
         |operation| v1::Request { write_number: 1, operation: Some(operation), ..Default::default() };
@@ -280,7 +286,7 @@ fn nonsense_is_refused_by_the_name_of_its_field() {
     assert_eq!(refused(unnumbered), "requests.write_number is missing");
     let short = v1::RequestId { issued_at_ms: 1, nonce: Bytes::from_static(b"short") };
     assert_eq!(
-        RequestId::try_from(short).expect_err("short").to_string(),
+        RequestId::try_from(short).expect_err("the nonce is too short").to_string(),
         "request_id.nonce must have 16 bytes"
     );
 }

@@ -13,17 +13,17 @@ use crate::v1;
 /// The expected version that means "any".
 const ANY_VERSION: i32 = -1;
 
-/// A version as a request states it: absent is any.
+/// Converts a request's expected version from the wire. An absent version matches any.
 pub fn expected_version(version: Option<i32>) -> i32 {
     version.unwrap_or(ANY_VERSION)
 }
 
-/// A version as a request states it: any is left out.
+/// Converts an expected version to the wire, where "any version" is omitted.
 pub fn version_to_wire(version: i32) -> Option<i32> {
     (version != ANY_VERSION).then_some(version)
 }
 
-/// The sixteen bytes of a password, nonce or digest.
+/// Converts a password, nonce or digest to an array. Fails unless it has exactly 16 bytes.
 pub fn bytes16(bytes: &[u8], field: &'static str) -> Result<[u8; 16], WireError> {
     bytes.try_into().map_err(|_| WireError::Malformed { field, problem: "must have 16 bytes" })
 }
@@ -76,7 +76,7 @@ impl From<v1::Stat> for Stat {
     }
 }
 
-/// A mode as the wire splits it: the kind and the time to live (0 for those without).
+/// Splits a create mode into its two wire fields: the kind and the TTL in milliseconds (0 if it has none).
 pub fn create_mode_to_wire(mode: CreateMode) -> (v1::CreateMode, i64) {
     let kind = match mode {
         CreateMode::Persistent => v1::CreateMode::Persistent,
@@ -90,7 +90,7 @@ pub fn create_mode_to_wire(mode: CreateMode) -> (v1::CreateMode, i64) {
     (kind, mode.ttl_ms().unwrap_or(0))
 }
 
-/// The mode that the wire's two fields mean.
+/// Parses a create mode from its two wire fields.
 pub fn create_mode(mode: i32, ttl_ms: i64) -> Result<CreateMode, WireError> {
     let kind =
         v1::CreateMode::try_from(mode).map_err(|_| WireError::UnknownValue { field: "mode", value: mode })?;
@@ -141,12 +141,13 @@ impl TryFrom<v1::Acl> for Vec<AclEntry> {
     }
 }
 
-/// A request's ACL: absent is the open one.
+/// Converts a request's ACL from the wire. An absent ACL means the open ACL (`world:anyone`, all
+/// permissions).
 pub fn acl_or_open(acl: Option<v1::Acl>) -> Result<Vec<AclEntry>, WireError> {
     acl.map_or_else(|| Ok(AclEntry::open()), TryInto::try_into)
 }
 
-/// A request's ACL: the open one is left out.
+/// Converts an ACL to the wire, where the open ACL is omitted.
 pub fn acl_to_wire(acl: Vec<AclEntry>) -> Option<v1::Acl> {
     let is_open = match acl.as_slice() {
         [only] => only.permissions == Permissions::ALL && only.scheme == "world" && only.id == "anyone",
@@ -181,7 +182,7 @@ impl TryFrom<v1::RequestId> for RequestId {
     }
 }
 
-/// A read's consistency as the wire states it: the default is left out.
+/// Converts a consistency level to the wire, where the default (linearizable) is omitted.
 pub fn consistency_to_wire(consistency: Consistency) -> Option<v1::Consistency> {
     use v1::consistency::Level;
     let (level, zxid) = match consistency {
@@ -192,7 +193,7 @@ pub fn consistency_to_wire(consistency: Consistency) -> Option<v1::Consistency> 
     Some(v1::Consistency { level: level.into(), zxid })
 }
 
-/// A read's consistency: absent is linearizable.
+/// Parses a read's consistency level, which defaults to linearizable.
 pub fn consistency_or_default(consistency: Option<v1::Consistency>) -> Result<Consistency, WireError> {
     use v1::consistency::Level;
     let Some(wire) = consistency else { return Ok(Consistency::default()) };
@@ -217,7 +218,7 @@ impl From<WatchKind> for v1::WatchKind {
     }
 }
 
-/// A watch's kind where it may be left open: unspecified is any.
+/// Parses an optional watch kind. Returns `None`, which matches any kind, if it is unspecified.
 pub fn watch_kind_or_any(kind: i32) -> Result<Option<WatchKind>, WireError> {
     let wire =
         v1::WatchKind::try_from(kind).map_err(|_| WireError::UnknownValue { field: "kind", value: kind })?;
@@ -231,12 +232,12 @@ pub fn watch_kind_or_any(kind: i32) -> Result<Option<WatchKind>, WireError> {
     })
 }
 
-/// A watch's kind where there must be one.
+/// Parses a required watch kind.
 pub fn watch_kind(kind: i32) -> Result<WatchKind, WireError> {
     watch_kind_or_any(kind)?.ok_or(WireError::Missing { field: "kind" })
 }
 
-/// The wire's value for a kind that may be left open.
+/// Converts an optional watch kind to the wire. `None` becomes unspecified.
 pub fn watch_kind_or_any_to_wire(kind: Option<WatchKind>) -> i32 {
     kind.map_or(v1::WatchKind::Unspecified, Into::into).into()
 }

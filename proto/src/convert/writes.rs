@@ -9,7 +9,7 @@ use super::values::{
 use super::{WireError, required};
 use crate::v1;
 
-/// The limit of a recursive delete that names none.
+/// The default limit on the number of nodes in a recursive delete.
 pub const DELETE_LIMIT_DEFAULT: u32 = 10_000;
 
 impl From<Create> for v1::Create {
@@ -38,7 +38,7 @@ impl TryFrom<v1::Create> for Create {
     }
 }
 
-/// A recursive delete's limit: 0 is the default.
+/// Returns the effective limit of a recursive delete: 0 selects [`DELETE_LIMIT_DEFAULT`].
 pub fn delete_limit(limit: u32) -> u32 {
     if limit == 0 { DELETE_LIMIT_DEFAULT } else { limit }
 }
@@ -86,7 +86,7 @@ impl TryFrom<v1::MultiOperation> for MultiOperation {
     }
 }
 
-/// A multi's operations, in order.
+/// Converts a multi's operations from the wire, preserving their order.
 pub fn multi_operations(operations: Vec<v1::MultiOperation>) -> Result<Vec<MultiOperation>, WireError> {
     operations.into_iter().map(TryInto::try_into).collect()
 }

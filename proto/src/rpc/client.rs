@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use super::codec::{BytesCodec, Outgoing, decode_response};
 
-/// Where a method is.
+/// Identifies a gRPC method.
 #[derive(Clone, Copy, Debug)]
 pub struct Path {
     /// The service's full name.
@@ -30,7 +30,7 @@ pub struct Path {
     pub path: &'static str,
 }
 
-/// A client of the service that `K` stands for.
+/// A gRPC client. The marker type `K` selects the service, and `T` is the transport.
 pub struct Client<K, T> {
     grpc: Grpc<T>,
     service: PhantomData<fn() -> K>,
@@ -52,7 +52,7 @@ impl<K> Client<K, Channel> {
     /// Connects to an endpoint.
     ///
     /// # Errors
-    /// The endpoint is malformed or does not answer.
+    /// Fails if the endpoint is malformed or unreachable.
     pub async fn connect<D>(endpoint: D) -> Result<Self, tonic::transport::Error>
     where
         D: TryInto<Endpoint>,
@@ -69,17 +69,17 @@ where
     T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
     <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
 {
-    /// Calls over `transport`.
+    /// Creates a client that uses `transport`.
     pub fn new(transport: T) -> Self {
         Client { grpc: Grpc::new(transport), service: PhantomData }
     }
 
-    /// Calls over `transport`, naming `origin` in each request.
+    /// Creates a client that uses `transport` and sets `origin` as the origin of each request.
     pub fn with_origin(transport: T, origin: Uri) -> Self {
         Client { grpc: Grpc::with_origin(transport, origin), service: PhantomData }
     }
 
-    /// Lets `interceptor` see each request first.
+    /// Creates a client that passes each request through `interceptor` before sending it.
     pub fn with_interceptor<F>(transport: T, interceptor: F) -> Client<K, InterceptedService<T, F>>
     where
         F: Interceptor,
@@ -97,28 +97,28 @@ where
         self
     }
 
-    /// Accepts responses compressed like this.
+    /// Accepts responses compressed with `encoding`.
     #[must_use]
     pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
         self.grpc = self.grpc.accept_compressed(encoding);
         self
     }
 
-    /// Refuses larger responses; 4 MiB by default.
+    /// Limits the size of a decoded response. The default is 4 MiB.
     #[must_use]
     pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
         self.grpc = self.grpc.max_decoding_message_size(bytes);
         self
     }
 
-    /// Refuses to send larger requests; there is no limit by default.
+    /// Limits the size of an encoded request. There is no limit by default.
     #[must_use]
     pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
         self.grpc = self.grpc.max_encoding_message_size(bytes);
         self
     }
 
-    /// One request, one response.
+    /// Performs a unary RPC.
     pub async fn unary<Q: Message + 'static, A: Message + Default>(
         &mut self,
         path: Path,
@@ -128,7 +128,7 @@ where
         decode_response(unary_bytes(&mut self.grpc, path, request).await?)
     }
 
-    /// One request, many responses.
+    /// Performs a server-streaming RPC.
     pub async fn server_streaming<Q: Message + 'static, A: Message + Default + 'static>(
         &mut self,
         path: Path,
@@ -139,7 +139,7 @@ where
         self.grpc.server_streaming(request, at, ProstCodec::default()).await
     }
 
-    /// Requests and responses stream at once.
+    /// Performs a bidirectional streaming RPC.
     pub async fn streaming<S, Q, A>(
         &mut self,
         path: Path,
@@ -155,7 +155,7 @@ where
     }
 }
 
-// Outside of the client: compiled once for all services.
+// A free function rather than a method, so that it is compiled once instead of once per service.
 
 async fn unary_bytes<T>(
     grpc: &mut Grpc<T>,
@@ -172,7 +172,7 @@ where
     grpc.unary(request, at, BytesCodec).await
 }
 
-/// Waits until the transport takes a request.
+/// Waits until the transport is ready, tags `request` with its gRPC method, and returns the request path.
 async fn prepare<T, M>(
     grpc: &mut Grpc<T>,
     path: Path,

@@ -1,5 +1,4 @@
-//! A codec that passes messages through tonic without their types: bytes on the way in, [`Outgoing`] on the
-//! way out.
+//! A type-erased codec for tonic: incoming messages are raw bytes, and outgoing messages are [`Outgoing`].
 
 use std::fmt;
 use std::pin::Pin;
@@ -26,7 +25,7 @@ impl<M: Message> WriteMessage for M {
 }
 
 impl Outgoing {
-    /// Forgets a message's type.
+    /// Erases the type of `message`.
     pub fn new(message: impl Message + 'static) -> Outgoing {
         Outgoing(Box::new(message))
     }
@@ -38,16 +37,16 @@ impl fmt::Debug for Outgoing {
     }
 }
 
-/// Gives a request its type.
+/// Decodes the body of a raw request as `M`.
 ///
 /// # Errors
-/// `INTERNAL` if the bytes are no such message, as tonic's own codec says it.
+/// Returns `INTERNAL`, like tonic's own codec, if the bytes are not a valid `M`.
 pub fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
     let (metadata, extensions, body) = request.into_parts();
     Ok(Request::from_parts(metadata, extensions, message(body)?))
 }
 
-/// Gives a response its type.
+/// Decodes the body of a raw response as `M`.
 ///
 /// # Errors
 /// As for [`decode`].
@@ -64,7 +63,7 @@ fn message<M: Message + Default>(body: Bytes) -> Result<M, Status> {
 pub struct OutgoingStream(BoxStream<Outgoing>);
 
 impl OutgoingStream {
-    /// Forgets the type of a stream's messages.
+    /// Erases the type of the messages in `stream`.
     pub fn new<M: Message + 'static>(
         stream: impl Stream<Item = Result<M, Status>> + Send + 'static,
     ) -> OutgoingStream {
@@ -86,7 +85,7 @@ impl fmt::Debug for OutgoingStream {
     }
 }
 
-/// The codec for both ends.
+/// The type-erased codec that both clients and servers use.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BytesCodec;
 
@@ -118,7 +117,7 @@ impl Decoder for BytesCodec {
     type Item = Bytes;
     type Error = Status;
 
-    /// Shares the frame's memory.
+    /// Returns the frame's bytes without copying them.
     fn decode(&mut self, frame: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
         Ok(Some(frame.copy_to_bytes(frame.remaining())))
     }

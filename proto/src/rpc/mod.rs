@@ -1,9 +1,8 @@
 //! gRPC calls that share one copy of tonic's code.
 //!
-//! tonic's servers and clients are generic over the message types, so the compiler makes a copy of them for
-//! each RPC. Here a message passes through tonic as bytes ([`codec`]) and gets its type at the edge
-//! ([`server`], [`client`]), so that the rest is compiled once. Calls that stream both ways use tonic's typed
-//! code.
+//! tonic's servers and clients are generic over the message types, so the compiler monomorphizes them for
+//! each RPC. Here messages pass through tonic as bytes ([`codec`]) and are decoded at the edge ([`server`],
+//! [`client`]), so the rest is compiled only once. Bidirectional streams use tonic's typed code.
 //!
 //! The generated code ([`crate::quorate`]) uses this module; `proto/generate` writes it.
 
@@ -11,7 +10,7 @@ pub mod client;
 pub mod codec;
 pub mod server;
 
-/// What the generated code names.
+/// The items that the generated code imports.
 pub mod prelude {
     pub use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! A gRPC service: finds the method of a request and serves it.
+//! A generic gRPC service that dispatches each request to its method.
 
 use std::convert::Infallible;
 use std::fmt;
@@ -16,43 +16,44 @@ use tonic::{Request, Response, Status};
 
 use super::codec::{BytesCodec, Outgoing, OutgoingStream};
 
-/// The answer to a call.
+/// The future of a gRPC response.
 pub type Answer<R> = BoxFuture<Response<R>, Status>;
-/// The answer to a call as an HTTP response.
+/// The future of a gRPC response that is encoded as an HTTP response.
 pub type HttpAnswer = BoxFuture<http::Response<Body>, Infallible>;
 
-/// The generated table of a service's methods. `T` is what implements them.
+/// The generated dispatch table of a service. `T` is the type that implements the service.
 pub trait Methods<T>: 'static {
     /// The service's full name.
     const NAME: &'static str;
 
-    /// The method at this path, if there is one.
+    /// Returns the method for a request path, if there is one.
     fn find(path: &str) -> Option<Method<T>>;
 }
 
-/// How a method is called.
+/// The handler of one gRPC method.
 pub enum Method<T> {
-    /// One request, one response.
+    /// A unary RPC.
     Unary(fn(Arc<T>, Request<Bytes>) -> Answer<Outgoing>),
-    /// One request, many responses.
+    /// A server-streaming RPC.
     ServerStreaming(fn(Arc<T>, Request<Bytes>) -> Answer<OutgoingStream>),
-    /// The method serves the whole HTTP request.
+    /// A bidirectional streaming RPC. The handler receives the raw HTTP request.
     Streaming(fn(Arc<T>, Limits, http::Request<Body>) -> HttpAnswer),
 }
 
-/// Message sizes and compression of one service.
+/// The message size limits and compression settings of one service.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     accepted: EnabledCompressionEncodings,
     sent: EnabledCompressionEncodings,
-    /// Compresses the answers of clients that compress their requests like this.
+    /// Encodings that are used for a response only if its request used them too.
     in_kind: EnabledCompressionEncodings,
     decoded_bytes_max: Option<usize>,
     encoded_bytes_max: Option<usize>,
 }
 
 impl Limits {
-    /// Many clients accept what is compressed without having asked for it, so whoever wants it compresses the request.
+    /// Returns the settings for a request with these headers. Many clients advertise compression by default,
+    /// so a client opts in to compressed responses by compressing its request.
     fn of(mut self, request: &http::HeaderMap) -> Limits {
         let Some(asked) = request.get("grpc-encoding") else { return self };
         while let Some(encoding) = self.in_kind.pop() {
@@ -64,7 +65,7 @@ impl Limits {
     }
 }
 
-/// tonic's server for one request, under these limits.
+/// Creates a tonic server for one request, with `limits` applied.
 pub fn typed<C: Codec>(limits: Limits, codec: C) -> Grpc<C> {
     Grpc::new(codec)
         .apply_compression_config(limits.accepted, limits.sent)
@@ -79,36 +80,36 @@ pub struct Server<K, T> {
 }
 
 impl<K, T> Server<K, T> {
-    /// Serves `service`.
+    /// Creates a server for `service`.
     pub fn new(service: T) -> Server<K, T> {
         Server::from_arc(Arc::new(service))
     }
 
-    /// Serves what others hold, too.
+    /// Creates a server for a shared `service`.
     pub fn from_arc(service: Arc<T>) -> Server<K, T> {
         Server { service, limits: Limits::default(), methods: PhantomData }
     }
 
-    /// Lets `interceptor` see each request first.
+    /// Creates a server that passes each request through `interceptor` first.
     pub fn with_interceptor<F: Interceptor>(service: T, interceptor: F) -> InterceptedService<Self, F> {
         InterceptedService::new(Server::new(service), interceptor)
     }
 
-    /// Accepts requests compressed like this.
+    /// Accepts requests compressed with `encoding`.
     #[must_use]
     pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
         self.limits.accepted.enable(encoding);
         self
     }
 
-    /// Compresses responses like this for clients that accept it.
+    /// Compresses responses with `encoding` for clients that accept it.
     #[must_use]
     pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
         self.limits.sent.enable(encoding);
         self
     }
 
-    /// Accepts requests compressed like this, and answers these in kind.
+    /// Accepts requests compressed with `encoding`, and compresses the responses to those requests too.
     #[must_use]
     pub fn answer_compressed(mut self, encoding: CompressionEncoding) -> Self {
         self.limits.accepted.enable(encoding);
@@ -116,14 +117,14 @@ impl<K, T> Server<K, T> {
         self
     }
 
-    /// Refuses larger requests; 4 MiB by default.
+    /// Limits the size of a decoded request. The default is 4 MiB.
     #[must_use]
     pub fn max_decoding_message_size(mut self, bytes: usize) -> Self {
         self.limits.decoded_bytes_max = Some(bytes);
         self
     }
 
-    /// Refuses to send larger responses; there is no limit by default.
+    /// Limits the size of an encoded response. There is no limit by default.
     #[must_use]
     pub fn max_encoding_message_size(mut self, bytes: usize) -> Self {
         self.limits.encoded_bytes_max = Some(bytes);
@@ -169,14 +170,14 @@ impl<K: Methods<T>, T: Send + Sync + 'static> Service<http::Request<Body>> for S
             ),
             Some(Method::Streaming(method)) => method(service, limits, request),
             None => {
-                let status = Status::unimplemented(format!("no method {}", request.uri().path()));
+                let status = Status::unimplemented(format!("unknown method {}", request.uri().path()));
                 Box::pin(std::future::ready(Ok(status.into_http())))
             }
         }
     }
 }
 
-/// A method that knows its service.
+/// A method handler bound to its service instance.
 struct Call<R>(Box<dyn FnMut(Request<Bytes>) -> Answer<R> + Send>);
 
 impl UnaryService<Bytes> for Call<Outgoing> {

@@ -1,14 +1,14 @@
-//! Jute, ZooKeeper's record encoding: big-endian integers, and buffers, strings and vectors with their length
-//! first (−1 for null). [`super::records`] defines the records.
+//! Jute, ZooKeeper's record encoding: big-endian integers, and length-prefixed buffers, strings and vectors
+//! (length −1 means null). [`super::records`] defines the records.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The bytes are not the record that was expected.
+/// A decoding error: the bytes are not a valid record of the expected type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// Takes a whole frame from the front of the buffer, or reserves room for the rest of it. Fails if its
-/// length is negative or more than `bytes_max`.
+/// Splits a complete frame off the front of `buffer`. If the frame is incomplete, reserves capacity for the
+/// rest and returns `None`. Fails if the frame length is negative or exceeds `bytes_max`.
 pub fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Malformed> {
     let Some(length) = buffer.first_chunk::<4>() else { return Ok(None) };
     let length = usize::try_from(i32::from_be_bytes(*length)).map_err(|_| Malformed)?;
@@ -23,39 +23,39 @@ pub fn take_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Byte
     Ok(Some(frame.split_off(4).freeze()))
 }
 
-/// Decodes a record. It checks every length against the bytes that are there before it allocates anything.
+/// A record decoder. It checks every length against the remaining input before allocating.
 #[derive(Debug)]
 pub struct Reader {
     rest: Bytes,
 }
 
 impl Reader {
-    /// Over one frame.
+    /// Creates a reader for one frame.
     pub fn new(frame: Bytes) -> Reader {
         Reader { rest: frame }
     }
 
-    /// Bytes not read yet.
+    /// Returns the number of unread bytes.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// A 32-bit integer.
+    /// Reads a 32-bit integer.
     pub fn int(&mut self) -> Result<i32, Malformed> {
         self.rest.try_get_i32().map_err(|_| Malformed)
     }
 
-    /// A 64-bit integer.
+    /// Reads a 64-bit integer.
     pub fn long(&mut self) -> Result<i64, Malformed> {
         self.rest.try_get_i64().map_err(|_| Malformed)
     }
 
-    /// A boolean.
+    /// Reads a boolean.
     pub fn boolean(&mut self) -> Result<bool, Malformed> {
         self.rest.try_get_u8().map(|byte| byte != 0).map_err(|_| Malformed)
     }
 
-    /// A buffer, sharing the frame's memory; `None` for a null one.
+    /// Reads a buffer without copying it. Returns `None` for a null buffer.
     pub fn buffer(&mut self) -> Result<Option<Bytes>, Malformed> {
         let length = self.int()?;
         if length == -1 {
@@ -67,18 +67,20 @@ impl Reader {
         }
     }
 
-    /// A string that may be null. What is no UTF-8 becomes U+FFFD, as it does in Java: no path has it.
+    /// Reads a string that may be null. Invalid UTF-8 is replaced by U+FFFD, as in Java; no valid path
+    /// contains that character.
     pub fn nullable_string(&mut self) -> Result<Option<String>, Malformed> {
         let bytes = self.buffer()?;
         Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
-    /// A string; a null one is malformed.
+    /// Reads a string, and fails if it is null.
     pub fn string(&mut self) -> Result<String, Malformed> {
         self.nullable_string()?.ok_or(Malformed)
     }
 
-    /// A vector whose elements take at least `element_bytes` each; one of a negative count is empty.
+    /// Reads a vector whose elements take at least `element_bytes` each. A negative count yields an empty
+    /// vector.
     pub fn vector<T>(
         &mut self,
         element_bytes: usize,
@@ -93,7 +95,7 @@ impl Reader {
     }
 }
 
-/// Puts a buffer, −1 for none.
+/// Writes a length-prefixed buffer. `None` is written as length −1.
 pub fn put_buffer(out: &mut BytesMut, bytes: Option<&[u8]>) {
     match bytes {
         None => out.put_i32(-1),
@@ -104,12 +106,12 @@ pub fn put_buffer(out: &mut BytesMut, bytes: Option<&[u8]>) {
     }
 }
 
-/// Puts a string.
+/// Writes a length-prefixed string.
 pub fn put_string(out: &mut BytesMut, text: &str) {
     put_buffer(out, Some(text.as_bytes()));
 }
 
-/// Puts a vector.
+/// Writes the element count, then each element with `put`.
 pub fn put_vector<T>(out: &mut BytesMut, elements: &[T], mut put: impl FnMut(&mut BytesMut, &T)) {
     out.put_i32(i32::try_from(elements.len()).unwrap_or(i32::MAX));
     for element in elements {

@@ -1,9 +1,9 @@
-//! ZooKeeper's protocol as bytes: one codec for the server's ZooKeeper door and for the CLI's client.
+//! The ZooKeeper wire protocol: one codec shared by the server's ZooKeeper frontend and the CLI's client.
 //!
 //! - [`jute`]: the encoding of integers, strings and vectors, and frames;
-//! - [`records`]: the greeting, headers, events, ACLs and Stats.
+//! - [`records`]: the handshake, headers, events, ACLs and Stats.
 //!
-//! What a request does is decided elsewhere: the server reads requests, the client writes them.
+//! Request bodies are handled elsewhere: the server decodes them and the client encodes them.
 
 pub mod jute;
 pub mod records;

@@ -1,4 +1,4 @@
-//! ZooKeeper's records that both ends need: the greeting, headers, events, ACLs and Stats.
+//! The ZooKeeper records that both client and server need: the handshake, headers, events, ACLs and Stats.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_core::acl::{AclEntry, Permissions};
@@ -51,18 +51,19 @@ pub const XID_PING: i32 = -2;
 pub struct ConnectRequest {
     /// The last transaction that the client has seen.
     pub last_zxid_seen: i64,
-    /// Asked for, in milliseconds.
+    /// The requested session timeout, in milliseconds.
     pub timeout_ms: i32,
-    /// 0: a new session.
+    /// The id of the session to resume, or 0 for a new session.
     pub session: i64,
-    /// Sixteen bytes.
+    /// The session password: 16 bytes.
     pub password: Bytes,
-    /// Whether a member without a quorum would do; `None` from clients before 3.4.
+    /// Whether the client accepts a read-only member without a quorum. `None` for clients before ZooKeeper
+    /// 3.4.
     pub read_only: Option<bool>,
 }
 
 impl ConnectRequest {
-    /// Reads one.
+    /// Decodes a connect request.
     pub fn read(reader: &mut Reader) -> Result<ConnectRequest, Malformed> {
         let _protocol_version = reader.int()?;
         Ok(ConnectRequest {
@@ -74,7 +75,7 @@ impl ConnectRequest {
         })
     }
 
-    /// Puts it as a whole frame.
+    /// Encodes the request as a complete frame.
     pub fn put(&self, out: &mut BytesMut) {
         let frame = begin_frame(out);
         out.put_i32(0);
@@ -88,28 +89,28 @@ impl ConnectRequest {
         end_frame(out, frame);
     }
 
-    /// The session to resume, with its password; `None` for a new one.
+    /// Returns the id and password of the session to resume, or `None` for a new session.
     pub fn resume(&self) -> Option<(SessionId, [u8; 16])> {
         let password = self.password[..].try_into().unwrap_or_default();
         (self.session != 0).then_some((SessionId(self.session.cast_unsigned()), password))
     }
 }
 
-/// The answer to a [`ConnectRequest`].
+/// The response to a [`ConnectRequest`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectResponse {
-    /// Granted, in milliseconds.
+    /// The granted session timeout, in milliseconds.
     pub timeout_ms: i32,
-    /// 0 says "expired".
+    /// The session id, or 0 if the session has expired.
     pub session: i64,
-    /// Proves the session to other connections.
+    /// The password that the client needs to resume the session on another connection.
     pub password: [u8; 16],
-    /// Whether this member is read-only; not told to clients that did not speak of it.
+    /// Whether this member is read-only. Omitted if the client's request had no `read_only` field.
     pub read_only: Option<bool>,
 }
 
 impl ConnectResponse {
-    /// Reads one.
+    /// Decodes a connect response.
     pub fn read(reader: &mut Reader) -> Result<ConnectResponse, Malformed> {
         let _protocol_version = reader.int()?;
         let (timeout_ms, session) = (reader.int()?, reader.long()?);
@@ -122,7 +123,7 @@ impl ConnectResponse {
         })
     }
 
-    /// Puts it as a whole frame.
+    /// Encodes the response as a complete frame.
     pub fn put(&self, out: &mut BytesMut) {
         let frame = begin_frame(out);
         out.put_i32(0);
@@ -140,13 +141,13 @@ impl ConnectResponse {
 pub fn read_acl(reader: &mut Reader) -> Result<Vec<AclEntry>, Malformed> {
     reader.vector(12, |reader| {
         let permissions = Permissions((reader.int()? & 31) as u8);
-        // Some clients send an empty id ("auth" has none) as a null one.
+        // Some clients encode an empty id, as in the "auth" scheme, as null.
         let mut text = || reader.nullable_string().map(Option::unwrap_or_default);
         Ok(AclEntry { permissions, scheme: text()?, id: text()? })
     })
 }
 
-/// Puts an ACL.
+/// Writes an ACL.
 pub fn put_acl(out: &mut BytesMut, acl: &[AclEntry]) {
     put_vector(out, acl, |out, entry| {
         out.put_i32(entry.permissions.0.into());
@@ -155,7 +156,7 @@ pub fn put_acl(out: &mut BytesMut, acl: &[AclEntry]) {
     });
 }
 
-/// Puts a Stat.
+/// Writes a Stat.
 pub fn put_stat(out: &mut BytesMut, stat: &Stat) {
     out.put_u64(stat.czxid.0);
     out.put_u64(stat.mzxid.0);
@@ -189,7 +190,7 @@ pub fn read_stat(reader: &mut Reader) -> Result<Stat, Malformed> {
     })
 }
 
-/// What stands before each reply and event.
+/// The header of each reply and event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyHeader {
     /// The request's number, [`XID_EVENT`] or [`XID_PING`].
@@ -201,20 +202,20 @@ pub struct ReplyHeader {
 }
 
 impl ReplyHeader {
-    /// Reads one.
+    /// Decodes a reply header.
     pub fn read(reader: &mut Reader) -> Result<ReplyHeader, Malformed> {
         Ok(ReplyHeader { xid: reader.int()?, zxid: reader.long()?, error: reader.int()? })
     }
 }
 
-/// Puts a reply's header.
+/// Writes a reply header.
 pub fn put_reply_header(out: &mut BytesMut, xid: i32, zxid: u64, error: i32) {
     out.put_i32(xid);
     out.put_u64(zxid);
     out.put_i32(error);
 }
 
-/// ZooKeeper's numbers of the kinds of events.
+/// ZooKeeper's numeric code for each event kind.
 const EVENT_KINDS: [(EventKind, i32); 4] = [
     (EventKind::NodeCreated, 1),
     (EventKind::NodeDeleted, 2),
@@ -222,7 +223,7 @@ const EVENT_KINDS: [(EventKind, i32); 4] = [
     (EventKind::NodeChildrenChanged, 4),
 ];
 
-/// Reads an event behind its header: what happened, and to which node.
+/// Reads the event that follows a reply header, and returns its kind and path.
 pub fn read_event(reader: &mut Reader) -> Result<(EventKind, String), Malformed> {
     let number = reader.int()?;
     let _state = reader.int()?;
@@ -230,9 +231,9 @@ pub fn read_event(reader: &mut Reader) -> Result<(EventKind, String), Malformed>
     Ok((kind, reader.string()?))
 }
 
-/// Puts a whole event frame.
+/// Writes a complete event frame.
 pub fn put_event(out: &mut BytesMut, zxid: u64, kind: EventKind, path: &str) {
-    /// The connection is up.
+    /// ZooKeeper's `KeeperState.SyncConnected`: the client is connected.
     const SYNC_CONNECTED: i32 = 3;
     let frame = begin_frame(out);
     put_reply_header(out, XID_EVENT, zxid, 0);
@@ -242,14 +243,14 @@ pub fn put_event(out: &mut BytesMut, zxid: u64, kind: EventKind, path: &str) {
     end_frame(out, frame);
 }
 
-/// Leaves room for a frame's length.
+/// Writes a placeholder for a frame's length, and returns its offset for [`end_frame`].
 pub fn begin_frame(out: &mut BytesMut) -> usize {
     let start = out.len();
     out.put_i32(0);
     start
 }
 
-/// Fills the length in.
+/// Writes the frame's length into the placeholder at offset `start`.
 pub fn end_frame(out: &mut BytesMut, start: usize) {
     let length = i32::try_from(out.len() - start - 4).unwrap_or(i32::MAX);
     out[start..start + 4].copy_from_slice(&length.to_be_bytes());
@@ -261,7 +262,9 @@ mod tests {
     use super::*;
 
     fn reader_of(mut out: BytesMut) -> Reader {
-        let frame = take_frame(&mut out, usize::MAX).expect("a frame").expect("a whole one");
+        let frame = take_frame(&mut out, usize::MAX)
+            .expect("the frame length is valid")
+            .expect("the frame is complete");
         assert!(out.is_empty());
         Reader::new(frame)
     }
