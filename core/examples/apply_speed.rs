@@ -34,7 +34,7 @@ impl Bench {
         Bench { state, number: 0, random: 1 }
     }
 
-    fn below(&mut self, bound: u64) -> u64 {
+    fn random_below(&mut self, bound: u64) -> u64 {
         self.random = self.random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (self.random >> 33) % bound
     }
@@ -106,14 +106,14 @@ fn main() {
     }
     let commands = (0..ROUND)
         .map(|number| {
-            let path = format!("/top/{:08x}{number}", bench.below(1 << 32));
+            let path = format!("/top/{:08x}{number}", bench.random_below(1 << 32));
             bench.create(path)
         })
         .collect();
     bench.run("create children in random order", commands);
     let commands = (0..ROUND)
         .map(|_| {
-            let path = format!("/top/n{:010}", bench.below(made));
+            let path = format!("/top/n{:010}", bench.random_below(made));
             let data = Some(Bytes::from(vec![2; 100]));
             bench.command(Operation::SetData { path, data, version: -1 })
         })
@@ -129,7 +129,7 @@ fn main() {
     let commands = (0..ROUND / 10)
         .map(|_| {
             let operations = (0..10).map(|_| MultiOperation::SetData {
-                path: format!("/top/n{:010}", bench.below(made)),
+                path: format!("/top/n{:010}", bench.random_below(made)),
                 data: Some(Bytes::from(vec![3; 100])),
                 version: -1,
             });
@@ -152,7 +152,7 @@ fn main() {
         .map(|_| {
             let spread = made / ROUND;
             let path = if spread > 1 {
-                format!("/top/n{:010}", bench.below(ROUND) * spread + 1)
+                format!("/top/n{:010}", bench.random_below(ROUND) * spread + 1)
             } else {
                 "/top".into()
             };

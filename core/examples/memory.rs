@@ -36,10 +36,10 @@ fn main() {
 
 fn measure(shape: &str, nodes: u32) {
     let mut state = State::new();
-    let house = |state: &mut State, operation| {
+    let apply_internal = |state: &mut State, operation| {
         state.apply(&Stamp::default(), &Command { origin: Origin::House, identities: vec![], operation })
     };
-    house(&mut state, Operation::Set(Setting::ChangeLogBytes(1 << 20)));
+    apply_internal(&mut state, Operation::Set(Setting::ChangeLogBytes(1 << 20)));
     // A session can own at most 100,000 ephemeral nodes, so spread the creates round-robin over several
     // sessions.
     let sessions = u64::from(nodes) / 50_000 + 1;
@@ -48,19 +48,19 @@ fn measure(shape: &str, nodes: u32) {
         let call = Origin::Call { member: MemberId(1), ticket: 0, request: None };
         state.apply(&Stamp::default(), &Command { origin: call, identities: vec![], operation: open });
     }
-    let mut turn = 0;
+    let mut writes = 0;
     let mut create = |state: &mut State, path: String, mode, data: &[u8]| {
-        let number = turn / sessions + 1;
+        let number = writes / sessions + 1;
         let origin = Origin::Session {
-            session: SessionId(turn % sessions + 1),
+            session: SessionId(writes % sessions + 1),
             epoch: AttachEpoch(1),
             number: WriteNumber(number),
             acknowledged: WriteNumber(number - 1),
         };
-        turn += 1;
+        writes += 1;
         let data = Some(Bytes::copy_from_slice(data));
         let operation = Operation::Create(Create { path, data, acl: AclEntry::open(), mode });
-        let stamp = Stamp { time: Timestamp(1_700_000_000_000 + turn as i64), entropy: [0; 16] };
+        let stamp = Stamp { time: Timestamp(1_700_000_000_000 + writes as i64), entropy: [0; 16] };
         let applied = state.apply(&stamp, &Command { origin, identities: vec![], operation });
         assert!(matches!(applied.answer, Answer::Reply(reply) if reply.result.is_ok()));
     };

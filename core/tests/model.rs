@@ -9,8 +9,8 @@ mod steps;
 
 use std::collections::BTreeMap;
 
-use naive::watches::{Heard, NaiveWatches};
-use naive::{Model, may};
+use naive::watches::{Delivery, NaiveWatches};
+use naive::{Model, permits};
 use proptest::prelude::*;
 use quorate_core::acl::Identity;
 use quorate_core::change::Value;
@@ -21,35 +21,35 @@ use quorate_core::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Answer, Applied, Caller, State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches};
 use runs::config;
-use steps::{Step, aim, bare, identities, steps};
+use steps::{Step, identities, resolve, steps, without_detail};
 
 /// The maximum number of steps in one test case.
 const LENGTH: usize = 100;
 
 /// Strips the parts of a result that the model cannot predict: error detail texts and session passwords.
-fn promised(mut applied: Applied) -> Applied {
+fn comparable(mut applied: Applied) -> Applied {
     match &mut applied.answer {
-        Answer::Reply(reply) | Answer::Repeat(reply) => *reply = promised_reply(reply),
-        Answer::Stale(error) => *error = bare(error),
+        Answer::Reply(reply) | Answer::Repeat(reply) => *reply = comparable_reply(reply),
+        Answer::Stale(error) => *error = without_detail(error),
         Answer::Forgotten | Answer::Gap { .. } => {}
     }
     applied
 }
 
-fn promised_reply(reply: &WriteReply) -> WriteReply {
+fn comparable_reply(reply: &WriteReply) -> WriteReply {
     let mut reply = reply.clone();
     match &mut reply.result {
         Ok(WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment)) => {
             attachment.password = [0; 16];
         }
-        Err(error) => *error = bare(error),
+        Err(error) => *error = without_detail(error),
         Ok(_) => {}
     }
     reply
 }
 
 /// Copies a newly opened session's password into the model.
-fn learn(model: &mut Model, applied: &Applied) {
+fn copy_password(model: &mut Model, applied: &Applied) {
     if let Answer::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(attachment)), .. }) =
         &applied.answer
     {
@@ -120,9 +120,9 @@ fn watch(step: &WatchStep, watches: &mut Watches, naive: &mut NaiveWatches) {
     assert_eq!(watches.counts().watches, naive.watches.len());
 }
 
-fn hear(applied: &Applied, watches: &mut Watches, naive: &mut NaiveWatches) {
+fn compare_events(applied: &Applied, watches: &mut Watches, naive: &mut NaiveWatches) {
     for change in &applied.changes {
-        let mut heard: Vec<Heard> = Vec::new();
+        let mut received: Vec<Delivery> = Vec::new();
         watches.trigger(change, &mut |watcher, event, acl| {
             let body = &event.body;
             let is_own = body.path == change.path;
@@ -130,9 +130,9 @@ fn hear(applied: &Applied, watches: &mut Watches, naive: &mut NaiveWatches) {
             assert_eq!(body.value, if is_own { change.value.clone() } else { Value::NotKept });
             assert_eq!(body.position, change.position);
             let ids = event.watches.iter().map(|id| id.0).collect();
-            heard.push((watcher.0, body.kind, body.path.to_string(), ids, event.with_value));
+            received.push((watcher.0, body.kind, body.path.to_string(), ids, event.with_value));
         });
-        assert_eq!(heard, naive.trigger(change), "{change:?}");
+        assert_eq!(received, naive.trigger(change), "{change:?}");
     }
 }
 
@@ -182,7 +182,7 @@ fn compare_sessions(state: &State, model: &Model) {
         assert!(state.check_password(SessionId(*id), &session.password));
         let replies = state.replies_after(SessionId(*id), WriteNumber(0));
         let replies: BTreeMap<u64, WriteReply> =
-            replies.into_iter().map(|(number, reply)| (number.0, promised_reply(&reply))).collect();
+            replies.into_iter().map(|(number, reply)| (number.0, comparable_reply(&reply))).collect();
         assert_eq!(replies, session.replies);
         let caller = Caller { identities: &[], session: Some(SessionId(*id)) };
         let list = state.read(&ReadRequest::Ephemerals { prefix: "/".into() }, &caller);
@@ -207,8 +207,8 @@ fn compare_as(state: &State, model: &Model, path: &str, who: &[Identity], limit:
     let caller = Caller { identities: who, session: None };
     let node = &model.nodes[path];
     let exists = state.read(&ReadRequest::Exists { path: path.into(), watch: None }, &caller);
-    let exists = exists.map_err(|error| bare(&error));
-    if !may(&node.acl, 1, who) {
+    let exists = exists.map_err(|error| without_detail(&error));
+    if !permits(&node.acl, 1, who) {
         assert_eq!(exists, Err(Error::from(ErrorKind::NoAuth)), "{path}");
         return;
     }
@@ -230,7 +230,7 @@ fn compare_as(state: &State, model: &Model, path: &str, who: &[Identity], limit:
     let expected = model.children(path).into_iter().map(|name| {
         let path = if path == "/" { format!("/{name}") } else { format!("{path}/{name}") };
         let child = &model.nodes[&path];
-        let is_shown = may(&child.acl, 1, who);
+        let is_shown = permits(&child.acl, 1, who);
         Child {
             stat: is_shown.then(|| model.stat(&path)),
             data: child.data.clone().filter(|_| is_shown),
@@ -258,25 +258,25 @@ fn records(state: &State) -> Records {
 }
 
 /// Applies steps to both a state and the model. The model also resolves each step's session and node.
-struct Stage {
+struct Harness {
     model: Model,
     clock: i64,
     count: u64,
 }
 
-impl Stage {
-    fn new() -> Stage {
-        Stage { model: Model::new(), clock: 1000, count: 0 }
+impl Harness {
+    fn new() -> Harness {
+        Harness { model: Model::new(), clock: 1000, count: 0 }
     }
 
     /// Applies a step to the state and the model, and asserts that they agree.
     fn apply(&mut self, step: &Step, state: &mut State) -> Option<(Applied, quorate_core::command::Command)> {
         self.count += 1;
-        let (stamp, command) = aim(step, &mut self.clock, self.count, &self.model)?;
+        let (stamp, command) = resolve(step, &mut self.clock, self.count, &self.model)?;
         let applied = state.apply(&stamp, &command);
         let expected = self.model.apply(&stamp, &command);
-        assert_eq!(promised(applied.clone()), promised(expected), "{command:?}");
-        learn(&mut self.model, &applied);
+        assert_eq!(comparable(applied.clone()), comparable(expected), "{command:?}");
+        copy_password(&mut self.model, &applied);
         assert_eq!(state.digest(), state.recompute_digest(), "{command:?}");
         Some((applied, command))
     }
@@ -291,33 +291,33 @@ proptest! {
         watch_steps in watch_steps(),
         limit in 1u32..4,
     ) {
-        let (mut state, mut stage) = (State::new(), Stage::new());
+        let (mut state, mut harness) = (State::new(), Harness::new());
         let (mut watches, mut naive) = (Watches::new(), NaiveWatches::default());
         for (step, watch_step) in steps.iter().zip(&watch_steps) {
             watch(watch_step, &mut watches, &mut naive);
-            let Some((applied, command)) = stage.apply(step, &mut state) else { continue };
-            hear(&applied, &mut watches, &mut naive);
+            let Some((applied, command)) = harness.apply(step, &mut state) else { continue };
+            compare_events(&applied, &mut watches, &mut naive);
             if let Some(change) = applied.changes.first()
-                && stage.model.nodes.contains_key(&*change.path)
+                && harness.model.nodes.contains_key(&*change.path)
             {
-                compare_as(&state, &stage.model, &change.path, &command.identities, limit);
+                compare_as(&state, &harness.model, &change.path, &command.identities, limit);
             }
         }
-        compare(&state, &stage.model);
-        for path in stage.model.nodes.keys() {
+        compare(&state, &harness.model);
+        for path in harness.model.nodes.keys() {
             for who in 0..5 {
-                compare_as(&state, &stage.model, path, &identities(who), limit);
+                compare_as(&state, &harness.model, path, &identities(who), limit);
             }
         }
     }
 
     #[test]
-    fn states_fed_alike_are_alike(steps in steps(LENGTH), seed: u64) {
-        let (mut one, mut other, mut stage) = (State::new(), State::with_index_seed(seed), Stage::new());
+    fn same_commands_produce_the_same_state(steps in steps(LENGTH), seed: u64) {
+        let (mut one, mut other, mut harness) = (State::new(), State::with_index_seed(seed), Harness::new());
         for step in &steps {
-            let (mut clock, count) = (stage.clock, stage.count + 1);
-            let command = aim(step, &mut clock, count, &stage.model);
-            let Some((applied, _)) = stage.apply(step, &mut one) else { continue };
+            let (mut clock, count) = (harness.clock, harness.count + 1);
+            let command = resolve(step, &mut clock, count, &harness.model);
+            let Some((applied, _)) = harness.apply(step, &mut one) else { continue };
             let (stamp, command) = command.expect("the step resolves as it did for the first state");
             prop_assert_eq!(applied, other.apply(&stamp, &command));
             prop_assert_eq!(one.digest(), other.digest());
@@ -326,20 +326,20 @@ proptest! {
     }
 
     #[test]
-    fn a_reloaded_state_goes_on_alike(steps in steps(LENGTH), at in 0..LENGTH, again in 0..LENGTH) {
-        let (mut one, mut other, mut stage) = (State::new(), State::new(), Stage::new());
+    fn a_reloaded_state_behaves_like_the_original(steps in steps(LENGTH), at in 0..LENGTH, again in 0..LENGTH) {
+        let (mut one, mut other, mut harness) = (State::new(), State::new(), Harness::new());
         for (index, step) in steps.iter().enumerate() {
-            let (mut clock, count) = (stage.clock, stage.count + 1);
-            let command = aim(step, &mut clock, count, &stage.model);
+            let (mut clock, count) = (harness.clock, harness.count + 1);
+            let command = resolve(step, &mut clock, count, &harness.model);
             if index == at || index == again {
                 other = reloaded(&other);
                 prop_assert_eq!(one.digest(), other.digest());
             }
-            let Some((applied, _)) = stage.apply(step, &mut one) else { continue };
+            let Some((applied, _)) = harness.apply(step, &mut one) else { continue };
             let (stamp, command) = command.expect("the step resolves as it did for the first state");
             prop_assert_eq!(applied, other.apply(&stamp, &command));
         }
-        compare(&other, &stage.model);
+        compare(&other, &harness.model);
         prop_assert_eq!(records(&one), records(&other));
         prop_assert_eq!(other.digest(), other.recompute_digest());
     }
@@ -350,11 +350,11 @@ proptest! {
         steps in steps(LENGTH),
         drains in proptest::collection::vec(prop_oneof![2 => Just(None), 3 => (1usize..400).prop_map(Some)], LENGTH),
     ) {
-        let (mut state, mut stage) = (State::new(), Stage::new());
+        let (mut state, mut harness) = (State::new(), Harness::new());
         let mut stored = Records::new();
         let mut frozen: Option<(Records, quorate_core::state::Digest)> = None;
         for (step, drain) in steps.iter().zip(&drains) {
-            stage.apply(step, &mut state);
+            harness.apply(step, &mut state);
             match (&frozen, drain) {
                 (None, Some(_)) => {
                     frozen = Some((records(&state), state.digest()));

@@ -60,17 +60,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-struct Stage {
+struct Harness {
     state: State,
     session: u64,
     number: u64,
 }
 
-impl Stage {
+impl Harness {
     /// Creates a state with an open session, the node /q and a quota on it.
-    fn new() -> Stage {
-        let mut stage = Stage { state: State::new(), session: 0, number: 0 };
-        stage.open();
+    fn new() -> Harness {
+        let mut harness = Harness { state: State::new(), session: 0, number: 0 };
+        harness.open();
         let limits = format!("count=-1,bytes=-1=;byteHardLimit={BYTES_MAX};countHardLimit={COUNT_MAX}");
         for (path, data) in [
             ("/q", ""),
@@ -81,9 +81,9 @@ impl Stage {
             let data = Some(data.to_owned().into());
             let mode = CreateMode::Persistent;
             let create = Create { path: path.into(), data, acl: AclEntry::open(), mode };
-            assert!(stage.write(Operation::Create(create)).result.is_ok());
+            assert!(harness.write(Operation::Create(create)).result.is_ok());
         }
-        stage
+        harness
     }
 
     fn open(&mut self) {
@@ -113,7 +113,7 @@ impl Stage {
     fn step(&mut self, step: Step) {
         let before = self.usage();
         let operation = match step {
-            Step::Write(operation) => alone(operation),
+            Step::Write(operation) => single_operation(operation),
             Step::Multi(operations) => Operation::Multi(operations),
             Step::DeleteAll(path) => Operation::DeleteRecursive { path, version: -1, limit: 100 },
             Step::End => {
@@ -179,12 +179,12 @@ impl Stage {
     }
 
     fn read(&self, request: ReadRequest) -> Result<ReadResult, quorate_core::error::Error> {
-        let nobody: [Identity; 0] = [];
-        self.state.read(&request, &Caller { identities: &nobody, session: None })
+        let anonymous: [Identity; 0] = [];
+        self.state.read(&request, &Caller { identities: &anonymous, session: None })
     }
 }
 
-fn alone(operation: MultiOperation) -> Operation {
+fn single_operation(operation: MultiOperation) -> Operation {
     match operation {
         MultiOperation::Create(create) => Operation::Create(create),
         MultiOperation::Delete { path, version } => Operation::Delete { path, version },
@@ -197,18 +197,18 @@ proptest! {
     #![proptest_config(config(64))]
 
     #[test]
-    fn usage_is_what_there_is(steps in vec(step(), 1..60)) {
-        let mut stage = Stage::new();
+    fn tracked_usage_matches_the_tree(steps in vec(step(), 1..60)) {
+        let mut harness = Harness::new();
         for step in steps {
-            stage.step(step);
-            stage.check();
+            harness.step(step);
+            harness.check();
         }
     }
 }
 
 #[test]
-fn a_transaction_counts_a_large_subtree_once_and_again_but_not_without_end() {
-    let mut stage = Stage::new();
+fn a_transaction_cannot_recount_a_large_subtree_without_limit() {
+    let mut harness = Harness::new();
     let create = |path: String| {
         MultiOperation::Create(Create {
             path,
@@ -217,19 +217,19 @@ fn a_transaction_counts_a_large_subtree_once_and_again_but_not_without_end() {
             mode: CreateMode::Persistent,
         })
     };
-    stage.write(alone(create("/a".into())));
+    harness.write(single_operation(create("/a".into())));
     for round in 0..6 {
         let creates = (0..10_000).map(|node| create(format!("/a/{round}-{node}"))).collect();
-        assert!(stage.write(Operation::Multi(creates)).result.is_ok());
+        assert!(harness.write(Operation::Multi(creates)).result.is_ok());
     }
-    stage.write(alone(create("/zookeeper/quota/a".into())));
+    harness.write(single_operation(create("/zookeeper/quota/a".into())));
     let stats = "/zookeeper/quota/a/zookeeper_stats";
     let again = [create(stats.into()), MultiOperation::Delete { path: stats.into(), version: -1 }];
-    let refusal = stage.write(Operation::Multi(again.iter().cycle().take(10_000).cloned().collect()));
-    let error = refusal.result.expect_err("recounting the subtree 5,000 times must be rejected");
+    let reply = harness.write(Operation::Multi(again.iter().cycle().take(10_000).cloned().collect()));
+    let error = reply.result.expect_err("recounting the subtree 5,000 times must be rejected");
     assert_eq!((error.kind, error.operation), (ErrorKind::TooLarge, Some(4)));
     // The rolled-back create succeeds in a transaction of its own.
-    assert!(stage.write(alone(again[0].clone())).result.is_ok());
-    assert_eq!(stage.data(stats), "count=60001,bytes=0");
-    assert_eq!(stage.state.digest(), stage.state.recompute_digest());
+    assert!(harness.write(single_operation(again[0].clone())).result.is_ok());
+    assert_eq!(harness.data(stats), "count=60001,bytes=0");
+    assert_eq!(harness.state.digest(), harness.state.recompute_digest());
 }

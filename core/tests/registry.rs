@@ -21,13 +21,13 @@ use quorate_core::znode::CreateMode;
 /// A state, and a catalog that is updated incrementally from its changes.
 struct World {
     state: State,
-    followed: Catalog,
+    live_catalog: Catalog,
     written: std::collections::BTreeMap<SessionId, u64>,
 }
 
 impl World {
     fn new() -> World {
-        World { state: State::new(), followed: Catalog::default(), written: Default::default() }
+        World { state: State::new(), live_catalog: Catalog::default(), written: Default::default() }
     }
 
     fn apply(&mut self, origin: Origin, operation: Operation) -> Result<WriteResult, ErrorKind> {
@@ -36,19 +36,19 @@ impl World {
         for change in &applied.changes {
             let zxid = change.position.zxid;
             match (&change.kind, &change.value) {
-                (ChangeKind::Deleted, _) => self.followed.remove(&change.path, zxid),
-                (_, Value::Kept(data)) => self.followed.put(&change.path, data.as_deref(), &change.stat),
+                (ChangeKind::Deleted, _) => self.live_catalog.remove(&change.path, zxid),
+                (_, Value::Kept(data)) => self.live_catalog.put(&change.path, data.as_deref(), &change.stat),
                 (_, Value::NotKept) => {
                     let read = ReadRequest::Get { path: change.path.to_string(), watch: None };
                     let caller = Caller { identities: &[], session: None };
                     let Ok(ReadResult::Data { data, stat }) = self.state.read(&read, &caller) else {
                         panic!("failed to read a node that was just written");
                     };
-                    self.followed.put(&change.path, data.as_deref(), &stat);
+                    self.live_catalog.put(&change.path, data.as_deref(), &stat);
                 }
             }
         }
-        self.followed.settle();
+        self.live_catalog.settle();
         match applied.answer {
             Answer::Reply(reply) => reply.result.map_err(|error| error.kind),
             other => panic!("{other:?}"),
@@ -101,7 +101,7 @@ impl World {
     }
 
     fn service(&self, name: &ServiceName) -> Option<Arc<Service>> {
-        self.followed.service(name).cloned()
+        self.live_catalog.service(name).cloned()
     }
 
     /// Loads a catalog from the tree, as a member does at startup.
@@ -129,7 +129,7 @@ impl World {
         catalog
     }
 
-    fn check_that_loading_finds_the_same(&self) {
+    fn assert_matches_loaded_catalog(&self) {
         let loaded = self.load();
         let show = |catalog: &Catalog| -> Vec<String> {
             let show = |service: &Arc<Service>| {
@@ -143,7 +143,7 @@ impl World {
             });
             catalog.services().map(show).chain(imports).chain(exports).collect()
         };
-        assert_eq!(show(&loaded), show(&self.followed));
+        assert_eq!(show(&loaded), show(&self.live_catalog));
     }
 }
 
@@ -156,23 +156,23 @@ fn instance(id: &str) -> Instance {
 }
 
 #[test]
-fn an_instance_lives_with_its_session() {
+fn an_instance_is_removed_when_its_session_ends() {
     let (mut world, orders) = (World::new(), name("orders"));
     let session = world.open_session();
     world.register(&orders, &instance("a"), Some(session)).expect("register");
     world.register(&orders, &instance("b"), None).expect("register");
     assert_eq!(world.service(&orders).expect("service exists").entries().len(), 2);
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
     let close = Operation::CloseSession { session, reason: CloseReason::ByOperator };
     world.write(close).expect("close the session");
     let service = world.service(&orders).expect("service exists");
     assert_eq!(service.entries().len(), 1);
     assert_eq!(service.version(), world.state.zxid());
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
 }
 
 #[test]
-fn duplicates_are_refused_and_higher_generations_replace() {
+fn duplicates_are_rejected_and_higher_generations_replace() {
     let (mut world, orders) = (World::new(), name("shop/orders"));
     let (first, second) = (world.open_session(), world.open_session());
     let mut record = instance("a");
@@ -197,22 +197,23 @@ fn duplicates_are_refused_and_higher_generations_replace() {
     let close = Operation::CloseSession { session: first, reason: CloseReason::ByOperator };
     world.write(close).expect("close the session");
     assert_eq!(world.service(&orders).expect("service exists").entries().len(), 1);
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
 }
 
 #[test]
-fn what_was_judged_of_a_registration_does_not_touch_the_one_in_its_place() {
+fn writes_for_a_replaced_registration_are_rejected() {
     let (mut world, orders) = (World::new(), name("orders"));
     let (first, second) = (world.open_session(), world.open_session());
     let old = Instance { health: Health::Critical, ..instance("a") };
     world.register(&orders, &old, Some(first)).expect("register");
-    let judged = world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
+    let outdated =
+        world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
     let new = Instance { generation: 1, address: "10.0.0.2".into(), ..old.clone() };
     world.register(&orders, &new, Some(second)).expect("replace the instance");
-    let standing =
+    let current =
         world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
     assert_eq!(
-        standing.version, judged.version,
+        current.version, outdated.version,
         "equal versions, so that only the guard can detect the replacement"
     );
     // Late writes based on the old registration: a health check result, an update, a re-registration with a
@@ -221,27 +222,27 @@ fn what_was_judged_of_a_registration_does_not_touch_the_one_in_its_place() {
     let update = Instance { weight: 5, ..old.clone() };
     let between = Instance { generation: 1, ..old.clone() };
     let late = [
-        (first, registration::change(&orders, &judged, &found).expect("valid change")),
+        (first, registration::change(&orders, &outdated, &found).expect("valid change")),
         (
             first,
-            registration::register(&orders, &update, Some(first), Some(&judged))
+            registration::register(&orders, &update, Some(first), Some(&outdated))
                 .expect("the owner may update"),
         ),
         (
             first,
-            registration::register(&orders, &between, Some(first), Some(&judged))
+            registration::register(&orders, &between, Some(first), Some(&outdated))
                 .expect("the generation is higher"),
         ),
-        (first, registration::deregister(&orders, &judged)),
+        (first, registration::deregister(&orders, &outdated)),
     ];
     for (session, write) in late {
         assert_eq!(world.write_in(session, write.clone()), Err(ErrorKind::GuardFailed), "{write:?}");
-        assert_eq!(world.service(&orders).expect("service exists").entry("a"), Some(&standing));
+        assert_eq!(world.service(&orders).expect("service exists").entry("a"), Some(&current));
     }
     // An outdated write to the same registration fails with BadVersion instead of GuardFailed.
-    let change = registration::change(&orders, &standing, &Instance { weight: 2, ..new.clone() });
+    let change = registration::change(&orders, &current, &Instance { weight: 2, ..new.clone() });
     world.write(change.expect("valid change")).expect("change the instance");
-    assert_eq!(world.write(registration::deregister(&orders, &standing)), Err(ErrorKind::BadVersion));
+    assert_eq!(world.write(registration::deregister(&orders, &current)), Err(ErrorKind::BadVersion));
     let changed =
         world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
     world.write(registration::deregister(&orders, &changed)).expect("deregister");
@@ -249,7 +250,7 @@ fn what_was_judged_of_a_registration_does_not_touch_the_one_in_its_place() {
 }
 
 #[test]
-fn a_version_is_answered_or_gone_but_never_wrong() {
+fn an_old_version_is_returned_exactly_or_reported_as_a_gap() {
     let (mut world, orders) = (World::new(), name("orders"));
     let mut owners = Vec::new();
     for id in 0..40 {
@@ -261,7 +262,7 @@ fn a_version_is_answered_or_gone_but_never_wrong() {
     }
     let mut gone = 0;
     for (version, owner) in &owners {
-        match world.followed.service_at(&orders, *version) {
+        match world.live_catalog.service_at(&orders, *version) {
             Ok(found) => {
                 let found = found.expect("service exists");
                 assert_eq!(
@@ -279,7 +280,7 @@ fn a_version_is_answered_or_gone_but_never_wrong() {
     // A version stays current for all later zxids, until the service changes again.
     let later = Zxid(world.state.zxid().0 + 100);
     let found = world
-        .followed
+        .live_catalog
         .service_at(&orders, later)
         .expect("the current version is retained")
         .expect("service exists");
@@ -287,7 +288,7 @@ fn a_version_is_answered_or_gone_but_never_wrong() {
 }
 
 #[test]
-fn the_critical_are_left_out_until_too_many_are() {
+fn critical_instances_are_excluded_until_panic_mode() {
     let (mut world, orders) = (World::new(), name("orders"));
     let set = |world: &mut World, id: &str, health, mode| {
         let mut record = instance(id);
@@ -313,7 +314,7 @@ fn the_critical_are_left_out_until_too_many_are() {
 }
 
 #[test]
-fn a_draining_owner_is_named_until_it_is_gone() {
+fn a_draining_owner_is_reported_until_it_deregisters() {
     let (mut world, orders) = (World::new(), name("orders"));
     for id in ["a", "b", "c"] {
         let mut record = instance(id);
@@ -343,7 +344,7 @@ fn a_draining_owner_is_named_until_it_is_gone() {
 }
 
 #[test]
-fn policies_and_strays_are_followed_and_an_empty_service_is_forgotten() {
+fn the_catalog_tracks_policies_invalid_nodes_and_deleted_services() {
     let (mut world, orders) = (World::new(), name("orders"));
     world.register(&orders, &instance("a"), None).expect("register");
     let policy = Policy { balancing: Balancing::Maglev, ..Policy::default() };
@@ -360,19 +361,19 @@ fn policies_and_strays_are_followed_and_an_empty_service_is_forgotten() {
     let service = world.service(&orders).expect("service exists");
     assert_eq!((service.entries().len(), service.unreadable()), (1, 2));
     assert_eq!(service.version(), world.state.zxid());
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
     // Data too large for the change log is read from the node instead.
     let mut large = instance("large");
     large.metadata.insert("notes".into(), "x".repeat(10_000));
     world.register(&orders, &large, None).expect("register");
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
     let last = world.service(&orders).expect("service exists").version();
     let all = Operation::DeleteRecursive { path: orders.path(), version: -1, limit: 100 };
     world.write(all).expect("delete the service");
     assert!(world.service(&orders).is_none());
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
     // A client that knew a version of the deleted service must get a gap error, not "unchanged".
-    for catalog in [&world.followed, &world.load()] {
+    for catalog in [&world.live_catalog, &world.load()] {
         for version in [last, world.state.zxid()] {
             let gap = catalog.service_at(&orders, version).expect_err("the version is not retained");
             assert_eq!(gap.kind, ErrorKind::WatchGap);
@@ -382,13 +383,13 @@ fn policies_and_strays_are_followed_and_an_empty_service_is_forgotten() {
 }
 
 #[test]
-fn linked_clusters_serve_when_the_own_one_does_not() {
+fn traffic_fails_over_to_linked_clusters() {
     let (mut world, orders) = (World::new(), name("orders"));
     let write = |world: &mut World, path: String, data: &[u8]| {
         let data = Some(data.to_vec().into());
         let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent };
         world.write(Operation::Create(create)).expect("create the node");
-        world.check_that_loading_finds_the_same();
+        world.assert_matches_loaded_catalog();
     };
     let serving = |world: &World| {
         let service = world.service(&orders).expect("service exists");
@@ -415,9 +416,9 @@ fn linked_clusters_serve_when_the_own_one_does_not() {
     for id in ["a", "b"] {
         let entry =
             world.service(&orders).expect("service exists").entry(id).expect("instance exists").clone();
-        let ill = Instance { health: Health::Critical, ..entry.instance.clone() };
+        let critical = Instance { health: Health::Critical, ..entry.instance.clone() };
         world
-            .write(registration::change(&orders, &entry, &ill).expect("valid change"))
+            .write(registration::change(&orders, &entry, &critical).expect("valid change"))
             .expect("change the instance");
     }
     assert_eq!(serving(&world), "a.west c.west", "failover follows the policy's order");
@@ -425,30 +426,30 @@ fn linked_clusters_serve_when_the_own_one_does_not() {
     assert_eq!(serving(&world), "a.north", "a stale cluster is the last resort");
     let set = |path, import: Import| Operation::SetData { path, data: Some(import.encode()), version: -1 };
     world.write(set(orders.import_path("west"), import(&["c"], 12))).expect("set the data");
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
     assert!(
         world.service(&orders).expect("service exists").entry("c.west").expect("instance exists").is_stale
     );
     let delete = |path| Operation::Delete { path, version: -1 };
     world.write(delete(format!("{}/stale", orders.import_path("west")))).expect("delete the node");
     assert_eq!(serving(&world), "c.west");
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
     for link in ["west", "north"] {
         world.write(delete(orders.import_path(link))).expect("delete the node");
     }
     assert_eq!(serving(&world), "a b", "without imports, panic mode uses the critical instances");
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
 
     write(&mut world, format!("{}/exports", orders.path()), b"");
     write(&mut world, orders.export_path("east"), b"");
-    assert_eq!(world.followed.exported("east").count(), 1);
+    assert_eq!(world.live_catalog.exported("east").count(), 1);
     world.write(delete(orders.export_path("east"))).expect("delete the node");
-    assert_eq!(world.followed.exported("east").count(), 0);
-    world.check_that_loading_finds_the_same();
+    assert_eq!(world.live_catalog.exported("east").count(), 0);
+    world.assert_matches_loaded_catalog();
 }
 
 #[test]
-fn the_data_of_a_services_own_node_costs_it_no_earlier_version() {
+fn writes_to_the_service_node_do_not_evict_old_versions() {
     let mut world = World::new();
     let name = ServiceName::new("", "orders").expect("a name");
     let create = |world: &mut World, path: String, data: Option<bytes::Bytes>| {
@@ -471,11 +472,11 @@ fn the_data_of_a_services_own_node_costs_it_no_earlier_version() {
         world.write(set).expect("set the data");
     }
     let then = world
-        .followed
+        .live_catalog
         .service_at(&name, first)
         .expect("the version is retained")
         .expect("service exists")
         .clone();
     assert_eq!(then.entries().len(), 1);
-    world.check_that_loading_finds_the_same();
+    world.assert_matches_loaded_catalog();
 }

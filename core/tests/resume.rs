@@ -8,7 +8,7 @@ mod runs;
 mod steps;
 
 use naive::Model;
-use naive::watches::{events, hears};
+use naive::watches::{events, matches_event};
 use proptest::prelude::*;
 use quorate_core::acl::AclEntry;
 use quorate_core::change::{Change, EventKind, WatchEvent};
@@ -21,14 +21,14 @@ use quorate_core::state::{State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches};
 use quorate_core::znode::CreateMode;
 use runs::config;
-use steps::{Step, aim};
+use steps::{Step, resolve};
 
 /// The maximum number of steps in one test case.
 const LENGTH: usize = 200;
 
 /// One action of a test schedule.
 #[derive(Clone, Debug)]
-enum Event {
+enum Action {
     /// Applies this many commands.
     Commands(usize),
     /// Registers a watch that starts at the current position, or at the very first one if `from_start` is
@@ -46,10 +46,10 @@ enum Event {
         restarted: bool,
     },
     /// Empties the change log.
-    Cut,
+    ClearChangeLog,
 }
 
-fn happenings() -> impl Strategy<Value = Vec<Event>> {
+fn schedule() -> impl Strategy<Value = Vec<Action>> {
     const PATHS: [&str; 8] = ["/", "/", "/a", "/a", "/b", "/c", "/a/b", "/b/a"];
     let kind = prop_oneof![
         Just(WatchKind::Data),
@@ -59,19 +59,19 @@ fn happenings() -> impl Strategy<Value = Vec<Event>> {
         Just(WatchKind::Recursive)
     ];
     let event = prop_oneof![
-        30 => (1usize..8).prop_map(Event::Commands),
+        30 => (1usize..8).prop_map(Action::Commands),
         6 => (proptest::sample::select(&PATHS[..]), kind, prop::bool::weighted(0.2))
-            .prop_map(|(path, kind, from_start)| Event::Watch { path, kind, from_start }),
-        3 => prop_oneof![2 => Just(0usize), 3 => 1usize..6].prop_map(|lost| Event::Disconnect { lost }),
-        8 => any::<bool>().prop_map(|restarted| Event::Resume { restarted }),
-        1 => Just(Event::Cut),
+            .prop_map(|(path, kind, from_start)| Action::Watch { path, kind, from_start }),
+        3 => prop_oneof![2 => Just(0usize), 3 => 1usize..6].prop_map(|lost| Action::Disconnect { lost }),
+        8 => any::<bool>().prop_map(|restarted| Action::Resume { restarted }),
+        1 => Just(Action::ClearChangeLog),
     ];
     proptest::collection::vec(event, LENGTH / 4)
 }
 
 /// The client-side state of a watch.
 #[derive(Debug)]
-struct Kept {
+struct ClientWatch {
     path: &'static str,
     kind: WatchKind,
     /// The watch must receive every matching event after this position.
@@ -79,22 +79,22 @@ struct Kept {
     /// The position to resume from: all events up to it have been received.
     position: Position,
     /// Whether this is a one-shot watch that has fired.
-    is_over: bool,
-    heard: Vec<Arrived>,
+    has_fired: bool,
+    received: Vec<ReceivedEvent>,
     /// The position ranges for which the watch got a gap error.
     gaps: Vec<(Position, Position)>,
 }
 
 /// An event that reached the client.
 #[derive(Clone, Debug, PartialEq)]
-struct Arrived {
+struct ReceivedEvent {
     position: Position,
     kind: EventKind,
     path: String,
 }
 
 /// The test fixture: one client, its connection and one member.
-struct Stage {
+struct Harness {
     state: State,
     watches: Watches,
     model: Model,
@@ -102,24 +102,24 @@ struct Stage {
     count: u64,
     /// The complete history of changes.
     changes: Vec<Change>,
-    kept: Vec<Kept>,
+    client_watches: Vec<ClientWatch>,
     is_connected: bool,
     /// The events sent on this connection, each with its watch's index and that watch's previous position.
-    sent: Vec<(usize, Arrived, Position)>,
+    sent: Vec<(usize, ReceivedEvent, Position)>,
 }
 
 const CLIENT: WatcherId = WatcherId(1);
 
-impl Stage {
-    fn new() -> Stage {
-        Stage {
+impl Harness {
+    fn new() -> Harness {
+        Harness {
             state: State::new(),
             watches: Watches::new(),
             model: Model::new(),
             clock: 1000,
             count: 0,
             changes: Vec::new(),
-            kept: Vec::new(),
+            client_watches: Vec::new(),
             is_connected: true,
             sent: Vec::new(),
         }
@@ -127,17 +127,17 @@ impl Stage {
 
     fn command(&mut self, step: &Step) {
         self.count += 1;
-        let Some((stamp, command)) = aim(step, &mut self.clock, self.count, &self.model) else { return };
+        let Some((stamp, command)) = resolve(step, &mut self.clock, self.count, &self.model) else { return };
         self.model.apply(&stamp, &command);
         let applied = self.state.apply(&stamp, &command);
-        self.learn(&applied.answer);
+        self.copy_password(&applied.answer);
         for change in applied.changes {
-            let Stage { watches, kept, sent, .. } = self;
+            let Harness { watches, client_watches, sent, .. } = self;
             watches.trigger(&change, &mut |watcher, event, acl| {
                 assert_eq!(watcher, CLIENT);
                 check_event(&event, acl, &change);
                 for id in &event.watches {
-                    arrive(kept, sent, id.0 as usize, &event);
+                    deliver(client_watches, sent, id.0 as usize, &event);
                 }
             });
             self.changes.push(change);
@@ -145,7 +145,7 @@ impl Stage {
     }
 
     /// Copies a newly opened session's password into the model, which needs it to resolve later steps.
-    fn learn(&mut self, answer: &quorate_core::state::Answer) {
+    fn copy_password(&mut self, answer: &quorate_core::state::Answer) {
         use quorate_core::reply::{WriteReply, WriteResult};
         if let quorate_core::state::Answer::Reply(WriteReply {
             result: Ok(WriteResult::SessionOpened(attachment)),
@@ -159,7 +159,7 @@ impl Stage {
 
     /// Empties the change log. The model has no change log, so it applies two no-op transactions to keep its
     /// zxid in step.
-    fn cut(&mut self) {
+    fn clear_change_log(&mut self) {
         let stamp = quorate_core::command::Stamp::default();
         let set = |setting| Command {
             origin: Origin::House,
@@ -178,16 +178,16 @@ impl Stage {
             return;
         }
         let start = if from_start { Position::default() } else { Position::after(self.state.zxid()) };
-        self.kept.push(Kept {
+        self.client_watches.push(ClientWatch {
             path,
             kind,
             start,
             position: start,
-            is_over: false,
-            heard: Vec::new(),
+            has_fired: false,
+            received: Vec::new(),
             gaps: Vec::new(),
         });
-        self.resume_one(self.kept.len() - 1);
+        self.resume_one(self.client_watches.len() - 1);
     }
 
     fn disconnect(&mut self, lost: usize) {
@@ -201,14 +201,14 @@ impl Stage {
         // Undo the delivery of the lost events, so that their watches resume from their previous positions.
         let arrived = self.sent.len().saturating_sub(lost);
         for (index, _, before) in self.sent.drain(..).rev().take(lost) {
-            let watch = &mut self.kept[index];
-            watch.heard.pop();
+            let watch = &mut self.client_watches[index];
+            watch.received.pop();
             watch.position = before;
-            watch.is_over = false;
+            watch.has_fired = false;
         }
         // In some cases, simulate a heartbeat response that confirmed delivery up to the current zxid.
         if arrived % 2 == 1 && lost == 0 {
-            self.kept.iter_mut().for_each(|watch| watch.position = Position::after(zxid));
+            self.client_watches.iter_mut().for_each(|watch| watch.position = Position::after(zxid));
         }
     }
 
@@ -224,16 +224,16 @@ impl Stage {
             self.state = loader.finish().expect("finish loading the state");
         }
         self.is_connected = true;
-        for index in 0..self.kept.len() {
+        for index in 0..self.client_watches.len() {
             self.resume_one(index);
         }
     }
 
     /// Resumes one watch as a member does: replays the missed events, then registers the watch.
     fn resume_one(&mut self, index: usize) {
-        let Stage { state, watches, kept, sent, changes, .. } = self;
-        let watch = &kept[index];
-        if watch.is_over {
+        let Harness { state, watches, client_watches, sent, changes, .. } = self;
+        let watch = &client_watches[index];
+        if watch.has_fired {
             return;
         }
         let (path, kind, position, id) = (watch.path, watch.kind, watch.position, WatchId(index as u64));
@@ -248,9 +248,9 @@ impl Stage {
                     for (event, acl) in Watches::replay(id, path, kind, false, &change) {
                         check_event(&event, &acl, &change);
                         assert_eq!(event.watches, [id]);
-                        arrive(kept, sent, index, &event);
+                        deliver(client_watches, sent, index, &event);
                     }
-                    if kept[index].is_over {
+                    if client_watches[index].has_fired {
                         return;
                     }
                 }
@@ -263,8 +263,8 @@ impl Stage {
                     changes.iter().any(|change| is_lost(&change)),
                     "got a gap error although no change was missed"
                 );
-                kept[index].gaps.push((position, now));
-                kept[index].position = now;
+                client_watches[index].gaps.push((position, now));
+                client_watches[index].position = now;
             }
         }
         watches.add(CLIENT, id, path, kind, false);
@@ -272,31 +272,40 @@ impl Stage {
 
     /// Asserts that each watch received exactly the matching events outside its gaps.
     fn check(&self) {
-        for watch in &self.kept {
+        for watch in &self.client_watches {
             let is_in_gap =
                 |position: Position| watch.gaps.iter().any(|(from, to)| *from < position && position <= *to);
             let all = self.changes.iter().filter(|change| change.position > watch.start);
             let all = all.filter(|change| !is_in_gap(change.position)).flat_map(|change| {
-                let heard = events(change).into_iter();
-                let heard = heard.filter(|(event, path)| hears(watch.kind, watch.path, *event, path));
-                heard.map(|(kind, path)| Arrived { position: change.position, kind, path })
+                let received = events(change).into_iter();
+                let received =
+                    received.filter(|(event, path)| matches_event(watch.kind, watch.path, *event, path));
+                received.map(|(kind, path)| ReceivedEvent { position: change.position, kind, path })
             });
             let count = if watch.kind.is_one_shot() { 1 } else { usize::MAX };
-            let expected: Vec<Arrived> = all.take(count).collect();
-            assert_eq!(watch.heard, expected, "{:?} {}", watch.kind, watch.path);
-            assert_eq!(watch.is_over, watch.kind.is_one_shot() && !expected.is_empty());
+            let expected: Vec<ReceivedEvent> = all.take(count).collect();
+            assert_eq!(watch.received, expected, "{:?} {}", watch.kind, watch.path);
+            assert_eq!(watch.has_fired, watch.kind.is_one_shot() && !expected.is_empty());
         }
     }
 }
 
-fn arrive(kept: &mut [Kept], sent: &mut Vec<(usize, Arrived, Position)>, index: usize, event: &WatchEvent) {
-    let watch = &mut kept[index];
-    let arrived =
-        Arrived { position: event.body.position, kind: event.body.kind, path: event.body.path.to_string() };
+fn deliver(
+    client_watches: &mut [ClientWatch],
+    sent: &mut Vec<(usize, ReceivedEvent, Position)>,
+    index: usize,
+    event: &WatchEvent,
+) {
+    let watch = &mut client_watches[index];
+    let arrived = ReceivedEvent {
+        position: event.body.position,
+        kind: event.body.kind,
+        path: event.body.path.to_string(),
+    };
     sent.push((index, arrived.clone(), watch.position));
     watch.position = arrived.position;
-    watch.heard.push(arrived);
-    watch.is_over = watch.kind.is_one_shot();
+    watch.received.push(arrived);
+    watch.has_fired = watch.kind.is_one_shot();
 }
 
 /// Asserts that an event matches its change, whether the event is live or replayed.
@@ -317,30 +326,30 @@ proptest! {
     #![proptest_config(config(128))]
 
     #[test]
-    fn every_event_is_heard_once_or_a_gap_is_told(
+    fn every_event_is_delivered_once_or_a_gap_is_reported(
         steps in steps::steps(LENGTH),
-        happenings in happenings(),
+        schedule in schedule(),
     ) {
-        let mut stage = Stage::new();
+        let mut harness = Harness::new();
         let mut steps = steps.iter();
-        for happening in &happenings {
-            match *happening {
-                Event::Commands(count) => steps.by_ref().take(count).for_each(|step| stage.command(step)),
-                Event::Watch { path, kind, from_start } => stage.watch(path, kind, from_start),
-                Event::Disconnect { lost } => stage.disconnect(lost),
-                Event::Resume { restarted } => stage.resume(restarted),
-                Event::Cut => stage.cut(),
+        for scheduled in &schedule {
+            match *scheduled {
+                Action::Commands(count) => steps.by_ref().take(count).for_each(|step| harness.command(step)),
+                Action::Watch { path, kind, from_start } => harness.watch(path, kind, from_start),
+                Action::Disconnect { lost } => harness.disconnect(lost),
+                Action::Resume { restarted } => harness.resume(restarted),
+                Action::ClearChangeLog => harness.clear_change_log(),
             }
         }
-        stage.resume(false);
-        stage.check();
+        harness.resume(false);
+        harness.check();
     }
 }
 
 /// The change log is evicted in blocks. From any position it returns all later changes, or a gap error if
 /// some were evicted.
 #[test]
-fn a_long_log_answers_from_every_position_or_tells_a_gap() {
+fn the_change_log_replays_from_any_position_or_reports_a_gap() {
     let mut state = State::new();
     let call = |operation| Command {
         origin: Origin::Call { member: quorate_core::id::MemberId(1), ticket: 1, request: None },
@@ -360,21 +369,21 @@ fn a_long_log_answers_from_every_position_or_tells_a_gap() {
         };
         all.extend(state.apply(&Default::default(), &call(operation)).changes);
     }
-    let (mut gaps, mut answers) = (0, 0);
+    let (mut gaps, mut replays) = (0, 0);
     for (index, change) in all.iter().enumerate() {
         match state.changes_since(change.position) {
             Ok(changes) => {
                 assert!(changes.eq(all[index + 1..].iter().cloned()));
-                answers += 1;
+                replays += 1;
             }
             Err(_) => {
                 gaps += 1;
-                assert_eq!(answers, 0, "got a gap error after an earlier position could be replayed");
+                assert_eq!(replays, 0, "got a gap error after an earlier position could be replayed");
             }
         }
     }
-    assert!(gaps > 300 && answers > 100, "{gaps} gaps, {answers} replays");
-    assert_eq!(state.counts().changes, answers - 1, "every retained change can be replayed");
+    assert!(gaps > 300 && replays > 100, "{gaps} gaps, {replays} replays");
+    assert_eq!(state.counts().changes, replays - 1, "every retained change can be replayed");
     let end = Position::after(state.zxid());
     assert_eq!(state.changes_since(end).expect("the last position has no gap").count(), 0);
 }
@@ -382,7 +391,7 @@ fn a_long_log_answers_from_every_position_or_tells_a_gap() {
 /// The smallest case that a single position per connection would get wrong: one change triggers two watches,
 /// and the connection drops between the two events.
 #[test]
-fn a_position_belongs_to_a_watch() {
+fn each_watch_needs_its_own_resume_position() {
     let mut state = State::new();
     let command = Command {
         origin: Origin::Call { member: quorate_core::id::MemberId(1), ticket: 1, request: None },
@@ -390,8 +399,8 @@ fn a_position_belongs_to_a_watch() {
         operation: create("/a"),
     };
     state.apply(&Default::default(), &command);
-    let heard = Position { zxid: Zxid(1), ordinal: 0 };
-    let behind = |position| -> Vec<EventKind> {
+    let received = Position { zxid: Zxid(1), ordinal: 0 };
+    let events_after = |position| -> Vec<EventKind> {
         let changes = state.changes_since(position).expect("no change was evicted");
         changes
             .flat_map(|change| Watches::replay(WatchId(2), "/", WatchKind::Child, false, &change))
@@ -399,8 +408,8 @@ fn a_position_belongs_to_a_watch() {
             .collect()
     };
     // The exists watch on /a received the create event; the child watch on / missed its event.
-    assert_eq!(behind(heard), []);
-    assert_eq!(behind(Position::default()), [EventKind::NodeChildrenChanged]);
+    assert_eq!(events_after(received), []);
+    assert_eq!(events_after(Position::default()), [EventKind::NodeChildrenChanged]);
 }
 
 fn create(path: &str) -> Operation {

@@ -45,7 +45,7 @@ fn golden(hosts: &[(&str, u32)], sizing: Sizing, points: usize, owners: &[usize]
 }
 
 #[test]
-fn xxh64_is_the_reference() {
+fn xxh64_matches_the_reference_implementation() {
     assert_eq!(hash_key(""), 0xef46_db37_51d8_e999);
     assert_eq!(hash_key("a"), 0xd24e_c4f1_a98c_6e5b);
     assert_eq!(hash_key("abc"), 0x44bc_2cf5_ad77_0999);
@@ -53,7 +53,7 @@ fn xxh64_is_the_reference() {
 }
 
 #[test]
-fn rings_are_those_of_grpc_and_envoy() {
+fn rings_match_grpc_and_envoy() {
     let equal = [("10.0.0.1:8080", 1), ("10.0.0.2:8080", 1), ("10.0.0.3:8080", 1)];
     let owners = [0, 1, 0, 0, 2, 2, 2, 2, 1, 0, 1, 1, 2, 2, 1, 0];
     golden(&equal, fixed(1024, 8 << 20), 1026, &owners, 0x746e_7a78_dbb8_7d20);
@@ -70,7 +70,7 @@ fn rings_are_those_of_grpc_and_envoy() {
 }
 
 #[test]
-fn nobody_owns_anything_on_an_empty_ring() {
+fn an_empty_ring_has_no_owner() {
     for algorithm in Algorithm::ALL {
         let empty = algorithm.build([], Sizing::default());
         assert_eq!(empty.owner(7), None, "{algorithm:?}");
@@ -82,7 +82,7 @@ fn nobody_owns_anything_on_an_empty_ring() {
 }
 
 #[test]
-fn the_fullest_of_equals_has_at_most_a_quarter_more_than_its_share() {
+fn equal_weights_keep_peak_load_within_25_percent_of_the_mean() {
     let hashes = hashes(200_000);
     for count in [2, 3, 5, 10, 20, 50] {
         let ring = Ring::new(members(&vec![1; count]), Sizing::default());
@@ -108,21 +108,21 @@ fn a_member_of_weight_three_among_ten_gets_its_share() {
 }
 
 #[test]
-fn one_change_moves_only_the_newcomers_or_the_victims_keys() {
+fn adding_or_removing_a_member_moves_only_its_keys() {
     let hashes = hashes(10_000);
     for count in [2, 3, 10, 100] {
         let all = members(&vec![1; count + 1]);
-        for place in [0, count / 2, count] {
+        for position in [0, count / 2, count] {
             let mut fewer = all.clone();
-            fewer.remove(place);
+            fewer.remove(position);
             for algorithm in [Algorithm::Ring, Algorithm::Rendezvous] {
                 let small = algorithm.build(fewer.clone(), Sizing::default());
                 let large = algorithm.build(all.clone(), Sizing::default());
                 let joined = movement(&*small, &*large, &hashes);
                 let left = movement(&*large, &*small, &hashes);
                 assert_eq!((joined.moved_between_stayers, left.moved_between_stayers), (0, 0));
-                let most = 1.5 * hashes.len() as f64 / (count + 1) as f64;
-                assert!(joined.moved as f64 <= most, "{algorithm:?} {count}: {} > {most}", joined.moved);
+                let limit = 1.5 * hashes.len() as f64 / (count + 1) as f64;
+                assert!(joined.moved as f64 <= limit, "{algorithm:?} {count}: {} > {limit}", joined.moved);
                 assert_eq!(joined.moved, left.moved);
             }
         }
@@ -132,7 +132,7 @@ fn one_change_moves_only_the_newcomers_or_the_victims_keys() {
 /// Shows the problem that [`Sizing::Stable`] avoids: with a fixed minimum size, removing one member changes
 /// the points of all others.
 #[test]
-fn a_fixed_minimum_moves_keys_between_those_who_stay() {
+fn a_fixed_minimum_moves_keys_between_remaining_members() {
     let hashes = hashes(20_000);
     let (four, three) = (members(&[1; 4]), members(&[1; 3]));
     let moved = |sizing| {
@@ -144,7 +144,7 @@ fn a_fixed_minimum_moves_keys_between_those_who_stay() {
 }
 
 #[test]
-fn maglev_moves_little_more_than_it_must() {
+fn maglev_moves_close_to_the_minimum_number_of_keys() {
     let hashes = hashes(50_000);
     let (large, mut fewer) = (members(&[1; 20]), members(&[1; 20]));
     fewer.remove(11);
@@ -156,7 +156,7 @@ fn maglev_moves_little_more_than_it_must() {
 }
 
 #[test]
-fn bounded_loads_never_pass_the_bound() {
+fn bounded_loads_never_exceed_the_bound() {
     let hashes = hashes(5_000);
     for algorithm in Algorithm::ALL {
         for permille in [1000, 1100, 1250, 2000] {
@@ -177,7 +177,7 @@ fn bounded_loads_never_pass_the_bound() {
 }
 
 #[test]
-fn a_picture_is_small_escaped_svg() {
+fn the_ring_svg_is_small_and_escaped() {
     let hostile = Member::new("<script>&\"", "10.0.0.9:80", 1);
     let ring = Ring::new(members(&[1; 60]).into_iter().chain([hostile]), Sizing::default());
     let picture = picture::svg(&ring, "orders <prod>");
@@ -216,7 +216,7 @@ proptest! {
     }
 
     #[test]
-    fn a_walk_begins_with_the_owner_and_names_everybody_once(weights in weights(), hash: u64) {
+    fn a_walk_starts_at_the_owner_and_visits_each_member_once(weights in weights(), hash: u64) {
         for algorithm in Algorithm::ALL {
             let placement = algorithm.build(members(&weights), Sizing::Stable { max: 1 << 14 });
             let walk: Vec<usize> = placement.walk(hash).collect();
@@ -230,7 +230,7 @@ proptest! {
     /// An incrementally updated ring equals one built from scratch, and the optimized lookup agrees with a
     /// linear search.
     #[test]
-    fn an_updated_ring_is_the_ring_built_anew(steps in proptest::collection::vec(weights(), 1..6), sizing in sizing()) {
+    fn an_updated_ring_equals_a_rebuilt_ring(steps in proptest::collection::vec(weights(), 1..6), sizing in sizing()) {
         let mut ring = Ring::new([], sizing);
         for (step, weights) in steps.iter().enumerate() {
             let mut now = members(weights);
@@ -241,11 +241,11 @@ proptest! {
                 now = now.into_iter().step_by(2).collect();
             }
             ring = ring.update(now.clone());
-            let anew = Ring::new(now, sizing);
-            prop_assert!(ring == anew && ring.size() == anew.size());
-            let points: Vec<(u64, usize)> = anew.points().collect();
+            let rebuilt = Ring::new(now, sizing);
+            prop_assert!(ring == rebuilt && ring.size() == rebuilt.size());
+            let points: Vec<(u64, usize)> = rebuilt.points().collect();
             for hash in hashes(30).into_iter().chain([0, u64::MAX]) {
-                let first = points.iter().find(|(place, _)| *place >= hash).or(points.first());
+                let first = points.iter().find(|(position, _)| *position >= hash).or(points.first());
                 prop_assert_eq!(ring.owner(hash), first.map(|(_, owner)| *owner));
             }
         }

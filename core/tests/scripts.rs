@@ -18,7 +18,7 @@ use scenario::world::{Restarts, World};
 
 /// Headings of docs/semantics.md that cannot be tested with the core alone, each with the test that covers
 /// it.
-const SHOWN_ELSEWHERE: [(&str, &str); 6] = [
+const TESTED_ELSEWHERE: [(&str, &str); 6] = [
     ("Durability", "jepsen-tests/tests/clusters/failover.rs"),
     ("Consistency of reads", "jepsen-tests/tests/clusters/run.rs"),
     ("Unknown outcomes", "client/tests/sdk/session.rs"),
@@ -35,14 +35,14 @@ fn headings() -> BTreeSet<String> {
 }
 
 fn files() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    let entries = std::fs::read_dir(&folder).expect("open the scripts directory");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
+    let entries = std::fs::read_dir(&directory).expect("open the scripts directory");
     let mut files: Vec<PathBuf> = entries
         .map(|entry| entry.expect("read the scripts directory").path())
         .filter(|path| path.extension().is_some_and(|extension| extension == "script"))
         .collect();
     files.sort();
-    assert!(!files.is_empty(), "no scripts in {}", folder.display());
+    assert!(!files.is_empty(), "no scripts in {}", directory.display());
     files
 }
 
@@ -52,7 +52,7 @@ fn load(file: &Path) -> Script {
 }
 
 #[test]
-fn scripts_answer_what_they_say() {
+fn scripts_produce_their_expected_output() {
     let update = std::env::var_os("UPDATE_SCRIPTS").is_some();
     let mut failures = Vec::new();
     for file in files() {
@@ -83,15 +83,15 @@ fn a_restart_after_every_command_changes_nothing() {
 }
 
 #[test]
-fn every_rule_of_the_semantics_has_a_script_or_another_test() {
+fn every_heading_of_the_semantics_has_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut shown: BTreeSet<String> = files().iter().flat_map(|file| load(file).headings()).collect();
-    for (heading, test) in SHOWN_ELSEWHERE {
+    let mut covered: BTreeSet<String> = files().iter().flat_map(|file| load(file).headings()).collect();
+    for (heading, test) in TESTED_ELSEWHERE {
         assert!(root.join(test).exists(), "{heading}: {test} does not exist");
-        shown.insert(heading.to_owned());
+        covered.insert(heading.to_owned());
     }
-    let missing: Vec<_> = headings().difference(&shown).cloned().collect();
+    let missing: Vec<_> = headings().difference(&covered).cloned().collect();
     assert!(missing.is_empty(), "no script cites these headings of docs/semantics.md: {missing:?}");
-    let unknown: Vec<_> = shown.difference(&headings()).cloned().collect();
+    let unknown: Vec<_> = covered.difference(&headings()).cloned().collect();
     assert!(unknown.is_empty(), "docs/semantics.md has no such headings: {unknown:?}");
 }

@@ -79,7 +79,7 @@ pub struct Session {
 }
 
 /// The model's error type. It has only a kind, because detail texts are not part of the API contract.
-pub type Refusal = ErrorKind;
+pub type Rejection = ErrorKind;
 
 /// A transaction in progress.
 pub struct Transaction<'a> {
@@ -168,7 +168,7 @@ impl Model {
     }
 
     /// Records a change of a node in `transaction`. Call it after a create or update, but before a deletion.
-    fn note(&self, transaction: &mut Transaction<'_>, kind: ChangeKind, path: &str) {
+    fn record_change(&self, transaction: &mut Transaction<'_>, kind: ChangeKind, path: &str) {
         let node = &self.nodes[path];
         let data = match kind {
             ChangeKind::Deleted => None,
@@ -199,12 +199,12 @@ pub fn parent_of(path: &str) -> &str {
     }
 }
 
-/// Returns whether the ACL `list` grants these identities any of the permission bits in `wanted`.
-pub fn may(list: &[AclEntry], wanted: u8, identities: &[Identity]) -> bool {
+/// Returns whether the ACL `list` grants these identities any of the permission bits in `required`.
+pub fn permits(list: &[AclEntry], required: u8, identities: &[Identity]) -> bool {
     let is = |scheme: &str, id: &str| identities.iter().any(|who| who.scheme == scheme && who.id == id);
     is("super", "")
         || list.iter().any(|entry| {
-            entry.permissions.0 & wanted != 0
+            entry.permissions.0 & required != 0
                 && match entry.scheme.as_str() {
                     "world" => true,
                     "ip" => entry.id == "10.0.0.0/8" && is("ip", "10.0.0.1"),

@@ -6,7 +6,7 @@ use quorate_core::command::{Create, Guard, MultiOperation};
 use quorate_core::reply::WriteResult;
 use quorate_core::znode::CreateMode;
 
-use super::{Kind, Model, Node, Refusal, Transaction, may, parent_of};
+use super::{Kind, Model, Node, Rejection, Transaction, parent_of, permits};
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;
@@ -19,16 +19,16 @@ impl Model {
         &mut self,
         transaction: &mut Transaction<'_>,
         create: &Create,
-    ) -> Result<WriteResult, Refusal> {
+    ) -> Result<WriteResult, Rejection> {
         let Create { path, data, acl, mode } = create;
         if let CreateMode::Ttl { ttl_ms } | CreateMode::TtlSequential { ttl_ms } = mode
             && !(1..1 << 40).contains(ttl_ms)
         {
-            return Err(Refusal::BadArguments);
+            return Err(Rejection::BadArguments);
         }
         let kind = match (mode, transaction.session) {
             (CreateMode::Ephemeral | CreateMode::EphemeralSequential, None) => {
-                return Err(Refusal::BadArguments);
+                return Err(Rejection::BadArguments);
             }
             (CreateMode::Ephemeral | CreateMode::EphemeralSequential, Some(owner)) => Kind::Ephemeral(owner),
             (CreateMode::Container, _) => Kind::Container,
@@ -36,13 +36,13 @@ impl Model {
             (CreateMode::Persistent | CreateMode::PersistentSequential, _) => Kind::Persistent,
         };
         if !path.contains('/') || path.contains('\0') {
-            return Err(Refusal::BadArguments);
+            return Err(Rejection::BadArguments);
         }
         let acl = stored_acl(acl, transaction.identities)?;
         let above = &path[..path.rfind('/').expect("the path contains a slash")];
-        let parent = self.at(above).ok_or(Refusal::NoNode)?;
-        if !may(&parent.acl, CREATE, transaction.identities) {
-            return Err(Refusal::NoAuth);
+        let parent = self.at(above).ok_or(Rejection::NoNode)?;
+        if !permits(&parent.acl, CREATE, transaction.identities) {
+            return Err(Rejection::NoAuth);
         }
         let path = match mode {
             CreateMode::PersistentSequential
@@ -52,10 +52,10 @@ impl Model {
         };
         check_path(&path)?;
         if self.nodes.contains_key(&path) {
-            return Err(Refusal::NodeExists);
+            return Err(Rejection::NodeExists);
         }
         if matches!(parent.kind, Kind::Ephemeral(_)) {
-            return Err(Refusal::NoChildrenForEphemerals);
+            return Err(Rejection::NoChildrenForEphemerals);
         }
         let (zxid, time) = (transaction.zxid, self.time);
         let node = Node {
@@ -75,7 +75,7 @@ impl Model {
         let parent = self.nodes.get_mut(parent_of(&path)).expect("looked up above");
         parent.creates += 1;
         parent.pzxid = zxid;
-        self.note(transaction, ChangeKind::Created, &path);
+        self.record_change(transaction, ChangeKind::Created, &path);
         Ok(WriteResult::Created { stat: self.stat(&path), path })
     }
 
@@ -84,10 +84,10 @@ impl Model {
         transaction: &mut Transaction<'_>,
         path: &str,
         version: i32,
-    ) -> Result<WriteResult, Refusal> {
-        self.may_delete(transaction, path, version)?;
+    ) -> Result<WriteResult, Rejection> {
+        self.check_delete(transaction, path, version)?;
         if !self.children(path).is_empty() {
-            return Err(Refusal::NotEmpty);
+            return Err(Rejection::NotEmpty);
         }
         self.remove(transaction, path);
         Ok(WriteResult::Deleted)
@@ -99,16 +99,16 @@ impl Model {
         path: &str,
         version: i32,
         limit: u32,
-    ) -> Result<WriteResult, Refusal> {
-        self.may_delete(transaction, path, version)?;
+    ) -> Result<WriteResult, Rejection> {
+        self.check_delete(transaction, path, version)?;
         let below = self.descendants(path);
         let count = below.len() as u32 + 1;
         if count > limit {
-            return Err(Refusal::TooLarge);
+            return Err(Rejection::TooLarge);
         }
         for parent in below.iter().map(|path| parent_of(path)) {
-            if !may(&self.nodes[parent].acl, DELETE, transaction.identities) {
-                return Err(Refusal::NoAuth);
+            if !permits(&self.nodes[parent].acl, DELETE, transaction.identities) {
+                return Err(Rejection::NoAuth);
             }
         }
         self.remove_all(transaction, path);
@@ -123,25 +123,25 @@ impl Model {
         self.remove(transaction, path);
     }
 
-    fn may_delete(&self, transaction: &Transaction<'_>, path: &str, version: i32) -> Result<(), Refusal> {
+    fn check_delete(&self, transaction: &Transaction<'_>, path: &str, version: i32) -> Result<(), Rejection> {
         if ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"].contains(&path)
             || !path.contains('/')
             || path.contains('\0')
         {
-            return Err(Refusal::BadArguments);
+            return Err(Rejection::BadArguments);
         }
         let above = &path[..path.rfind('/').expect("the path contains a slash")];
-        let parent = self.at(above).ok_or(Refusal::NoNode)?;
-        if !may(&parent.acl, DELETE, transaction.identities) {
-            return Err(Refusal::NoAuth);
+        let parent = self.at(above).ok_or(Rejection::NoNode)?;
+        if !permits(&parent.acl, DELETE, transaction.identities) {
+            return Err(Rejection::NoAuth);
         }
-        let node = self.nodes.get(path).ok_or(Refusal::NoNode)?;
+        let node = self.nodes.get(path).ok_or(Rejection::NoNode)?;
         expect(version, node.version)
     }
 
     /// Removes a childless node.
     pub fn remove(&mut self, transaction: &mut Transaction<'_>, path: &str) {
-        self.note(transaction, ChangeKind::Deleted, path);
+        self.record_change(transaction, ChangeKind::Deleted, path);
         self.nodes.remove(path).expect("the caller checked that the node exists");
         self.nodes.get_mut(parent_of(path)).expect("every node has a parent").pzxid = transaction.zxid;
     }
@@ -152,11 +152,11 @@ impl Model {
         path: &str,
         data: Option<bytes::Bytes>,
         version: i32,
-    ) -> Result<WriteResult, Refusal> {
+    ) -> Result<WriteResult, Rejection> {
         check_path(path)?;
-        let node = self.nodes.get(path).ok_or(Refusal::NoNode)?;
-        if !may(&node.acl, WRITE, transaction.identities) {
-            return Err(Refusal::NoAuth);
+        let node = self.nodes.get(path).ok_or(Rejection::NoNode)?;
+        if !permits(&node.acl, WRITE, transaction.identities) {
+            return Err(Rejection::NoAuth);
         }
         expect(version, node.version)?;
         self.put_data(transaction, path, data);
@@ -170,7 +170,7 @@ impl Model {
         node.data = data;
         node.version += 1;
         (node.mzxid, node.mtime) = (transaction.zxid, time);
-        self.note(transaction, ChangeKind::DataChanged, path);
+        self.record_change(transaction, ChangeKind::DataChanged, path);
     }
 
     pub fn set_acl(
@@ -179,12 +179,12 @@ impl Model {
         path: &str,
         acl: &[AclEntry],
         version: i32,
-    ) -> Result<WriteResult, Refusal> {
+    ) -> Result<WriteResult, Rejection> {
         check_path(path)?;
         let acl = stored_acl(acl, transaction.identities)?;
-        let node = self.nodes.get_mut(path).ok_or(Refusal::NoNode)?;
-        if !may(&node.acl, ADMIN, transaction.identities) {
-            return Err(Refusal::NoAuth);
+        let node = self.nodes.get_mut(path).ok_or(Rejection::NoNode)?;
+        if !permits(&node.acl, ADMIN, transaction.identities) {
+            return Err(Rejection::NoAuth);
         }
         expect(version, node.aversion)?;
         node.acl = acl;
@@ -197,7 +197,7 @@ impl Model {
         &mut self,
         transaction: &mut Transaction<'_>,
         operations: &[MultiOperation],
-    ) -> Result<WriteResult, (Refusal, Option<u32>)> {
+    ) -> Result<WriteResult, (Rejection, Option<u32>)> {
         let before = self.nodes.clone();
         let mut results = Vec::new();
         for (index, operation) in operations.iter().enumerate() {
@@ -222,25 +222,30 @@ impl Model {
         Ok(WriteResult::Multi(results))
     }
 
-    fn check(&self, transaction: &Transaction<'_>, path: &str, version: i32) -> Result<WriteResult, Refusal> {
+    fn check(
+        &self,
+        transaction: &Transaction<'_>,
+        path: &str,
+        version: i32,
+    ) -> Result<WriteResult, Rejection> {
         check_path(path)?;
-        let node = self.nodes.get(path).ok_or(Refusal::NoNode)?;
-        if !may(&node.acl, READ, transaction.identities) {
-            return Err(Refusal::NoAuth);
+        let node = self.nodes.get(path).ok_or(Rejection::NoNode)?;
+        if !permits(&node.acl, READ, transaction.identities) {
+            return Err(Rejection::NoAuth);
         }
         expect(version, node.version)?;
         Ok(WriteResult::Checked)
     }
 
-    fn guard(&self, transaction: &Transaction<'_>, guard: &Guard) -> Result<WriteResult, Refusal> {
+    fn guard(&self, transaction: &Transaction<'_>, guard: &Guard) -> Result<WriteResult, Rejection> {
         let (Guard::Lock { path, .. }
         | Guard::Modified { path, .. }
         | Guard::Created { path, .. }
         | Guard::Absent { path }) = guard;
         check_path(path)?;
         let node = self.nodes.get(path);
-        if node.is_some_and(|node| !may(&node.acl, READ, transaction.identities)) {
-            return Err(Refusal::NoAuth);
+        if node.is_some_and(|node| !permits(&node.acl, READ, transaction.identities)) {
+            return Err(Rejection::NoAuth);
         }
         let holds = match guard {
             Guard::Absent { .. } => node.is_none(),
@@ -248,7 +253,7 @@ impl Model {
             Guard::Modified { zxid, .. } => node.is_some_and(|node| node.mzxid == zxid.0),
             Guard::Lock { token, .. } => self.holder(path) == Some(token.0),
         };
-        if holds { Ok(WriteResult::Checked) } else { Err(Refusal::GuardFailed) }
+        if holds { Ok(WriteResult::Checked) } else { Err(Rejection::GuardFailed) }
     }
 
     /// Returns the fencing token of the holder of the lock at `path`, if there is one.
@@ -261,40 +266,40 @@ impl Model {
     }
 }
 
-fn expect(expected: i32, version: i32) -> Result<(), Refusal> {
-    if expected == -1 || expected == version { Ok(()) } else { Err(Refusal::BadVersion) }
+fn expect(expected: i32, version: i32) -> Result<(), Rejection> {
+    if expected == -1 || expected == version { Ok(()) } else { Err(Rejection::BadVersion) }
 }
 
 /// Validates a path ("Paths" in docs/semantics.md), covering only the cases that the tests generate.
-fn check_path(path: &str) -> Result<(), Refusal> {
+fn check_path(path: &str) -> Result<(), Rejection> {
     let names = match path.strip_prefix('/') {
         Some("") => return Ok(()),
         Some(names) => names,
-        None => return Err(Refusal::BadArguments),
+        None => return Err(Rejection::BadArguments),
     };
     let is_bad =
         |name: &str| name.is_empty() || name == "." || name == ".." || name.contains(char::is_control);
-    if names.split('/').any(is_bad) { Err(Refusal::BadArguments) } else { Ok(()) }
+    if names.split('/').any(is_bad) { Err(Rejection::BadArguments) } else { Ok(()) }
 }
 
 /// Returns the ACL to store: expands "auth" entries, removes duplicates, and rejects an invalid or empty
 /// list.
-fn stored_acl(list: &[AclEntry], identities: &[Identity]) -> Result<Vec<AclEntry>, Refusal> {
+fn stored_acl(list: &[AclEntry], identities: &[Identity]) -> Result<Vec<AclEntry>, Rejection> {
     let mut stored: Vec<AclEntry> = Vec::new();
     for entry in list {
         match entry.scheme.as_str() {
             "world" | "digest" | "ip" => stored.push(entry.clone()),
             "auth" => {
-                let proved: Vec<_> = identities.iter().filter(|who| who.scheme == "digest").collect();
-                if proved.is_empty() {
-                    return Err(Refusal::InvalidAcl);
+                let authenticated: Vec<_> = identities.iter().filter(|who| who.scheme == "digest").collect();
+                if authenticated.is_empty() {
+                    return Err(Rejection::InvalidAcl);
                 }
-                for who in proved {
+                for who in authenticated {
                     let (scheme, id) = (who.scheme.clone(), who.id.clone());
                     stored.push(AclEntry { permissions: entry.permissions, scheme, id });
                 }
             }
-            _ => return Err(Refusal::InvalidAcl),
+            _ => return Err(Rejection::InvalidAcl),
         }
     }
     let mut once: Vec<AclEntry> = Vec::new();
@@ -303,5 +308,5 @@ fn stored_acl(list: &[AclEntry], identities: &[Identity]) -> Result<Vec<AclEntry
             once.push(entry);
         }
     }
-    if once.is_empty() { Err(Refusal::InvalidAcl) } else { Ok(once) }
+    if once.is_empty() { Err(Rejection::InvalidAcl) } else { Ok(once) }
 }

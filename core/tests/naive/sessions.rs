@@ -7,7 +7,7 @@ use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::settings::Setting;
 use quorate_core::state::{Answer, Applied};
 
-use super::{Kind, Model, Refusal, Session, Transaction};
+use super::{Kind, Model, Rejection, Session, Transaction};
 
 /// The result of executing an operation.
 struct Executed {
@@ -26,18 +26,18 @@ impl Model {
         self.requests.retain(|id, _| id.issued.0 >= floor);
         let (answer, executed) = match &command.origin {
             Origin::Session { session, epoch, number, acknowledged } => {
-                self.numbered(command, session.0, epoch.0, number.0, acknowledged.0)
+                self.apply_session_write(command, session.0, epoch.0, number.0, acknowledged.0)
             }
             Origin::Call { request: Some(id), .. } => {
                 if let Some(reply) = self.requests.get(id) {
                     (Answer::Repeat(reply.clone()), None)
                 } else if id.issued.0 < floor {
-                    (Answer::Stale(Refusal::OutcomeUnknown.into()), None)
+                    (Answer::Stale(Rejection::OutcomeUnknown.into()), None)
                 } else if id.issued.0 > self.time + self.settings.request_window_ms {
-                    (Answer::Stale(Refusal::BadArguments.into()), None)
-                } else if matches!(&command.operation, Operation::Refused(error) if error.kind == Refusal::Overloaded)
+                    (Answer::Stale(Rejection::BadArguments.into()), None)
+                } else if matches!(&command.operation, Operation::Refused(error) if error.kind == Rejection::Overloaded)
                 {
-                    (Answer::Stale(Refusal::Overloaded.into()), None)
+                    (Answer::Stale(Rejection::Overloaded.into()), None)
                 } else {
                     let executed = self.execute(command);
                     self.requests.insert(id.clone(), executed.reply.clone());
@@ -55,7 +55,7 @@ impl Model {
         Applied { zxid: Zxid(self.zxid), answer, changes, ended_session: ended.map(SessionId) }
     }
 
-    fn numbered(
+    fn apply_session_write(
         &mut self,
         command: &Command,
         id: u64,
@@ -64,10 +64,10 @@ impl Model {
         acknowledged: u64,
     ) -> (Answer, Option<Executed>) {
         let Some(session) = self.sessions.get(&id) else {
-            return (Answer::Stale(Refusal::SessionExpired.into()), None);
+            return (Answer::Stale(Rejection::SessionExpired.into()), None);
         };
         if session.epoch != epoch {
-            return (Answer::Stale(Refusal::SessionMoved.into()), None);
+            return (Answer::Stale(Rejection::SessionMoved.into()), None);
         }
         if number <= session.last_applied {
             let first = session.replies.get(&number).cloned();
@@ -107,12 +107,12 @@ impl Model {
 
     /// Executes an operation that consumes no zxid, such as an attach or an outdated expiry. Returns `None`
     /// if the operation needs a transaction.
-    fn without_transaction(&mut self, operation: &Operation) -> Option<Result<WriteResult, Refusal>> {
+    fn without_transaction(&mut self, operation: &Operation) -> Option<Result<WriteResult, Rejection>> {
         let is_idle = match operation {
             Operation::Attach { session, password, member, timeout_ms } => {
                 let known = self.sessions.get_mut(&session.0);
                 let Some(known) = known.filter(|session| session.password == *password) else {
-                    return Some(Err(Refusal::SessionExpired));
+                    return Some(Err(Rejection::SessionExpired));
                 };
                 known.epoch += 1;
                 (known.member, known.timeout_ms) = (member.0, *timeout_ms);
@@ -141,7 +141,7 @@ impl Model {
         transaction: &mut Transaction<'_>,
         operation: &Operation,
         ended: &mut Option<u64>,
-    ) -> Result<WriteResult, (Refusal, Option<u32>)> {
+    ) -> Result<WriteResult, (Rejection, Option<u32>)> {
         let result = match operation {
             Operation::Create(create) => self.create(transaction, create),
             Operation::Delete { path, version } => self.delete(transaction, path, *version),
@@ -195,10 +195,10 @@ impl Model {
         id: u64,
         reason: &CloseReason,
         ended: &mut Option<u64>,
-    ) -> Result<WriteResult, Refusal> {
-        let session = self.sessions.get(&id).ok_or(Refusal::SessionExpired)?;
+    ) -> Result<WriteResult, Rejection> {
+        let session = self.sessions.get(&id).ok_or(Rejection::SessionExpired)?;
         if matches!(reason, CloseReason::ByPassword(password) if *password != session.password) {
-            return Err(Refusal::SessionExpired);
+            return Err(Rejection::SessionExpired);
         }
         let owned = self.nodes.iter().filter(|(_, node)| node.kind == Kind::Ephemeral(id));
         let owned: Vec<String> = owned.map(|(path, _)| path.clone()).collect();

@@ -12,7 +12,7 @@ pub type Watch = (u64, u64, String, WatchKind);
 
 /// An event delivered to one connection: watcher, event kind, path, watch ids, whether the value was
 /// requested.
-pub type Heard = (u64, EventKind, String, Vec<u64>, bool);
+pub type Delivery = (u64, EventKind, String, Vec<u64>, bool);
 
 /// All registered watches, each mapped to whether it requested values.
 #[derive(Clone, Debug, Default)]
@@ -22,7 +22,7 @@ pub struct NaiveWatches {
 
 impl NaiveWatches {
     pub fn add(&mut self, watcher: u64, id: u64, path: &str, kind: WatchKind, with_value: bool) -> bool {
-        let watch = (watcher, id, path.to_owned(), listed(kind));
+        let watch = (watcher, id, path.to_owned(), normalize(kind));
         let is_new = !self.watches.contains_key(&watch);
         *self.watches.entry(watch).or_default() |= with_value;
         is_new
@@ -35,7 +35,7 @@ impl NaiveWatches {
             let is_meant = watch.0 == watcher
                 && watch.2 == path
                 && id.is_none_or(|id| watch.1 == id)
-                && kind.is_none_or(|kind| watch.3 == listed(kind));
+                && kind.is_none_or(|kind| watch.3 == normalize(kind));
             !is_meant
         });
         self.watches.len() < before
@@ -43,7 +43,7 @@ impl NaiveWatches {
 
     pub fn contains(&self, watcher: u64, path: &str, kind: Option<WatchKind>) -> bool {
         self.watches.keys().any(|watch| {
-            watch.0 == watcher && watch.2 == path && kind.is_none_or(|kind| watch.3 == listed(kind))
+            watch.0 == watcher && watch.2 == path && kind.is_none_or(|kind| watch.3 == normalize(kind))
         })
     }
 
@@ -51,13 +51,13 @@ impl NaiveWatches {
         self.watches.retain(|watch, _| watch.0 != watcher);
     }
 
-    pub fn trigger(&mut self, change: &Change) -> Vec<Heard> {
-        let mut heard = Vec::new();
+    pub fn trigger(&mut self, change: &Change) -> Vec<Delivery> {
+        let mut received = Vec::new();
         for (event, path) in events(change) {
             let matching: Vec<(Watch, bool)> = self
                 .watches
                 .iter()
-                .filter(|(watch, _)| hears(watch.3, &watch.2, event, &path))
+                .filter(|(watch, _)| matches_event(watch.3, &watch.2, event, &path))
                 .map(|(watch, with_value)| (watch.clone(), *with_value))
                 .collect();
             let watchers: BTreeSet<u64> = matching.iter().map(|(watch, _)| watch.0).collect();
@@ -65,7 +65,7 @@ impl NaiveWatches {
                 let mine = || matching.iter().filter(|(watch, _)| watch.0 == watcher);
                 let ids: BTreeSet<u64> = mine().map(|(watch, _)| watch.1).collect();
                 let with_value = mine().any(|(_, with_value)| *with_value);
-                heard.push((watcher, event, path.clone(), ids.into_iter().collect(), with_value));
+                received.push((watcher, event, path.clone(), ids.into_iter().collect(), with_value));
             }
             for (watch, _) in matching {
                 if matches!(watch.3, WatchKind::Data | WatchKind::Child) {
@@ -73,7 +73,7 @@ impl NaiveWatches {
                 }
             }
         }
-        heard
+        received
     }
 }
 
@@ -93,7 +93,7 @@ pub fn events(change: &Change) -> Vec<(EventKind, String)> {
 }
 
 /// Returns whether a watch of this kind on `watched` matches `event` on `path`.
-pub fn hears(kind: WatchKind, watched: &str, event: EventKind, path: &str) -> bool {
+pub fn matches_event(kind: WatchKind, watched: &str, event: EventKind, path: &str) -> bool {
     use EventKind::*;
     let is_below = watched == "/" || path.starts_with(&format!("{watched}/"));
     match kind {
@@ -105,6 +105,6 @@ pub fn hears(kind: WatchKind, watched: &str, event: EventKind, path: &str) -> bo
 }
 
 /// Maps exists watches to data watches, because both kinds share one list.
-fn listed(kind: WatchKind) -> WatchKind {
+fn normalize(kind: WatchKind) -> WatchKind {
     if kind == WatchKind::Exists { WatchKind::Data } else { kind }
 }

@@ -19,7 +19,7 @@ pub struct Client {
     /// The last write number that the session has used.
     pub last_number: WriteNumber,
     /// The highest write number for which the client has received a reply.
-    pub answered: WriteNumber,
+    pub last_replied: WriteNumber,
     /// All writes sent so far, kept for `resend`.
     pub sent: BTreeMap<WriteNumber, Operation>,
 }
@@ -33,6 +33,6 @@ pub struct Connection {
 }
 
 /// Returns the identities that a new connection has before it authenticates: only its IP address.
-pub fn first_identities() -> Vec<Identity> {
+pub fn initial_identities() -> Vec<Identity> {
     vec![Identity { scheme: "ip".into(), id: "10.0.0.1".into() }]
 }

@@ -5,7 +5,7 @@
 //! reply), and [`show`] formats the results.
 
 pub mod client;
-pub mod house;
+pub mod leader;
 pub mod operations;
 pub mod reads;
 pub mod script;

@@ -39,13 +39,13 @@ impl World {
             }
             request => {
                 let result = self.state.read(&request, &caller);
-                if let Some((id, path, kind)) = watch_to_leave(&request, &result) {
+                if let Some((id, path, kind)) = watch_to_register(&request, &result) {
                     self.watches.add(connection.watcher, id, path, kind, false);
                 }
                 result
             }
         };
-        self.say(name, show::read_result(&result, detail));
+        self.print(name, show::read_result(&result, detail));
     }
 
     fn add_watch(
@@ -57,26 +57,26 @@ impl World {
         quorate_core::path::validate(&path)?;
         let watcher =
             self.clients[name].connection.as_ref().expect("the caller checked the connection").watcher;
-        let mut heard = Vec::new();
-        let mut is_gone = false;
+        let mut replayed = Vec::new();
+        let mut has_fired = false;
         if let Some(since) = since {
             for change in self.state.changes_since(since)? {
                 for (event, list) in Watches::replay(id, &path, kind, with_value, &change) {
                     if acl::permits(&list, Permissions::READ, identities) {
-                        heard.push(show::event(&event));
+                        replayed.push(show::event(&event));
                     }
-                    is_gone = kind.is_one_shot();
+                    has_fired = kind.is_one_shot();
                 }
-                if is_gone {
+                if has_fired {
                     break;
                 }
             }
         }
-        if !is_gone {
+        if !has_fired {
             self.watches.add(watcher, id, &path, kind, with_value);
         }
-        for event in heard {
-            self.say(name, format!("missed {event}"));
+        for event in replayed {
+            self.print(name, format!("missed {event}"));
         }
         Ok(ReadResult::Watch)
     }
@@ -95,19 +95,19 @@ impl World {
                 _ => None,
             };
             match rearm(kind, stat.as_ref(), since) {
-                Some(event) => self.say(name, format!("synthetic {event:?} {path}")),
+                Some(event) => self.print(name, format!("synthetic {event:?} {path}")),
                 None => {
                     self.watches.add(watcher, WatchId(0), path, kind, false);
                 }
             }
         }
-        self.say(name, "rearmed");
+        self.print(name, "rearmed");
     }
 }
 
 /// Returns the watch that a read registers, if any. Data and child watches are registered only on success; an
 /// exists watch is also registered on a missing node.
-fn watch_to_leave<'a>(
+fn watch_to_register<'a>(
     request: &'a ReadRequest,
     result: &Result<ReadResult, Error>,
 ) -> Option<(WatchId, &'a str, WatchKind)> {

@@ -29,7 +29,7 @@ pub fn write_reply(reply: &WriteReply, detail: Detail) -> String {
                 None => format!("{text} zxid={}", reply.zxid),
             }
         }
-        Err(error) => format!("{} zxid={}", refusal(error), reply.zxid),
+        Err(error) => format!("{} zxid={}", error_code(error), reply.zxid),
     }
 }
 
@@ -68,7 +68,7 @@ fn attachment(attached: &Attachment) -> String {
 
 /// Formats an error: its kind, its ZooKeeper code, and the failing operation's index in a multi. The detail
 /// text is omitted because it is not part of the API contract.
-pub fn refusal(error: &Error) -> String {
+pub fn error_code(error: &Error) -> String {
     let mut text = format!("{:?} {}", error.kind, error.kind.zookeeper_code());
     if let Some(index) = error.operation {
         let _ = write!(text, " at operation {index}");
@@ -80,7 +80,7 @@ pub fn refusal(error: &Error) -> String {
 pub fn read_result(result: &Result<ReadResult, Error>, detail: Detail) -> String {
     let result = match result {
         Ok(result) => result,
-        Err(error) => return refusal(error),
+        Err(error) => return error_code(error),
     };
     match result {
         ReadResult::Data { data, stat: of_node } => {

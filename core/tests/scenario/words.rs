@@ -66,15 +66,15 @@ impl Words {
 
     /// Consumes the word `flag`, and returns whether it was present.
     pub fn flag(&mut self, flag: &str) -> bool {
-        let place = self.words.iter().position(|word| word == flag);
-        place.and_then(|place| self.words.remove(place)).is_some()
+        let index = self.words.iter().position(|word| word == flag);
+        index.and_then(|index| self.words.remove(index)).is_some()
     }
 
     /// Consumes `name=value`, if present, and returns the value.
     pub fn option(&mut self, name: &str) -> Option<String> {
         let is_named = |word: &String| word.strip_prefix(name).is_some_and(|rest| rest.starts_with('='));
-        let place = self.words.iter().position(is_named)?;
-        self.words.remove(place).map(|word| word[name.len() + 1..].to_owned())
+        let index = self.words.iter().position(is_named)?;
+        self.words.remove(index).map(|word| word[name.len() + 1..].to_owned())
     }
 
     /// Consumes `name=number`, if present, and returns the parsed number.

@@ -11,7 +11,7 @@ use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::state::{Answer, Applied, ExpirableNode, State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches};
 
-use super::client::{Client, Connection, first_identities};
+use super::client::{Client, Connection, initial_identities};
 use super::operations::operation;
 use super::show::{self, Detail};
 use super::words::Words;
@@ -29,7 +29,7 @@ pub struct World {
     pub watches: Watches,
     pub clients: BTreeMap<String, Client>,
     /// The TTL and container nodes as they were when the script last ran `scan` on them, by path.
-    pub judged: BTreeMap<String, ExpirableNode>,
+    pub scanned: BTreeMap<String, ExpirableNode>,
     /// The leader's clock, in milliseconds.
     pub clock: i64,
     restarts: Restarts,
@@ -45,7 +45,7 @@ impl World {
             state: State::new(),
             watches: Watches::new(),
             clients: BTreeMap::new(),
-            judged: BTreeMap::new(),
+            scanned: BTreeMap::new(),
             clock: 1000,
             restarts,
             commands: 0,
@@ -61,9 +61,9 @@ impl World {
         match who.as_str() {
             "tick" => self.clock += words.next().parse::<i64>().expect("tick takes milliseconds"),
             "clock" => self.clock = words.next().parse().expect("clock takes milliseconds"),
-            "leader" => self.house(&mut words),
+            "leader" => self.leader(&mut words),
             "cluster" => self.show_cluster(),
-            "scan" => self.judge(&words.next()),
+            "scan" => self.scan(&words.next()),
             "unary" => self.unary(&mut words),
             "state" => self.show_counts(),
             "watches" => self.show_watches(),
@@ -72,8 +72,11 @@ impl World {
             name => self.client(name, &mut words),
         }
         words.finish();
-        let (kept, recomputed) = (self.state.digest(), self.state.recompute_digest());
-        assert_eq!(kept, recomputed, "the incremental digest differs from the recomputed one after {line:?}");
+        let (incremental, recomputed) = (self.state.digest(), self.state.recompute_digest());
+        assert_eq!(
+            incremental, recomputed,
+            "the incremental digest differs from the recomputed one after {line:?}"
+        );
         if self.restarts == Restarts::AfterEveryCommand {
             self.restart();
         }
@@ -86,7 +89,7 @@ impl World {
     }
 
     /// Appends a line to the output, prefixed with the name of its source.
-    pub fn say(&mut self, who: &str, what: impl AsRef<str>) {
+    pub fn print(&mut self, who: &str, what: impl AsRef<str>) {
         self.output.push(format!("{who}: {}", what.as_ref()));
     }
 
@@ -112,11 +115,11 @@ impl World {
         let World { watches, clients, output, .. } = self;
         for change in &applied.changes {
             watches.trigger(change, &mut |watcher, event, list| {
-                let hearer = clients.iter().find_map(|(name, client)| {
+                let subscriber = clients.iter().find_map(|(name, client)| {
                     let connection = client.connection.as_ref()?;
                     (connection.watcher == watcher).then_some((name, connection))
                 });
-                let (name, connection) = hearer.expect("only connections have watches");
+                let (name, connection) = subscriber.expect("only connections have watches");
                 if acl::permits(list, Permissions::READ, &connection.identities) {
                     output.push(format!("{name} <- {}", show::event(&event)));
                 }
@@ -127,7 +130,7 @@ impl World {
 
     /// Closes the connections of the session that a command ended, if any. Call this after printing the
     /// reply.
-    pub fn close_ended(&mut self, ended: Option<SessionId>) {
+    pub fn close_ended_session(&mut self, ended: Option<SessionId>) {
         let Some(session) = ended else { return };
         let names: Vec<String> = self
             .clients
@@ -137,7 +140,7 @@ impl World {
             .collect();
         for name in names {
             self.disconnect(&name);
-            self.say(&name, "connection closed");
+            self.print(&name, "connection closed");
         }
     }
 
@@ -167,7 +170,7 @@ impl World {
                         session: client.session,
                         reason: quorate_core::command::CloseReason::ByOwner,
                     }),
-                    "set-setting" => Some(Operation::Set(super::house::setting(words))),
+                    "set-setting" => Some(Operation::Set(super::leader::setting(words))),
                     verb => operation(verb, words),
                 };
                 match operation {
@@ -186,7 +189,7 @@ impl World {
         let timeout_ms = words.number("timeout").unwrap_or(10_000);
         let member = MemberId(words.number("member").unwrap_or(1));
         let operation = Operation::OpenSession { timeout_ms, member };
-        let reply = self.call(None, first_identities(), operation);
+        let reply = self.call(None, initial_identities(), operation);
         self.connected(name, reply);
     }
 
@@ -196,23 +199,23 @@ impl World {
         let member = MemberId(words.number("member").unwrap_or(1));
         let session = words.number("session").map_or(client.session, SessionId);
         let password = if words.flag("wrong-password") { [9; 16] } else { client.password };
-        let holds = words.number("ack").map_or(client.answered, WriteNumber);
+        let last_replied_number = words.number("ack").map_or(client.last_replied, WriteNumber);
         // A real member performs this check before it proposes the attach.
         if words.number("seen").is_some_and(|seen| self.state.zxid().0 < seen) {
-            return self.say(name, show::refusal(&ErrorKind::MemberBehind.into()));
+            return self.print(name, show::error_code(&ErrorKind::MemberBehind.into()));
         }
         let operation = Operation::Attach { session, password, member, timeout_ms };
-        let reply = self.call(None, first_identities(), operation);
+        let reply = self.call(None, initial_identities(), operation);
         let is_attached = matches!(&reply, Ok(WriteReply { result: Ok(_), .. }));
         if is_attached && client.connection.is_some() {
             self.disconnect(name);
-            self.say(name, "older connection closed: SessionMoved -118");
+            self.print(name, "older connection closed: SessionMoved -118");
         }
         self.connected(name, reply);
         if is_attached {
-            for (number, reply) in self.state.replies_after(session, holds) {
+            for (number, reply) in self.state.replies_after(session, last_replied_number) {
                 let reply = show::write_reply(&reply, Detail::Short);
-                self.say(name, format!("resent reply {}: {reply}", number.0));
+                self.print(name, format!("resent reply {}: {reply}", number.0));
             }
         }
     }
@@ -220,11 +223,11 @@ impl World {
     /// Prints the reply to an open or attach and, on success, gives the client a new connection.
     fn connected(&mut self, name: &str, reply: Result<WriteReply, Error>) {
         let reply = reply.expect("a call without a request id is never stale");
-        self.say(name, show::write_reply(&reply, Detail::Short));
+        self.print(name, show::write_reply(&reply, Detail::Short));
         if let Ok(WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment)) = reply.result {
             self.last_watcher += 1;
             let watcher = WatcherId(self.last_watcher);
-            let connection = Connection { watcher, identities: first_identities() };
+            let connection = Connection { watcher, identities: initial_identities() };
             let Attachment { session, password, epoch, last_applied, .. } = attachment;
             let known = self.clients.remove(name).filter(|client| client.session == session);
             let client = Client {
@@ -233,7 +236,7 @@ impl World {
                 epoch,
                 connection: Some(connection),
                 last_number: last_applied,
-                answered: known.as_ref().map_or(WriteNumber(0), |client| client.answered),
+                last_replied: known.as_ref().map_or(WriteNumber(0), |client| client.last_replied),
                 sent: known.map(|client| client.sent).unwrap_or_default(),
             };
             self.clients.insert(name.to_owned(), client);
@@ -273,7 +276,7 @@ impl World {
         let identities = client
             .connection
             .as_ref()
-            .map_or_else(first_identities, |connection| connection.identities.clone());
+            .map_or_else(initial_identities, |connection| connection.identities.clone());
         client.sent.insert(number, operation.clone());
         let session = client.session;
         let origin = Origin::Session { session, epoch, number, acknowledged: WriteNumber(acknowledged) };
@@ -281,10 +284,10 @@ impl World {
         let client = self.clients.get_mut(name).expect("looked up above");
         if matches!(applied.answer, Answer::Reply(_) | Answer::Repeat(_)) {
             client.last_number = client.last_number.max(number);
-            client.answered = client.answered.max(number);
+            client.last_replied = client.last_replied.max(number);
         }
-        self.say(name, answer(&applied.answer, detail));
-        self.close_ended(applied.ended_session);
+        self.print(name, outcome(&applied.answer, detail));
+        self.close_ended_session(applied.ended_session);
     }
 
     /// Applies a write without a session. `Err` means that the write was not applied and consumed no zxid.
@@ -318,19 +321,19 @@ impl World {
             verb => operation(verb, words).unwrap_or_else(|| panic!("unary {verb} is not a write")),
         };
         let origin = Origin::Call { member: MemberId(1), ticket: self.commands, request };
-        let applied = self.apply(origin, first_identities(), operation);
-        self.say("unary", answer(&applied.answer, detail));
-        self.close_ended(applied.ended_session);
+        let applied = self.apply(origin, initial_identities(), operation);
+        self.print("unary", outcome(&applied.answer, detail));
+        self.close_ended_session(applied.ended_session);
     }
 }
 
 /// Formats the outcome of applying a command.
-pub fn answer(answer: &Answer, detail: Detail) -> String {
+pub fn outcome(answer: &Answer, detail: Detail) -> String {
     match answer {
         Answer::Reply(reply) => show::write_reply(reply, detail),
         Answer::Repeat(reply) => format!("duplicate: {}", show::write_reply(reply, detail)),
         Answer::Forgotten => "forgotten: the client had acknowledged the reply".into(),
         Answer::Gap { expected } => format!("gap: resend from {}", expected.0),
-        Answer::Stale(error) => format!("not applied: {}", show::refusal(error)),
+        Answer::Stale(error) => format!("not applied: {}", show::error_code(error)),
     }
 }

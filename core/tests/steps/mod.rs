@@ -1,6 +1,6 @@
 //! Generates random test steps: actions of clients and the leader, and the effects of faults.
 //!
-//! A step refers to sessions and nodes by index. [`aim`] resolves it to a command on sessions and nodes that
+//! A step refers to sessions and nodes by index. [`resolve`] resolves it to a command on sessions and nodes that
 //! exist, so that many steps have an effect.
 
 // Each test binary uses only part of this module.
@@ -25,19 +25,19 @@ use crate::naive::{Kind, Model};
 pub struct Step {
     /// The change of the leader's clock since the previous step, in milliseconds. May be negative.
     pub tick: i64,
-    pub who: u8,
-    pub what: What,
+    pub caller: u8,
+    pub action: Action,
 }
 
 /// The action of a step. Session and node indexes wrap around the number that exist.
 #[derive(Clone, Debug)]
-pub enum What {
+pub enum Action {
     Open { member: u64, timeout_ms: u32 },
-    Attach { session: u8, member: u64, knows: bool },
+    Attach { session: u8, member: u64, knows_password: bool },
     Write { session: u8, number: Numbering, is_late: bool, acknowledges: u8, operation: Operation },
     CloseOwn { session: u8, number: Numbering },
     Call { request: Option<(u8, i64)>, operation: Operation },
-    CloseByPassword { session: u8, knows: bool },
+    CloseByPassword { session: u8, knows_password: bool },
     CloseByOperator { session: u8 },
     Expire { session: u8, is_late: bool },
     ExpireNode { node: u16, is_late: bool },
@@ -59,17 +59,17 @@ pub enum Numbering {
 /// Returns a strategy for sequences of at most `count` random steps.
 pub fn steps(count: usize) -> impl Strategy<Value = Vec<Step>> {
     let tick = prop_oneof![4 => Just(0i64), 3 => 0i64..2000, 1 => -3000i64..0];
-    let who = prop_oneof![1 => 0u8..4, 1 => Just(4u8)];
-    let step = (tick, who, what()).prop_map(|(tick, who, what)| Step { tick, who, what });
+    let caller = prop_oneof![1 => 0u8..4, 1 => Just(4u8)];
+    let step = (tick, caller, action()).prop_map(|(tick, caller, action)| Step { tick, caller, action });
     // Start with two open sessions, because most steps need one.
-    let open = |member| Step { tick: 0, who: 0, what: What::Open { member, timeout_ms: 5000 } };
+    let open = |member| Step { tick: 0, caller: 0, action: Action::Open { member, timeout_ms: 5000 } };
     vec(step, 1..count - 1).prop_map(move |mut steps| {
         steps.splice(0..0, [open(1), open(2)]);
         steps
     })
 }
 
-fn what() -> impl Strategy<Value = What> {
+fn action() -> impl Strategy<Value = Action> {
     let numbering = || {
         prop_oneof![
             8 => Just(Numbering::Next),
@@ -79,30 +79,30 @@ fn what() -> impl Strategy<Value = What> {
     };
     let late = || prop::bool::weighted(0.04);
     prop_oneof![
-        4 => (1u64..4, 1000u32..9000).prop_map(|(member, timeout_ms)| What::Open { member, timeout_ms }),
+        4 => (1u64..4, 1000u32..9000).prop_map(|(member, timeout_ms)| Action::Open { member, timeout_ms }),
         2 => (any::<u8>(), 1u64..4, prop::bool::weighted(0.8))
-            .prop_map(|(session, member, knows)| What::Attach { session, member, knows }),
+            .prop_map(|(session, member, knows_password)| Action::Attach { session, member, knows_password }),
         40 => (any::<u8>(), numbering(), late(), 0u8..8, operation()).prop_map(
-            |(session, number, is_late, acknowledges, operation)| What::Write {
+            |(session, number, is_late, acknowledges, operation)| Action::Write {
                 session, number, is_late, acknowledges, operation
             }
         ),
-        1 => (any::<u8>(), numbering()).prop_map(|(session, number)| What::CloseOwn { session, number }),
+        1 => (any::<u8>(), numbering()).prop_map(|(session, number)| Action::CloseOwn { session, number }),
         12 => (proptest::option::weighted(0.5, (0u8..6, -3000i64..3000)), operation())
-            .prop_map(|(request, operation)| What::Call { request, operation }),
+            .prop_map(|(request, operation)| Action::Call { request, operation }),
         1 => (any::<u8>(), any::<bool>())
-            .prop_map(|(session, knows)| What::CloseByPassword { session, knows }),
-        1 => any::<u8>().prop_map(|session| What::CloseByOperator { session }),
-        1 => (any::<u8>(), any::<bool>()).prop_map(|(session, is_late)| What::Expire { session, is_late }),
-        6 => (any::<u16>(), late()).prop_map(|(node, is_late)| What::ExpireNode { node, is_late }),
+            .prop_map(|(session, knows_password)| Action::CloseByPassword { session, knows_password }),
+        1 => any::<u8>().prop_map(|session| Action::CloseByOperator { session }),
+        1 => (any::<u8>(), any::<bool>()).prop_map(|(session, is_late)| Action::Expire { session, is_late }),
+        6 => (any::<u16>(), late()).prop_map(|(node, is_late)| Action::ExpireNode { node, is_late }),
         1 => prop_oneof![
             (0u32..40).prop_map(Setting::ChangeValueBytes),
             (500i64..5000).prop_map(Setting::RequestWindowMs),
             (0u32..4).prop_map(Setting::RulesVersion)
         ]
-        .prop_map(What::Set),
-        1 => (0u8..3).prop_map(What::Publish),
-        1 => Just(What::Mark),
+        .prop_map(Action::Set),
+        1 => (0u8..3).prop_map(Action::Publish),
+        1 => Just(Action::Mark),
     ]
 }
 
@@ -229,9 +229,9 @@ fn acl() -> impl Strategy<Value = Vec<AclEntry>> {
 
 /// Returns the identities of a test caller: 1 is an IP address, 2 adds bob, 3 is bob and eve, 4 is the
 /// superuser, and any other value is anonymous.
-pub fn identities(who: u8) -> Vec<Identity> {
+pub fn identities(caller: u8) -> Vec<Identity> {
     let is = |scheme: &str, id: &str| Identity { scheme: scheme.into(), id: id.into() };
-    match who {
+    match caller {
         1 => vec![is("ip", "10.0.0.1")],
         2 => vec![is("ip", "10.0.0.1"), is("digest", "bob:hash")],
         3 => vec![is("digest", "bob:hash"), is("digest", "eve:hash")],
@@ -241,32 +241,32 @@ pub fn identities(who: u8) -> Vec<Identity> {
 }
 
 /// Resolves a step to a command against the current model. Returns `None` if the step has no possible target.
-pub fn aim(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(Stamp, Command)> {
+pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(Stamp, Command)> {
     *clock = (*clock + step.tick).max(1);
     let mut entropy = [0; 16];
     entropy[..8].copy_from_slice(&count.to_le_bytes());
     let stamp = Stamp { time: Timestamp(*clock), entropy };
     let call = |request| Origin::Call { member: MemberId(1), ticket: count, request };
-    let (origin, operation) = match &step.what {
-        What::Open { member, timeout_ms } => {
+    let (origin, operation) = match &step.action {
+        Action::Open { member, timeout_ms } => {
             (call(None), Operation::OpenSession { timeout_ms: *timeout_ms, member: MemberId(*member) })
         }
-        What::Attach { session, member, knows } => {
+        Action::Attach { session, member, knows_password } => {
             let id = pick_session(model, *session)?;
-            let password = if *knows { model.sessions.get(&id)?.password } else { [7; 16] };
+            let password = if *knows_password { model.sessions.get(&id)?.password } else { [7; 16] };
             let (session, member) = (SessionId(id), MemberId(*member));
             (call(None), Operation::Attach { session, password, member, timeout_ms: 5000 })
         }
-        What::Write { session, number, is_late, acknowledges, operation } => {
+        Action::Write { session, number, is_late, acknowledges, operation } => {
             let id = pick_session(model, *session)?;
             (origin(model, id, *number, *is_late, *acknowledges), operation.clone())
         }
-        What::CloseOwn { session, number } => {
+        Action::CloseOwn { session, number } => {
             let id = pick_session(model, *session)?;
             let close = Operation::CloseSession { session: SessionId(id), reason: CloseReason::ByOwner };
             (origin(model, id, *number, false, 0), close)
         }
-        What::Call { request, operation } => {
+        Action::Call { request, operation } => {
             let request = request.map(|(name, issued)| {
                 // Round the issue time to 4 s, so that the same request id recurs and exercises
                 // deduplication.
@@ -275,35 +275,35 @@ pub fn aim(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(S
             });
             (call(request), operation.clone())
         }
-        What::CloseByPassword { session, knows } => {
+        Action::CloseByPassword { session, knows_password } => {
             let id = pick_session(model, *session)?;
-            let password = if *knows { model.sessions.get(&id)?.password } else { [7; 16] };
+            let password = if *knows_password { model.sessions.get(&id)?.password } else { [7; 16] };
             let reason = CloseReason::ByPassword(password);
             (call(None), Operation::CloseSession { session: SessionId(id), reason })
         }
-        What::CloseByOperator { session } => {
+        Action::CloseByOperator { session } => {
             let session = SessionId(pick_session(model, *session)?);
             (call(None), Operation::CloseSession { session, reason: CloseReason::ByOperator })
         }
-        What::Expire { session, is_late } => {
+        Action::Expire { session, is_late } => {
             let id = pick_session(model, *session)?;
             let epoch = model.sessions.get(&id).map_or(1, |session| session.epoch) - u64::from(*is_late);
             let reason = CloseReason::Expired { epoch: AttachEpoch(epoch) };
             (Origin::House, Operation::CloseSession { session: SessionId(id), reason })
         }
-        What::ExpireNode { node, is_late } => {
+        Action::ExpireNode { node, is_late } => {
             let path = pick_expirable(model, *node)?;
             let node = &model.nodes[&path];
             let (czxid, mzxid) = (Zxid(node.czxid), Zxid(node.mzxid));
             let pzxid = Zxid(node.pzxid + u64::from(*is_late));
             (Origin::House, Operation::ExpireNode { path, czxid, mzxid, pzxid })
         }
-        What::Set(setting) => (Origin::House, Operation::Set(setting.clone())),
-        What::Publish(text) => (Origin::House, Operation::PublishConfig { text: vec![*text; 3].into() }),
-        What::Mark => (Origin::House, Operation::DigestMark),
+        Action::Set(setting) => (Origin::House, Operation::Set(setting.clone())),
+        Action::Publish(text) => (Origin::House, Operation::PublishConfig { text: vec![*text; 3].into() }),
+        Action::Mark => (Origin::House, Operation::DigestMark),
     };
-    let operation = aimed(operation, model);
-    Some((stamp, Command { origin, identities: identities(step.who), operation }))
+    let operation = resolve_operation(operation, model);
+    Some((stamp, Command { origin, identities: identities(step.caller), operation }))
 }
 
 fn origin(model: &Model, id: u64, number: Numbering, is_late: bool, acknowledges: u8) -> Origin {
@@ -335,12 +335,12 @@ fn pick_session(model: &Model, session: u8) -> Option<u64> {
 
 /// Picks the path of an existing node. Reserved nodes are picked only occasionally.
 fn pick_node(model: &Model, node: u16) -> String {
-    let place = usize::from(node);
-    let made: Vec<&String> = model.nodes.keys().filter(|path| model.nodes[*path].czxid > 0).collect();
-    if made.is_empty() || place % 16 == 15 {
-        model.nodes.keys().nth(place / 16 % model.nodes.len()).expect("the index is in range").clone()
+    let index = usize::from(node);
+    let created: Vec<&String> = model.nodes.keys().filter(|path| model.nodes[*path].czxid > 0).collect();
+    if created.is_empty() || index % 16 == 15 {
+        model.nodes.keys().nth(index / 16 % model.nodes.len()).expect("the index is in range").clone()
     } else {
-        made[place / 16 % made.len()].clone()
+        created[index / 16 % created.len()].clone()
     }
 }
 
@@ -354,21 +354,21 @@ fn pick_expirable(model: &Model, node: u16) -> Option<String> {
     }
 }
 
-fn aimed(mut operation: Operation, model: &Model) -> Operation {
+fn resolve_operation(mut operation: Operation, model: &Model) -> Operation {
     match &mut operation {
-        Operation::Create(create) => aim_path(&mut create.path, model),
+        Operation::Create(create) => resolve_path(&mut create.path, model),
         Operation::Delete { path, .. }
         | Operation::DeleteRecursive { path, .. }
         | Operation::SetData { path, .. }
-        | Operation::SetAcl { path, .. } => aim_path(path, model),
+        | Operation::SetAcl { path, .. } => resolve_path(path, model),
         Operation::Multi(operations) => {
             for operation in operations {
                 match operation {
-                    MultiOperation::Create(create) => aim_path(&mut create.path, model),
+                    MultiOperation::Create(create) => resolve_path(&mut create.path, model),
                     MultiOperation::Delete { path, .. }
                     | MultiOperation::SetData { path, .. }
-                    | MultiOperation::Check { path, .. } => aim_path(path, model),
-                    MultiOperation::Guard(guard) => aim_guard(guard, model),
+                    | MultiOperation::Check { path, .. } => resolve_path(path, model),
+                    MultiOperation::Guard(guard) => resolve_guard(guard, model),
                 }
             }
         }
@@ -377,7 +377,7 @@ fn aimed(mut operation: Operation, model: &Model) -> Operation {
     operation
 }
 
-fn aim_path(path: &mut String, model: &Model) {
+fn resolve_path(path: &mut String, model: &Model) {
     let Some(rest) = path.strip_prefix('?') else { return };
     let (node, name) = rest.split_once('/').map_or((rest, None), |(node, name)| (node, Some(name)));
     let node = pick_node(model, node.parse().expect("the placeholder contains a number"));
@@ -390,12 +390,12 @@ fn aim_path(path: &mut String, model: &Model) {
 }
 
 /// Resolves a guard's path and usually sets its zxid to the actual value, so that some guards hold.
-fn aim_guard(guard: &mut Guard, model: &Model) {
+fn resolve_guard(guard: &mut Guard, model: &Model) {
     let (Guard::Lock { path, .. }
     | Guard::Modified { path, .. }
     | Guard::Created { path, .. }
     | Guard::Absent { path }) = guard;
-    aim_path(path, model);
+    resolve_path(path, model);
     let path = path.clone();
     let node = model.nodes.get(&path);
     match guard {
@@ -407,6 +407,6 @@ fn aim_guard(guard: &mut Guard, model: &Model) {
 }
 
 /// Returns `error` without its human-readable detail.
-pub fn bare(error: &Error) -> Error {
+pub fn without_detail(error: &Error) -> Error {
     Error { detail: String::new(), ..error.clone() }
 }

@@ -70,14 +70,14 @@ pub fn generate(target: &Path) -> Result<(), Box<dyn Error>> {
                     .compile_fds(compiler.file_descriptor_set())?;
             }
         }
-        lay_out(&out)?;
+        move_into_modules(&out)?;
     }
     Ok(())
 }
 
 /// Moves prost-build's per-package files into a module tree (`quorate.v1.rs` becomes `quorate/v1.rs`), and
 /// prepends a module comment to each.
-fn lay_out(out: &Path) -> std::io::Result<()> {
+fn move_into_modules(out: &Path) -> std::io::Result<()> {
     for entry in fs::read_dir(out)? {
         let file = entry?.path();
         let name = file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -109,8 +109,8 @@ pub fn generated_files(root: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn find_files(folder: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+fn find_files(directory: &Path, found: &mut Vec<PathBuf>) -> std::io::Result<()> {
+    for entry in fs::read_dir(directory)? {
         let path = entry?.path();
         if path.is_dir() {
             find_files(&path, found)?;

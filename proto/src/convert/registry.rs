@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused() {
+    fn invalid_values_are_rejected() {
         let wire = v1::Instance { ports: [("main".into(), 65_536)].into(), ..v1::Instance::default() };
         assert!(Instance::try_from(wire).is_err());
         assert!(Instance::try_from(v1::Instance { health: 9, ..Default::default() }).is_err());

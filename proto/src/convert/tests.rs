@@ -140,13 +140,13 @@ fn every_read_arrives_unchanged() {
 }
 
 #[test]
-fn a_watch_among_several_reads_is_refused_by_name() {
+fn a_watch_in_a_multi_read_is_rejected() {
     let watching = ReadRequest::Get { path: "/a".into(), watch: Some(WatchId(1)) };
     let request = read_request(5, ReadRequest::Multi(vec![watching]), Consistency::Session)
         .expect("the read can be encoded");
-    let refused = SessionRequest::from_wire(over_the_wire(request), SESSION)
+    let rejected = SessionRequest::from_wire(over_the_wire(request), SESSION)
         .expect_err("a watch in a multi read is invalid");
-    assert!(refused.to_string().contains("reads.watch_id"), "{refused}");
+    assert!(rejected.to_string().contains("reads.watch_id"), "{rejected}");
 }
 
 #[test]
@@ -204,7 +204,7 @@ fn every_reply_arrives_unchanged() {
 }
 
 #[test]
-fn every_event_arrives_with_its_value_only_if_asked_for() {
+fn an_event_carries_its_value_only_if_requested() {
     for kind in [
         EventKind::NodeCreated,
         EventKind::NodeDeleted,
@@ -224,8 +224,8 @@ fn every_event_arrives_with_its_value_only_if_asked_for() {
                 watches: vec![WatchId(1), WatchId(u64::MAX)],
             };
             assert_eq!(WatchEvent::try_from(over_the_wire(v1::WatchEvent::from(&event))), Ok(event.clone()));
-            let silent = WatchEvent { with_value: false, ..event };
-            assert_eq!(v1::WatchEvent::from(&silent).value, None);
+            let without_value = WatchEvent { with_value: false, ..event };
+            assert_eq!(v1::WatchEvent::from(&without_value).value, None);
         }
     }
 }
@@ -251,39 +251,39 @@ fn a_status_without_detail_never_claims_that_nothing_happened() {
 }
 
 #[test]
-fn nonsense_is_refused_by_the_name_of_its_field() {
-    let refused = |request: v1::Request| {
+fn errors_for_invalid_requests_name_the_field() {
+    let rejected = |request: v1::Request| {
         SessionRequest::from_wire(request, SESSION).expect_err("the request is invalid").to_string()
     };
     use v1::request::Operation as Wire;
     let request =
         |operation| v1::Request { write_number: 1, operation: Some(operation), ..Default::default() };
 
-    assert_eq!(refused(v1::Request::default()), "requests.operation is missing");
+    assert_eq!(rejected(v1::Request::default()), "requests.operation is missing");
     assert_eq!(
-        refused(request(Wire::Create(v1::Create { mode: 77, ..Default::default() }))),
+        rejected(request(Wire::Create(v1::Create { mode: 77, ..Default::default() }))),
         "mode has the unknown value 77"
     );
     assert_eq!(
-        refused(request(Wire::Create(v1::Create { ttl_ms: 1, ..Default::default() }))),
+        rejected(request(Wire::Create(v1::Create { ttl_ms: 1, ..Default::default() }))),
         "ttl_ms is only for the TTL modes"
     );
     let entry = v1::AclEntry { permissions: 32, ..Default::default() };
     assert_eq!(
-        refused(request(Wire::SetAcl(v1::SetAcl {
+        rejected(request(Wire::SetAcl(v1::SetAcl {
             acl: Some(v1::Acl { entries: vec![entry] }),
             ..Default::default()
         }))),
         "permissions must be at most 31"
     );
-    assert_eq!(refused(request(Wire::AddWatch(v1::AddWatch::default()))), "kind is missing");
+    assert_eq!(rejected(request(Wire::AddWatch(v1::AddWatch::default()))), "kind is missing");
     assert_eq!(
-        refused(request(Wire::Multi(v1::Multi { operations: vec![v1::MultiOperation::default()] }))),
+        rejected(request(Wire::Multi(v1::Multi { operations: vec![v1::MultiOperation::default()] }))),
         "operations.operation is missing"
     );
     let mut unnumbered = request(Wire::Delete(v1::Delete::default()));
     unnumbered.write_number = 0;
-    assert_eq!(refused(unnumbered), "requests.write_number is missing");
+    assert_eq!(rejected(unnumbered), "requests.write_number is missing");
     let short = v1::RequestId { issued_at_ms: 1, nonce: Bytes::from_static(b"short") };
     assert_eq!(
         RequestId::try_from(short).expect_err("the nonce is too short").to_string(),
@@ -292,7 +292,7 @@ fn nonsense_is_refused_by_the_name_of_its_field() {
 }
 
 #[test]
-fn the_cluster_s_own_operations_are_not_for_sessions() {
+fn sessions_cannot_send_internal_operations() {
     assert!(write_request(WriteNumber(1), Operation::DigestMark).is_err());
     let expiry = CloseReason::Expired { epoch: AttachEpoch(1) };
     assert!(

@@ -17,9 +17,9 @@ use tonic::{Request, Response, Status};
 use super::codec::{BytesCodec, Outgoing, OutgoingStream};
 
 /// The future of a gRPC response.
-pub type Answer<R> = BoxFuture<Response<R>, Status>;
+pub type ResponseFuture<R> = BoxFuture<Response<R>, Status>;
 /// The future of a gRPC response that is encoded as an HTTP response.
-pub type HttpAnswer = BoxFuture<http::Response<Body>, Infallible>;
+pub type HttpResponseFuture = BoxFuture<http::Response<Body>, Infallible>;
 
 /// The generated dispatch table of a service. `T` is the type that implements the service.
 pub trait Methods<T>: 'static {
@@ -33,11 +33,11 @@ pub trait Methods<T>: 'static {
 /// The handler of one gRPC method.
 pub enum Method<T> {
     /// A unary RPC.
-    Unary(fn(Arc<T>, Request<Bytes>) -> Answer<Outgoing>),
+    Unary(fn(Arc<T>, Request<Bytes>) -> ResponseFuture<Outgoing>),
     /// A server-streaming RPC.
-    ServerStreaming(fn(Arc<T>, Request<Bytes>) -> Answer<OutgoingStream>),
+    ServerStreaming(fn(Arc<T>, Request<Bytes>) -> ResponseFuture<OutgoingStream>),
     /// A bidirectional streaming RPC. The handler receives the raw HTTP request.
-    Streaming(fn(Arc<T>, Limits, http::Request<Body>) -> HttpAnswer),
+    Streaming(fn(Arc<T>, Limits, http::Request<Body>) -> HttpResponseFuture),
 }
 
 /// The message size limits and compression settings of one service.
@@ -46,7 +46,7 @@ pub struct Limits {
     accepted: EnabledCompressionEncodings,
     sent: EnabledCompressionEncodings,
     /// Encodings that are used for a response only if its request used them too.
-    in_kind: EnabledCompressionEncodings,
+    mirrored: EnabledCompressionEncodings,
     decoded_bytes_max: Option<usize>,
     encoded_bytes_max: Option<usize>,
 }
@@ -54,10 +54,10 @@ pub struct Limits {
 impl Limits {
     /// Returns the settings for a request with these headers. Many clients advertise compression by default,
     /// so a client opts in to compressed responses by compressing its request.
-    fn of(mut self, request: &http::HeaderMap) -> Limits {
-        let Some(asked) = request.get("grpc-encoding") else { return self };
-        while let Some(encoding) = self.in_kind.pop() {
-            if *asked == encoding.to_string() {
+    fn for_request(mut self, request: &http::HeaderMap) -> Limits {
+        let Some(request_encoding) = request.get("grpc-encoding") else { return self };
+        while let Some(encoding) = self.mirrored.pop() {
+            if *request_encoding == encoding.to_string() {
                 self.sent.enable(encoding);
             }
         }
@@ -111,10 +111,17 @@ impl<K, T> Server<K, T> {
 
     /// Accepts requests compressed with `encoding`, and compresses the responses to those requests too.
     #[must_use]
-    pub fn answer_compressed(mut self, encoding: CompressionEncoding) -> Self {
+    pub fn mirror_compression(mut self, encoding: CompressionEncoding) -> Self {
         self.limits.accepted.enable(encoding);
-        self.limits.in_kind.enable(encoding);
+        self.limits.mirrored.enable(encoding);
         self
+    }
+
+    /// The released name of [`Self::mirror_compression`], reachable through the SDK's `proto` module.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn answer_compressed(self, encoding: CompressionEncoding) -> Self {
+        self.mirror_compression(encoding)
     }
 
     /// Limits the size of a decoded request. The default is 4 MiB.
@@ -151,14 +158,14 @@ impl<K: Methods<T>, T> NamedService for Server<K, T> {
 impl<K: Methods<T>, T: Send + Sync + 'static> Service<http::Request<Body>> for Server<K, T> {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = HttpAnswer;
+    type Future = HttpResponseFuture;
 
     fn poll_ready(&mut self, _context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (service, limits) = (self.service.clone(), self.limits.of(request.headers()));
+        let (service, limits) = (self.service.clone(), self.limits.for_request(request.headers()));
         match K::find(request.uri().path()) {
             Some(Method::Unary(method)) => {
                 serve_unary(limits, Call(Box::new(move |request| method(service.clone(), request))), request)
@@ -178,11 +185,11 @@ impl<K: Methods<T>, T: Send + Sync + 'static> Service<http::Request<Body>> for S
 }
 
 /// A method handler bound to its service instance.
-struct Call<R>(Box<dyn FnMut(Request<Bytes>) -> Answer<R> + Send>);
+struct Call<R>(Box<dyn FnMut(Request<Bytes>) -> ResponseFuture<R> + Send>);
 
 impl UnaryService<Bytes> for Call<Outgoing> {
     type Response = Outgoing;
-    type Future = Answer<Outgoing>;
+    type Future = ResponseFuture<Outgoing>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         (self.0)(request)
@@ -192,17 +199,21 @@ impl UnaryService<Bytes> for Call<Outgoing> {
 impl ServerStreamingService<Bytes> for Call<OutgoingStream> {
     type Response = Outgoing;
     type ResponseStream = OutgoingStream;
-    type Future = Answer<OutgoingStream>;
+    type Future = ResponseFuture<OutgoingStream>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         (self.0)(request)
     }
 }
 
-fn serve_unary(limits: Limits, call: Call<Outgoing>, request: http::Request<Body>) -> HttpAnswer {
+fn serve_unary(limits: Limits, call: Call<Outgoing>, request: http::Request<Body>) -> HttpResponseFuture {
     Box::pin(async move { Ok(typed(limits, BytesCodec).unary(call, request).await) })
 }
 
-fn serve_streaming(limits: Limits, call: Call<OutgoingStream>, request: http::Request<Body>) -> HttpAnswer {
+fn serve_streaming(
+    limits: Limits,
+    call: Call<OutgoingStream>,
+    request: http::Request<Body>,
+) -> HttpResponseFuture {
     Box::pin(async move { Ok(typed(limits, BytesCodec).server_streaming(call, request).await) })
 }

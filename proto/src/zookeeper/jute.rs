@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_put_is_read() {
+    fn values_survive_a_round_trip() {
         let mut out = BytesMut::new();
         put_string(&mut out, "/a");
         put_buffer(&mut out, None);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_beyond_the_frame_are_refused() {
+    fn lengths_beyond_the_frame_are_rejected() {
         for length in [5_i32, i32::MAX, -2, i32::MIN] {
             let mut frame = length.to_be_bytes().to_vec();
             frame.extend(b"abcd");

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn each_end_reads_what_the_other_puts() {
+    fn records_survive_a_round_trip() {
         let request = ConnectRequest {
             last_zxid_seen: 7,
             timeout_ms: 6000,

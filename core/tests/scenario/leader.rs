@@ -10,13 +10,13 @@ use quorate_core::state::Expirable;
 
 use super::show::Detail;
 use super::words::Words;
-use super::world::{World, answer};
+use super::world::{World, outcome};
 
 impl World {
     /// Runs an internal operation of the leader: `leader expire-session s1`, `leader expire /a`, `leader set
     /// name=value`, `leader publish text`, `leader mark`, `leader upgrade version=2 cluster=7` or `leader
     /// started member=1 number=3`.
-    pub fn house(&mut self, words: &mut Words) {
+    pub fn leader(&mut self, words: &mut Words) {
         let operation = match words.next().as_str() {
             "expire-session" => {
                 let client =
@@ -26,11 +26,11 @@ impl World {
             }
             "expire" => {
                 let path = words.next();
-                let judged = self
-                    .judged
+                let scanned = self
+                    .scanned
                     .get(&path)
                     .unwrap_or_else(|| panic!("run `scan {path}` before expiring the node"));
-                let (czxid, mzxid, pzxid) = (judged.czxid, judged.mzxid, judged.pzxid);
+                let (czxid, mzxid, pzxid) = (scanned.czxid, scanned.mzxid, scanned.pzxid);
                 Operation::ExpireNode { path, czxid, mzxid, pzxid }
             }
             "set" => Operation::Set(setting(words)),
@@ -48,16 +48,16 @@ impl World {
             verb => panic!("unknown leader command: {verb}"),
         };
         let applied = self.apply(Origin::House, Vec::<Identity>::new(), operation);
-        self.say("leader", answer(&applied.answer, Detail::Short));
-        self.close_ended(applied.ended_session);
+        self.print("leader", outcome(&applied.answer, Detail::Short));
+        self.close_ended_session(applied.ended_session);
     }
 
     /// Records the current zxids of a TTL or container node for a later `leader expire`, as the leader's
     /// expiry scan does.
-    pub fn judge(&mut self, path: &str) {
+    pub fn scan(&mut self, path: &str) {
         let node = self.state.expirable_nodes().find(|node| node.path == path);
         let node = node.unwrap_or_else(|| panic!("{path} is neither a TTL nor a container node"));
-        self.judged.insert(path.to_owned(), node);
+        self.scanned.insert(path.to_owned(), node);
     }
 
     /// Parses `close-session s1 [wrong-password] [by-operator]` into an operation.
@@ -82,7 +82,7 @@ impl World {
                 Expirable::Container { ever_used: false } => "container never-used".into(),
             };
             let children = if node.childless { " childless" } else { "" };
-            self.say("expirable", format!("{} {kind}{children}", node.path));
+            self.print("expirable", format!("{} {kind}{children}", node.path));
         }
     }
 
@@ -92,7 +92,7 @@ impl World {
         let starts: Vec<String> =
             record.starts.iter().map(|(member, start)| format!("{member}:{}", start.number)).collect();
         let text = format!("version={} id={} boots={}", record.rules, record.id, starts.join(","));
-        self.say("cluster", text);
+        self.print("cluster", text);
     }
 
     /// Runs `state`: prints the zxid and the size statistics of the state.
@@ -101,7 +101,7 @@ impl World {
         let (znodes, bytes, sessions) = (counts.znodes, counts.data_bytes, counts.sessions);
         let (ephemerals, changes, requests) = (counts.ephemerals, counts.changes, counts.request_ids);
         let zxid = self.state.zxid();
-        self.say(
+        self.print(
             "state",
             format!(
                 "zxid={zxid} znodes={znodes} data={bytes} sessions={sessions} ephemerals={ephemerals} \
@@ -114,7 +114,7 @@ impl World {
     pub fn show_watches(&mut self) {
         let counts = self.watches.counts();
         let (watches, paths, watchers) = (counts.watches, counts.paths, counts.watchers);
-        self.say("watches", format!("{watches} on {paths} paths by {watchers} connections"));
+        self.print("watches", format!("{watches} on {paths} paths by {watchers} connections"));
     }
 }
 
