@@ -1,4 +1,4 @@
-//! Sends single calls to any member that answers, without a session.
+//! Sends individual gRPC calls to any available member, without a session.
 //!
 //! The SDK's [`Failover`] chooses the member and retries. This adds credentials, compression and exit codes.
 
@@ -36,10 +36,11 @@ use crate::failure::{Failure, Outcome};
 use crate::output::human::now_ms;
 use crate::values::AuthArgument;
 
-/// No answer is larger: a list is streamed, and data has a limit.
+/// Maximum size of a gRPC message. No response is larger, because lists are streamed and node data is
+/// limited.
 const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
-/// See the file's comment.
+/// A sessionless gRPC client that fails over between the configured endpoints.
 #[derive(Debug)]
 pub struct Api {
     failover: Failover,
@@ -49,16 +50,16 @@ pub struct Api {
     credentials: Vec<v1::Credential>,
     consistency: ConsistencyArgument,
     wire: Wire,
-    /// The newest transaction that any answer showed.
+    /// The highest zxid seen in any response.
     seen: Zxid,
-    /// The cluster's time, and when it was asked for.
+    /// The cluster time in Unix milliseconds, and the local instant at which it was fetched.
     time: Option<(i64, Instant)>,
 }
 
-/// The operators' service.
+/// A client for the `Cluster` administration service.
 pub type Operators = ClusterClient<InterceptedService<Channel, Authorization>>;
 
-/// Writes names and passwords into the headers of a call.
+/// An interceptor that adds credentials to each call as `authorization` headers.
 #[derive(Clone)]
 pub struct Authorization(Vec<MetadataValue<Ascii>>);
 
@@ -71,7 +72,7 @@ impl Interceptor for Authorization {
     }
 }
 
-/// How messages travel.
+/// Transport options shared by all gRPC clients.
 #[derive(Clone, Copy, Debug)]
 struct Wire {
     compression: Option<CompressionEncoding>,
@@ -83,7 +84,7 @@ impl Wire {
         Wire { compression: global.zstd.then_some(CompressionEncoding::Zstd).or(gzip) }
     }
 
-    /// A client for large messages, compressed if the user wants it.
+    /// Applies the message size limit and the selected compression to `client`.
     fn client<K, T>(self, client: Client<K, T>) -> Client<K, T>
     where
         T: GrpcService<Body>,
@@ -105,7 +106,7 @@ impl Api {
         let names: Vec<&str> =
             global.endpoints.iter().map(|name| name.trim()).filter(|name| !name.is_empty()).collect();
         if names.is_empty() {
-            return Err(Failure::usage("no endpoints: give --endpoints HOST:PORT"));
+            return Err(Failure::usage("no endpoints specified; use --endpoints HOST:PORT"));
         }
         let is_encrypted = names.iter().any(|name| name.starts_with("https://"));
         let tls = global.tls.files().or_else(|| is_encrypted.then(TlsFiles::new));
@@ -127,12 +128,12 @@ impl Api {
         })
     }
 
-    /// The endpoints as they were given.
+    /// Returns the endpoints as the user specified them.
     pub fn names(&self) -> Vec<String> {
         self.names.clone()
     }
 
-    /// One member alone, by the address that clients have of it.
+    /// Returns an endpoint for the single member at the client address `address`.
     pub fn endpoint_of(&self, address: &str) -> Outcome<Endpoint> {
         endpoint(address, self.tls.as_ref())
     }
@@ -142,7 +143,7 @@ impl Api {
         builder(&self.names, self.tls.as_ref())
     }
 
-    /// Later calls may take at least this long: the cluster itself waits for something.
+    /// Raises the timeout of later calls to at least `timeout`, for operations that block on the server.
     pub fn allow(&mut self, timeout: Duration) {
         if timeout > self.timeouts.total {
             self.timeouts = Timeouts { total: timeout, attempt: timeout / 2 };
@@ -155,7 +156,7 @@ impl Api {
         connection.map(drop).map_err(|error| self.unreachable(error))
     }
 
-    /// Returns a member that has just confirmed a quorum, and its last transaction.
+    /// Returns a member that has just confirmed a quorum, and its last zxid.
     pub async fn current_member(&mut self) -> Outcome<(Connection, Zxid)> {
         self.call_member(Call::Read, "", async |member| member.sync().await.map(|zxid| (member, zxid))).await
     }
@@ -170,12 +171,12 @@ impl Api {
         self.failover.abandon(member);
     }
 
-    /// Returns the operators' service of one member.
+    /// Returns an administration client for one member.
     pub fn operators(&self, member: &Connection) -> Operators {
         self.wire.client(ClusterClient::with_interceptor(member.channel(), self.authorization()))
     }
 
-    /// Opens a stream of the tree's service, and returns its member too.
+    /// Opens a node watch stream and returns it with the member that serves it.
     pub async fn watch(
         &mut self,
         request: &v1::WatchRequest,
@@ -188,7 +189,7 @@ impl Api {
         .await
     }
 
-    /// Opens a stream of the registry's service, and returns its member too.
+    /// Opens a service watch stream and returns it with the member that serves it.
     pub async fn watch_service(
         &mut self,
         request: &v1::WatchServiceRequest,
@@ -201,17 +202,17 @@ impl Api {
         .await
     }
 
-    /// Later calls prove this identity too.
+    /// Adds a credential that is sent with all later calls.
     pub fn add_credential(&mut self, auth: &AuthArgument) {
         self.credentials.push(credential(auth));
     }
 
-    /// What the caller proves.
+    /// Returns the credentials to send with a request.
     pub fn credentials(&self) -> Vec<v1::Credential> {
         self.credentials.clone()
     }
 
-    /// How fresh reads must be: at least as new as what this process has seen.
+    /// Returns the consistency level for reads. Session reads are never older than a zxid already seen.
     pub fn consistency(&self) -> Option<v1::Consistency> {
         let consistency = match (self.consistency, self.seen) {
             (ConsistencyArgument::Linearizable, _) => Consistency::Linearizable,
@@ -221,23 +222,24 @@ impl Api {
         quorate_proto::convert::values::consistency_to_wire(consistency)
     }
 
-    /// An answer showed this transaction.
+    /// Records a zxid seen in a response.
     pub fn saw(&mut self, zxid: u64) {
         self.seen = self.seen.max(Zxid(zxid));
     }
 
-    /// A fresh name for a write, so that sending it again is harmless.
+    /// Returns a new request id, which lets the cluster deduplicate retries of a write.
     pub async fn request_id(&mut self) -> Outcome<Option<v1::RequestId>> {
         let mut nonce = [0; 16];
-        getrandom::fill(&mut nonce).map_err(|error| {
-            Failure::other(format!("the operating system provides no random numbers: {error}"))
-        })?;
+        getrandom::fill(&mut nonce)
+            .map_err(|error| Failure::other(format!("cannot generate a random request id: {error}")))?;
         let issued_at_ms = self.time_ms().await?;
         Ok(Some(v1::RequestId { issued_at_ms, nonce: bytes::Bytes::copy_from_slice(&nonce) }))
     }
 
-    /// The cluster's time. It is asked once: this machine's clock may be wrong. Release 0.1.0 does not tell, and goes
-    /// by the clients' clocks.
+    /// Returns the cluster time in Unix milliseconds.
+    ///
+    /// The time is fetched once, because the local clock may be wrong. Release 0.1.0 has no `Time` RPC and
+    /// relies on client clocks, so the local clock is the fallback.
     pub async fn time_ms(&mut self) -> Outcome<i64> {
         if self.time.is_none() {
             let asked =
@@ -252,7 +254,7 @@ impl Api {
         Ok(time_ms + i64::try_from(asked.elapsed().as_millis()).unwrap_or(i64::MAX / 2))
     }
 
-    /// A call of the tree's service.
+    /// Calls the `Znodes` service. `subject` is the path to name in error messages.
     pub async fn znodes<T>(
         &mut self,
         call: Call,
@@ -264,7 +266,8 @@ impl Api {
             .await
     }
 
-    /// Proves the caller's names and passwords to the operators' service, whose messages have no place for them.
+    /// Returns an interceptor that authenticates calls to the `Cluster` service, whose requests have no
+    /// credentials field.
     pub fn authorization(&self) -> Authorization {
         let basic = |credential: &v1::Credential| {
             let text = format!("Basic {}", BASE64_STANDARD.encode(&credential.credential));
@@ -275,7 +278,7 @@ impl Api {
         Authorization(self.credentials.iter().filter_map(basic).collect())
     }
 
-    /// A call of the operators' service.
+    /// Calls the `Cluster` administration service.
     pub async fn cluster<T>(
         &mut self,
         call: Call,
@@ -290,7 +293,7 @@ impl Api {
         .await
     }
 
-    /// A call of the registry's service.
+    /// Calls the `Registry` service.
     pub async fn registry<T>(
         &mut self,
         call: Call,
@@ -300,7 +303,7 @@ impl Api {
         self.call(call, "", async |channel| ask(&mut wire.client(RegistryClient::new(channel))).await).await
     }
 
-    /// A call of the service for linked clusters.
+    /// Calls the `Links` service.
     pub async fn links<T>(
         &mut self,
         call: Call,
@@ -310,7 +313,7 @@ impl Api {
         self.call(call, "", async |channel| ask(&mut wire.client(LinksClient::new(channel))).await).await
     }
 
-    /// A question as an autoscaler asks it.
+    /// Calls the KEDA `ExternalScaler` service.
     pub async fn scaler<T>(
         &mut self,
         ask: impl AsyncFnMut(&mut ExternalScalerClient<Channel>) -> Result<T, Status>,
@@ -322,7 +325,7 @@ impl Api {
         .await
     }
 
-    /// A call of the rings' service.
+    /// Calls the `Ring` service.
     pub async fn ring<T>(
         &mut self,
         ask: impl AsyncFnMut(&mut RingClient<Channel>) -> Result<T, Status>,
@@ -359,22 +362,24 @@ impl Api {
         }
     }
 
-    /// What to say when no endpoint can be reached.
+    /// Returns the error to report when no endpoint is reachable.
     pub fn nobody_answers(&self) -> Failure {
         let names = self.names.join(",");
-        let failure = Failure::unavailable(format!("no member answers at {names}"));
+        let failure = Failure::unavailable(format!("cannot reach any member at {names}"));
         if names == DEFAULT_ENDPOINTS {
-            failure
-                .with_hint("is `quorated dev` running? --endpoints or QUORATE_ENDPOINTS names other members")
+            failure.with_hint(
+                "start `quorated dev`, or select another cluster with --endpoints or QUORATE_ENDPOINTS",
+            )
         } else {
             failure.with_hint(
-                "are these the members' client addresses (--endpoints, QUORATE_ENDPOINTS), and do they run?",
+                "check that the members are running and that --endpoints or QUORATE_ENDPOINTS lists their client addresses",
             )
         }
     }
 }
 
-/// Returns the failure of a stream. A broken connection is "unavailable": a stream has no outcome to be unknown.
+/// Converts a stream error. A broken connection maps to "unavailable", because "outcome unknown" applies only
+/// to writes.
 pub fn stream_failure(status: &Status, subject: &str) -> Failure {
     let mut error = classify(status);
     if error.kind == quorate::ErrorKind::OutcomeUnknown {
@@ -391,7 +396,7 @@ fn builder(names: &[String], tls: Option<&TlsFiles>) -> ClientBuilder {
     }
 }
 
-/// Connects to one address of many: `HOST:PORT`, a URL, or `unix:PATH` for a member's own socket.
+/// Builds an endpoint from `HOST:PORT`, a URL, or `unix:PATH` for a member's admin socket.
 fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
     if name.starts_with("unix:") {
         return Endpoint::from_shared(name.to_owned())
@@ -399,10 +404,10 @@ fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
     }
     let scheme = if tls.is_some() { "https" } else { "http" };
     let url = if name.contains("://") { name.to_string() } else { format!("{scheme}://{name}") };
-    let bad = |why: &str| Failure::usage(format!("endpoint {name:?}: {why}; write HOST:PORT"));
+    let bad = |why: &str| Failure::usage(format!("invalid endpoint {name:?}: {why}; expected HOST:PORT"));
     let mut endpoint = Endpoint::from_shared(url).map_err(|error| bad(&error.to_string()))?;
     if endpoint.uri().port_u16().is_none() {
-        return Err(bad("no port"));
+        return Err(bad("missing port"));
     }
     if endpoint.uri().scheme_str() == Some("https") {
         let loaded = tls.cloned().unwrap_or_default().load();

@@ -1,5 +1,5 @@
-//! The command line: global options and the list of commands. Each command's own arguments are in its file
-//! under [`crate::commands`].
+//! Defines the global options and the list of commands. Each command defines its own arguments in
+//! [`crate::commands`].
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,21 +11,21 @@ use quorate::tls::TlsFiles;
 use crate::commands;
 use crate::values::{AuthArgument, parse_duration};
 
-/// Where `quorated dev` listens.
+/// The client addresses of `quorated dev`.
 pub const DEFAULT_ENDPOINTS: &str = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420";
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  0  done
-  1  another failure
-  2  usage: an invalid argument, path or ACL
+  0  success
+  1  other error
+  2  usage error: invalid argument, path or ACL
   3  not found
-  4  conflict: the node exists, has another version or children; a guard does not hold
-  5  unavailable: no member answers, no quorum, or a lost session; a retry may succeed
-  6  denied: a wrong credential or a missing permission
+  4  conflict: the node exists, has a different version or has children, or a guard failed
+  5  unavailable: no reachable member, no quorum, or session lost; a retry may succeed
+  6  denied: authentication failed or permission denied
 lock and elect exit with the status of the command that they run.";
 
-/// Look at and change a Quorate cluster.
+/// Command-line client for the Quorate coordination service.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, max_term_width = 100, after_help = EXIT_CODES, subcommand_required = true)]
 pub struct Arguments {
@@ -35,11 +35,12 @@ pub struct Arguments {
     pub command: Command,
 }
 
-/// Options of every command.
+/// Options shared by all commands.
 #[derive(Args, Clone, Debug)]
 pub struct GlobalArguments {
-    /// A cluster from ~/.config/quorate/config.toml: its members' addresses and certificates. Stands before the command.
-    // Not global: for the registry's commands `--cluster` is an instance's.
+    /// Use the endpoints and certificates of a cluster defined in ~/.config/quorate/config.toml. Must precede
+    /// the command.
+    // Not a clap global, because `service register` has its own `--cluster` option.
     #[arg(
         id = "named_cluster",
         long = "cluster",
@@ -49,14 +50,14 @@ pub struct GlobalArguments {
     )]
     pub cluster: Option<String>,
 
-    /// Addresses of members: HOST:PORT, comma-separated. One member that answers is enough.
+    /// Client addresses of the members, as comma-separated HOST:PORT. One reachable member is enough.
     #[arg(
         long, global = true, env = "QUORATE_ENDPOINTS", value_delimiter = ',', value_name = "H:P,…",
         default_value = DEFAULT_ENDPOINTS, help_heading = "Global options"
     )]
     pub endpoints: Vec<String>,
 
-    /// Print tables for people, or JSON: one document, or one line for each event of a watch.
+    /// Output format. JSON output is one document, or one line per event for watches.
     #[arg(
         long,
         short = 'o',
@@ -68,14 +69,14 @@ pub struct GlobalArguments {
     )]
     pub output: Format,
 
-    /// How long to keep trying.
+    /// How long to retry before giving up.
     #[arg(
         long, global = true, env = "QUORATE_TIMEOUT", value_name = "DURATION", default_value = "10s",
         value_parser = parse_duration, help_heading = "Global options"
     )]
     pub timeout: Duration,
 
-    /// Prove an identity, for example digest:alice:secret. May be given several times.
+    /// Authenticate with a credential, for example digest:alice:secret. Can be repeated.
     #[arg(
         long,
         global = true,
@@ -89,16 +90,16 @@ pub struct GlobalArguments {
     #[command(flatten)]
     pub tls: TlsArguments,
 
-    /// Compress what goes to the members and comes from them: for slow links.
+    /// Compress requests and responses with gzip, for slow links.
     #[arg(long, global = true, env = "QUORATE_GZIP", value_parser = FalseyValueParser::new(), help_heading = "Global options")]
     pub gzip: bool,
 
-    /// Compress with Zstandard, which takes less processor time. It overrides --gzip.
+    /// Compress requests and responses with Zstandard, which uses less CPU. Overrides --gzip.
     #[arg(long, global = true, env = "QUORATE_ZSTD", value_parser = FalseyValueParser::new(), help_heading = "Global options")]
     pub zstd: bool,
 
-    /// How fresh reads must be: linearizable reads see every acknowledged write; session reads see what the
-    /// member has, and need no quorum.
+    /// Read consistency. Linearizable reads see every acknowledged write; session reads use the member's
+    /// local state and need no quorum.
     #[arg(
         long,
         global = true,
@@ -110,14 +111,14 @@ pub struct GlobalArguments {
     pub consistency: ConsistencyArgument,
 }
 
-/// Encrypted connections. Any of these options stands for https:// in all endpoints without a scheme.
+/// TLS options. Setting any of them implies https:// for endpoints without a scheme.
 #[derive(Args, Clone, Debug, Default)]
 pub struct TlsArguments {
-    /// The authority that signs the members' certificates, as a PEM file. Default: those that this machine trusts.
+    /// Verify the members' certificates with this CA (PEM file). Defaults to the system trust store.
     #[arg(long, global = true, env = "QUORATE_TLS_CA", value_name = "FILE", help_heading = "Global options")]
     pub tls_ca: Option<PathBuf>,
 
-    /// The certificate to show, as a PEM file.
+    /// Authenticate with this client certificate (PEM file).
     #[arg(
         long,
         global = true,
@@ -127,7 +128,7 @@ pub struct TlsArguments {
     )]
     pub tls_cert: Option<PathBuf>,
 
-    /// Its private key, as a PEM file. Default: the same file.
+    /// Private key of the client certificate (PEM file). Defaults to the certificate file.
     #[arg(
         long,
         global = true,
@@ -137,7 +138,7 @@ pub struct TlsArguments {
     )]
     pub tls_key: Option<PathBuf>,
 
-    /// The name in the members' certificates, if it is not that of the endpoint.
+    /// Server name to expect in the members' certificates, if it differs from the endpoint's host.
     #[arg(
         long,
         global = true,
@@ -149,7 +150,8 @@ pub struct TlsArguments {
 }
 
 impl TlsArguments {
-    /// The files, if any option asks for TLS. A key alone does not: members read the same variable.
+    /// Returns the TLS files, or `None` if no option enables TLS. A key alone does not enable it, because
+    /// `quorated` reads the same environment variable.
     pub fn files(&self) -> Option<TlsFiles> {
         let mut files = TlsFiles::new();
         if let Some(authority) = &self.tls_ca {
@@ -165,14 +167,14 @@ impl TlsArguments {
     }
 }
 
-/// What to print.
+/// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
     Table,
     Json,
 }
 
-/// How fresh reads must be.
+/// The consistency level of reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ConsistencyArgument {
     Linearizable,
@@ -252,7 +254,7 @@ mod tests {
 
     #[test]
     fn without_endpoints_all_members_of_the_development_cluster_are_tried() {
-        // The environment may name others: then there is nothing to say about the default.
+        // The default applies only if the environment does not override it.
         if std::env::var_os("QUORATE_ENDPOINTS").is_none() {
             assert_eq!(parse("quorate sync /").expect("parses").global.endpoints.len(), 3);
         }
@@ -262,7 +264,7 @@ mod tests {
     fn what_is_behind_two_dashes_belongs_to_the_command_run() {
         let arguments = parse("quorate lock /l -- run --output json").expect("parses");
         assert_eq!(arguments.global.output, Format::Table);
-        let Command::Lock(lock) = arguments.command else { panic!("a lock") };
+        let Command::Lock(lock) = arguments.command else { panic!("expected the lock command") };
         assert_eq!(lock.run.command, ["run", "--output", "json"]);
     }
 
@@ -296,7 +298,7 @@ mod tests {
     #[test]
     fn versions_may_be_any() {
         let arguments = parse("quorate set /a x --version -1").expect("parses");
-        let Command::Set(set) = arguments.command else { panic!("a set") };
+        let Command::Set(set) = arguments.command else { panic!("expected the set command") };
         assert_eq!(set.version, Some(-1));
     }
 }

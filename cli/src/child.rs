@@ -1,7 +1,7 @@
-//! Runs a command while a lock or a leadership is held, and ends it if that is lost.
+//! Runs a child command while a lock or leadership is held, and terminates it if that is lost.
 //!
-//! [`Job`] passes signals to the command's whole process group and lends it the terminal. [`Fence`] ends it before
-//! the session can expire.
+//! [`Job`] forwards signals to the command's process group and hands it the terminal. [`Fence`] decides when
+//! to terminate the command so that it exits before the session can expire.
 
 use std::future::Future;
 use std::process::ExitStatus;
@@ -18,14 +18,15 @@ use crate::output::Output;
 /// How long processes may take to disappear after SIGKILL.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How often to check whether the processes that the command has started have ended too.
+/// How often to poll whether the command's process group is empty.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// Runs `command` with `environment` until it ends, until `lost` says why it must not go on, or until `fence` is due.
+/// Runs `command` with `environment` until it exits, `lost` resolves with a reason to stop, or `fence` is
+/// due.
 ///
 /// # Errors
-/// The command's own status, silently; exit code 5 if `lost` came first; 126 or 127 if it cannot be
-/// started, as shells have it.
+/// Returns the command's own exit code without a message, exit code 5 if `lost` resolved first, or 126 or 127
+/// (as shells do) if the command cannot be started.
 pub async fn run(
     output: &Output,
     command: &[String],
@@ -60,7 +61,7 @@ pub async fn run(
     tokio::pin!(lost);
     let why = loop {
         tokio::select! {
-            // What must not go on is stopped first.
+            // Losing the lock takes priority over all other events.
             biased;
             why = &mut lost => break why,
             () = due(&mut fence) => break UNCONFIRMED.into(),
@@ -82,9 +83,10 @@ pub async fn run(
             }
         }
     };
-    // Tell people before the command has ended, which can take long. JSON output is one document.
+    // Warn before terminating, which can take several seconds. JSON output reports one error at the end
+    // instead.
     if output.format == Format::Table {
-        output.warn(&format!("{why}; ending {program}"));
+        output.warn(&format!("{why}; terminating {program}"));
     }
     end(&mut child, &job, &mut fence).await?;
     if let Some(fence) = fence {
@@ -92,7 +94,7 @@ pub async fn run(
     }
     match output.format {
         Format::Table => Err(Failure::Silent(UNAVAILABLE)),
-        Format::Json => Err(Failure::unavailable(format!("{why}; {program} was ended"))),
+        Format::Json => Err(Failure::unavailable(format!("{why}; {program} was terminated"))),
     }
 }
 
@@ -103,7 +105,7 @@ async fn due(fence: &mut Option<Fence>) {
     }
 }
 
-/// Ends the command and what it has started, whichever of them ends first.
+/// Terminates the command's process group: SIGTERM first, then SIGKILL after the grace period.
 async fn end(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome {
     job.terminate();
     let grace = fence.as_mut().map_or(GRACE, Fence::terminated);
@@ -111,16 +113,16 @@ async fn end(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome
         return ended;
     }
     job.kill();
-    // Where there are no groups this is what ends it; elsewhere it may have ended already.
+    // On platforms without process groups, this is what kills the command. Elsewhere it may already be dead.
     let _ = child.start_kill();
-    // A process that is never reaped stays in the group, so this may time out although all have ended.
+    // Zombies stay in the group, so this can time out even though all processes have exited.
     let _ = tokio::time::timeout(KILL_TIMEOUT, wait_for_group(child, job)).await;
     match tokio::time::timeout(GRACE, child.wait()).await {
         Ok(ended) => ended.map(|_| ()).map_err(Failure::from),
-        // Another user's, perhaps.
-        Err(_) => {
-            Err(Failure::unavailable("the lock or leadership is lost, and the command could not be ended"))
-        }
+        // The command may belong to another user, so that our signals are not delivered.
+        Err(_) => Err(Failure::unavailable(
+            "the lock or leadership was lost, but the command could not be terminated",
+        )),
     }
 }
 
@@ -143,10 +145,10 @@ fn outcome(status: ExitStatus) -> Outcome {
     Err(Failure::Silent(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)))
 }
 
-/// Waits for `work`, or drops it when a signal asks this process to end.
+/// Waits for `work`, or cancels it when this process receives a termination signal.
 ///
 /// # Errors
-/// Exit code 130, silently, as shells have it after Ctrl-C.
+/// Returns exit code 130 without a message, as shells do after Ctrl-C.
 pub async fn unless_stopped<T>(work: impl Future<Output = T>) -> Outcome<T> {
     tokio::select! {
         done = work => Ok(done),
@@ -154,7 +156,7 @@ pub async fn unless_stopped<T>(work: impl Future<Output = T>) -> Outcome<T> {
     }
 }
 
-/// Waits for a signal that asks this process to end.
+/// Waits for a termination signal.
 pub async fn stop_signal() -> Outcome {
     let mut signals = Signals::new()?;
     signals.next().await;
@@ -204,19 +206,19 @@ mod tests {
         let failure =
             run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
-        assert!(mark.exists(), "the command was asked before it was ended");
+        assert!(mark.exists(), "the command should receive SIGTERM before SIGKILL");
     }
 
-    /// Whether the process whose id the file has runs on. One that nobody has reaped does not.
+    /// Returns whether the process whose pid is stored in `file` is running. A zombie does not count.
     #[cfg(target_os = "linux")]
     fn runs(file: &Path) -> bool {
-        let id = std::fs::read_to_string(file).expect("it has written its id");
+        let id = std::fs::read_to_string(file).expect("the process has written its pid");
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", id.trim())).unwrap_or_default();
-        // Its state stands behind its name, which may hold anything.
+        // The state field follows the process name, which may contain any character.
         stat.rsplit_once(')').is_some_and(|(_, state)| !state.trim_start().starts_with('Z'))
     }
 
-    /// Is lost as soon as there is something in the file.
+    /// Simulates losing the lock as soon as `file` is non-empty.
     #[cfg(target_os = "linux")]
     async fn lost_after(file: &Path) -> String {
         while std::fs::read(file).unwrap_or_default().is_empty() {
@@ -237,30 +239,32 @@ mod tests {
         let failure =
             run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
-        assert!(begun.elapsed() >= GRACE, "it was given time");
-        // The kernel needs a moment for it.
+        assert!(begun.elapsed() >= GRACE, "SIGKILL should wait for the grace period");
+        // Give the kernel time to deliver SIGKILL.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(!runs(&id), "nothing goes on unlocked");
+        assert!(!runs(&id), "no process should outlive the lock");
     }
 
-    /// Runs itself again where hangups are ignored: there is the second half.
+    /// Re-executes the test binary with SIGHUP ignored. The inner run performs the check.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn what_ignores_hangups_is_not_ended_by_one() {
         const AGAIN: &str = "QUORATE_TEST_IGNORES_HANGUPS";
         if std::env::var_os(AGAIN).is_some() {
-            // The command hangs up on us, who would pass it on.
-            return run_shell("kill -HUP $PPID; sleep 0.5", &[]).await.expect("it goes on to its end");
+            // The command sends SIGHUP to this process, which would normally forward it.
+            return run_shell("kill -HUP $PPID; sleep 0.5", &[])
+                .await
+                .expect("the command runs to completion");
         }
         let name = "child::tests::what_ignores_hangups_is_not_ended_by_one";
-        let itself = std::env::current_exe().expect("a file");
+        let itself = std::env::current_exe().expect("the test binary has a path");
         let script = format!("trap '' HUP; exec '{}' --exact {name}", itself.display());
         let output = std::process::Command::new("sh").args(["-c", &script]).env(AGAIN, "1").output();
         let output = output.expect("sh runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
 
-    /// Runs itself again on a terminal of its own, where the second half is.
+    /// Re-executes the test binary in a pseudo-terminal. The inner run performs the checks.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn on_a_terminal_the_command_has_the_keys_and_ends_with_what_it_started() {
@@ -270,23 +274,23 @@ mod tests {
             return on_a_terminal(Path::new(&directory)).await;
         }
         let directory = tempfile::tempdir().expect("a directory");
-        let itself = std::env::current_exe().expect("a file");
+        let itself = std::env::current_exe().expect("the test binary has a path");
         let mut script = std::process::Command::new("script")
             .args(["-qec", &format!("{} --exact {name} --nocapture", itself.display()), "/dev/null"])
             .env(DIRECTORY, directory.path())
             .stdin(std::process::Stdio::piped())
             .stdout(std::process::Stdio::piped())
             .spawn()
-            .expect("script (of util-linux) makes a terminal");
-        // Kept open: its end would be the terminal's.
+            .expect("`script` from util-linux is installed");
+        // Keep stdin open, because closing it would close the terminal.
         let mut keys = script.stdin.take().expect("piped");
         let ready = directory.path().join("ready");
         let begun = std::time::Instant::now();
         while !ready.exists() && begun.elapsed() < Duration::from_secs(20) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        keys.write_all(b"typed\n").expect("the terminal is there");
-        let output = script.wait_with_output().expect("it ends");
+        keys.write_all(b"typed\n").expect("the terminal is open");
+        let output = script.wait_with_output().expect("`script` exits");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
         assert!(directory.path().join("done").exists(), "{}", String::from_utf8_lossy(&output.stdout));
         drop(keys);
@@ -297,17 +301,17 @@ mod tests {
         use rustix::process::getpgrp;
         use rustix::termios::tcgetpgrp;
 
-        std::env::set_current_dir(directory).expect("it is there");
-        assert_eq!(tcgetpgrp(std::io::stdin()), Ok(getpgrp()), "we begin in the foreground");
+        std::env::set_current_dir(directory).expect("the directory exists");
+        assert_eq!(tcgetpgrp(std::io::stdin()), Ok(getpgrp()), "the test should start in the foreground");
         let script = "touch ready; read line; test \"$line\" = typed || exit 3
             sh -c 'echo $$ > id; exec sleep 600'; touch went-on";
         let lost = lost_after(Path::new("id"));
         let failure =
             run(&Output::new(Format::Table), &shell(script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
-        assert!(!runs(Path::new("id")), "the step under way has ended");
-        assert!(!Path::new("went-on").exists(), "no step came after it");
-        assert_eq!(tcgetpgrp(std::io::stdin()), Ok(getpgrp()), "the terminal is ours again");
+        assert!(!runs(Path::new("id")), "the running step should be terminated");
+        assert!(!Path::new("went-on").exists(), "no later step should run");
+        assert_eq!(tcgetpgrp(std::io::stdin()), Ok(getpgrp()), "the terminal should be reclaimed");
         std::fs::write("done", "").expect("written");
     }
 }

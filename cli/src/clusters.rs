@@ -1,5 +1,5 @@
-//! Clusters by name: `quorate --cluster prod` takes the members' addresses and certificates from a file, so nobody types them,
-//! or types those of another cluster.
+//! Named clusters: `quorate --cluster prod` reads the endpoints and certificates from a configuration file,
+//! which saves typing and avoids mixing up clusters.
 //!
 //! ```toml
 //! current = "test"
@@ -10,7 +10,7 @@
 //! tls_cert = "prod/ann.pem"
 //! tls_key = "prod/ann-key.pem"
 //! ```
-//! What is given on the command line, or by a variable, wins over the file.
+//! Command-line options and environment variables override the file.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -23,11 +23,11 @@ use serde::Deserialize;
 use crate::arguments::GlobalArguments;
 use crate::failure::{Failure, Outcome};
 
-/// The whole file.
+/// The contents of `config.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Clusters {
-    /// The cluster to take if none is named.
+    /// The cluster to use when `--cluster` is not given.
     current: Option<String>,
     clusters: BTreeMap<String, Cluster>,
 }
@@ -36,7 +36,7 @@ struct Clusters {
 #[serde(deny_unknown_fields)]
 struct Cluster {
     endpoints: Vec<String>,
-    /// Files are searched from the file that names them.
+    /// Relative paths are resolved against the directory of `config.toml`.
     tls_ca: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
@@ -47,9 +47,9 @@ struct Cluster {
     zstd: bool,
 }
 
-/// Fills in what the command line does not say, if a cluster is named there or in the file.
+/// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
 pub fn complete(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
-    // A cluster that is named must be found. Without a name, endpoints that are given are the ones that are meant.
+    // Explicit endpoints take precedence over `current`, but an explicit `--cluster` must always be resolved.
     if global.cluster.is_none() && is_given(given, "endpoints") {
         return Ok(());
     }
@@ -67,10 +67,9 @@ pub fn complete(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
         }
         Err(_) if global.cluster.is_none() => return Ok(()),
         Err(error) => {
-            let example = "[clusters.NAME], and in it endpoints = [\"HOST:7400\"]";
-            return Err(
-                Failure::usage(format!("{}: {error}", path.display())).with_hint(format!("write {example}"))
-            );
+            let example = "a [clusters.NAME] section with endpoints = [\"HOST:7400\"]";
+            return Err(Failure::usage(format!("{}: {error}", path.display()))
+                .with_hint(format!("create the file and add {example}")));
         }
     };
     let cluster = find(&text, global.cluster.as_deref())
@@ -91,7 +90,7 @@ fn place() -> Option<PathBuf> {
     Some(config.join("quorate/config.toml"))
 }
 
-/// The cluster of this name, or else the current one.
+/// Parses the file and returns the cluster called `name`, or the `current` one if `name` is `None`.
 fn find(text: &str, name: Option<&str>) -> Result<Option<Cluster>, String> {
     let mut known: Clusters = toml::from_str(text).map_err(|error| error.to_string())?;
     let Some(name) = name.map(str::to_owned).or(known.current) else { return Ok(None) };
@@ -100,7 +99,7 @@ fn find(text: &str, name: Option<&str>) -> Result<Option<Cluster>, String> {
         Some(cluster) => Ok(Some(cluster)),
         None => {
             let names: Vec<&str> = known.clusters.keys().map(String::as_str).collect();
-            Err(format!("no cluster is named {name:?}; there are: {}", names.join(", ")))
+            Err(format!("unknown cluster {name:?}; defined clusters: {}", names.join(", ")))
         }
     }
 }
@@ -115,7 +114,7 @@ fn fill(global: &mut GlobalArguments, cluster: Cluster, folder: &Path, is_given:
     let tls = &mut global.tls;
     let file = |path: Option<PathBuf>| path.map(|path| folder.join(path));
     tls.tls_ca = tls.tls_ca.take().or(file(cluster.tls_ca));
-    // A certificate goes with its own key.
+    // Take the certificate and its key from the same source.
     if tls.tls_cert.is_none() {
         (tls.tls_cert, tls.tls_key) = (file(cluster.tls_cert), file(cluster.tls_key));
     }
@@ -135,7 +134,7 @@ mod tests {
     fn completed(line: &str) -> GlobalArguments {
         let given = Arguments::command().try_get_matches_from(line.split(' ')).expect("parses");
         let mut global = Arguments::from_arg_matches(&given).expect("complete").global;
-        let cluster = find(FILE, global.cluster.as_deref()).expect("a good file").expect("a cluster");
+        let cluster = find(FILE, global.cluster.as_deref()).expect("the file is valid").expect("a cluster");
         fill(&mut global, cluster, Path::new("/c"), |name| {
             given.value_source(name) == Some(ValueSource::CommandLine)
         });
@@ -150,19 +149,21 @@ mod tests {
         assert_eq!((global.tls.tls_cert, global.tls.tls_key), (Some("/a/own.pem".into()), None));
         let global = completed("quorate --cluster prod --endpoints p:3 --tls-ca mine.pem get /a");
         assert_eq!((global.endpoints, global.tls.tls_ca), (vec!["p:3".to_owned()], Some("mine.pem".into())));
-        assert_eq!(completed("quorate get /a").endpoints, ["t:1"], "the current one");
+        assert_eq!(completed("quorate get /a").endpoints, ["t:1"], "`current` is the default");
         let global = completed("quorate service register a b --port 1 --cluster prod");
-        assert_eq!(global.endpoints, ["t:1"], "that is the instance's cluster");
+        assert_eq!(global.endpoints, ["t:1"], "this --cluster belongs to `service register`");
     }
 
     #[test]
     fn a_fault_in_the_file_is_named() {
         let error = |text: &str, name| find(text, name).expect_err(text);
-        assert!(error(FILE, Some("prdo")).contains("no cluster is named \"prdo\"; there are: prod, test"));
+        assert!(error(FILE, Some("prdo")).contains("unknown cluster \"prdo\"; defined clusters: prod, test"));
         assert!(error("[clusters.a]\nendpoint = [\"x:1\"]", None).contains("endpoint"));
         assert!(error("[clusters.a]\nendpoints = []", Some("a")).contains("endpoints is empty"));
         assert!(
-            find("\u{feff}[clusters.a]\r\nendpoints = [\"x:1\"]\r\n", None).expect("a good file").is_none()
+            find("\u{feff}[clusters.a]\r\nendpoints = [\"x:1\"]\r\n", None)
+                .expect("the file is valid")
+                .is_none()
         );
     }
 }

@@ -1,4 +1,4 @@
-//! What every command gets: the connection to the cluster, the output, and a session, opened on first use.
+//! State shared by all commands: the cluster connection, the output, and a lazily opened session.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,13 @@ use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 use crate::values::AuthArgument;
 
-/// See the file's comment.
+/// The execution context of a command.
 #[derive(Debug)]
 pub struct Context {
     pub api: Api,
     pub output: Output,
-    /// Whether more commands follow. Then ephemeral nodes outlive their command.
+    /// Whether commands run in `quorate shell`, where the session and its ephemeral nodes outlive each
+    /// command.
     pub is_shell: bool,
     global: GlobalArguments,
     session: Option<Client>,
@@ -32,24 +33,24 @@ impl Context {
         })
     }
 
-    /// The same with connections of its own, for what goes on at the same time.
+    /// Returns a context with the same options and separate connections, for concurrent work.
     pub fn another(&self) -> Outcome<Context> {
         Context::new(&self.global)
     }
 
-    /// The files for encrypted connections.
+    /// Returns the TLS options.
     pub fn tls(&self) -> &TlsArguments {
         &self.global.tls
     }
 
-    /// How long to keep trying.
+    /// Returns the value of `--timeout`.
     pub fn timeout(&self) -> Duration {
         self.global.timeout
     }
 
-    /// Uses this credential for later commands of a shell too, in a new session.
+    /// Adds a credential to the open session, and to all later calls and sessions of the shell.
     pub async fn add_credential(&mut self, auth: AuthArgument) -> Outcome {
-        // One that is refused must not go along with all later calls.
+        // Authenticate first, so that a rejected credential is not sent with every later call.
         if let Some(client) = &self.session {
             let proved = client.auth(&auth.scheme, auth.credential.clone()).await;
             proved.map_err(|error| Failure::from_client(&error, &auth.scheme))?;
@@ -59,7 +60,8 @@ impl Context {
         Ok(())
     }
 
-    /// The session: the same one for all that ask. It ends with the process.
+    /// Returns the shared session, opening a new one if there is none or it has ended. It is closed when the
+    /// process exits.
     pub async fn session(&mut self) -> Outcome<Client> {
         if let Some(client) = self.session.as_ref().filter(|client| !client.state().borrow().is_over()) {
             return Ok(client.clone());
@@ -69,12 +71,12 @@ impl Context {
         Ok(client)
     }
 
-    /// A session of one's own.
+    /// Opens a separate session that the caller owns.
     pub async fn open_session(
         &mut self,
         configure: impl FnOnce(ClientBuilder) -> ClientBuilder,
     ) -> Outcome<Client> {
-        // This has the better message if no member responds at all.
+        // Check reachability first, because that gives a better error message when no member responds.
         let started = Instant::now();
         self.another()?.api.reach().await?;
         let time_left = self.global.timeout.saturating_sub(started.elapsed()).max(self.global.timeout / 4);
@@ -97,10 +99,10 @@ impl Context {
         }
     }
 
-    /// Ends the session now rather than by its timeout.
+    /// Closes the shared session instead of letting it expire.
     pub async fn close(&mut self) {
         if let Some(client) = self.session.take() {
-            // If it cannot be told now, it ends by its timeout.
+            // If the cluster is unreachable, the session expires after its timeout.
             let _ = tokio::time::timeout(Duration::from_secs(2), client.close()).await;
         }
     }

@@ -1,6 +1,6 @@
-//! Failures of commands: their messages and exit codes.
+//! Command errors, with their messages and exit codes.
 //!
-//! --help lists the codes. Only [`exit_code_of`] assigns them to the cluster's refusals.
+//! `--help` lists the exit codes. Only [`exit_code_of`] maps the cluster's error kinds to them.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -11,32 +11,32 @@ use serde_json::json;
 use crate::arguments::Format;
 use crate::output::style::Style;
 
-/// Not found.
+/// Exit code: the node or other object does not exist.
 pub const NOT_FOUND: u8 = 3;
-/// Exists, bad version, not empty, guard.
+/// Exit code: the node exists, has a different version or has children, or a guard failed.
 pub const CONFLICT: u8 = 4;
-/// No quorum, or no member answers.
+/// Exit code: there is no quorum, or no member is reachable.
 pub const UNAVAILABLE: u8 = 5;
-/// No permission, or a false credential.
+/// Exit code: permission denied or authentication failed.
 pub const DENIED: u8 = 6;
 const OTHER: u8 = 1;
 const USAGE: u8 = 2;
 
-/// Why a command ended without doing what it should.
+/// The reason that a command failed.
 #[derive(Debug)]
 pub enum Failure {
-    /// Say this and exit so.
+    /// Prints a message and exits with `code`.
     Told {
-        /// The name of the kind in JSON.
+        /// The error kind in JSON output.
         kind: &'static str,
         code: u8,
         message: String,
-        /// What to do about it.
+        /// A suggested remedy.
         hint: Option<String>,
     },
-    /// All is said; only the exit code is left (of a command that was run).
+    /// Exits with this code without a message, for example to pass on a child command's exit code.
     Silent(u8),
-    /// The output is closed: stop silently.
+    /// Standard output was closed. Exits successfully without a message.
     ClosedPipe,
 }
 
@@ -48,42 +48,43 @@ impl Failure {
         Failure::Told { kind, code, message: message.into(), hint: None }
     }
 
-    /// The user's mistake.
+    /// Creates a usage error (exit code 2).
     pub fn usage(message: impl Into<String>) -> Failure {
         Failure::told("usage", USAGE, message)
     }
 
-    /// No member answers, or none can.
+    /// Creates an error for a cluster that is unreachable or cannot serve the request (exit code 5).
     pub fn unavailable(message: impl Into<String>) -> Failure {
         Failure::told(name_of(ErrorKind::Unavailable), UNAVAILABLE, message)
     }
 
-    /// Whether it is the cluster's refusal of this kind.
+    /// Returns whether this error has the given kind.
     pub fn is(&self, wanted: ErrorKind) -> bool {
         matches!(self, Failure::Told { kind, .. } if *kind == name_of(wanted))
     }
 
-    /// Whether waiting may help.
+    /// Returns whether the error is transient, so that a retry may succeed.
     pub fn is_unavailable(&self) -> bool {
         matches!(self, Failure::Told { code: UNAVAILABLE, .. })
     }
 
-    /// What should be there is not.
+    /// Creates a not-found error (exit code 3).
     pub fn not_found(message: impl Into<String>) -> Failure {
         Failure::told(name_of(ErrorKind::NoNode), NOT_FOUND, message)
     }
 
-    /// Another client was faster.
+    /// Creates a conflict error (exit code 4).
     pub fn conflict(message: impl Into<String>) -> Failure {
         Failure::told("conflict", CONFLICT, message)
     }
 
-    /// Anything else.
+    /// Creates a general error (exit code 1).
     pub fn other(message: impl Into<String>) -> Failure {
         Failure::told("other", OTHER, message)
     }
 
-    /// The cluster's refusal of something about `subject` (most often a path).
+    /// Converts an error returned by the cluster. `subject`, usually a path, is named if the error has no
+    /// detail.
     pub fn refused(error: &quorate_core::error::Error, subject: &str) -> Failure {
         let mut message = phrase_of(error.kind).to_string();
         let about = if error.detail.is_empty() { subject } else { &error.detail };
@@ -93,7 +94,8 @@ impl Failure {
         if let Some(index) = error.operation {
             message = format!("operation {} of the transaction: {message}", index + 1);
         }
-        // Without a path, a permission is a role: the refusal says which.
+        // `NoAuth` without a path means a missing role. The message names the role, so the ACL hint does not
+        // apply.
         let is_about_node = error.kind != ErrorKind::NoAuth || !subject.is_empty();
         Failure::Told {
             kind: name_of(error.kind),
@@ -105,7 +107,7 @@ impl Failure {
         }
     }
 
-    /// The SDK's error about `subject`.
+    /// Converts an SDK error about `subject`.
     pub fn from_client(error: &quorate::Error, subject: &str) -> Failure {
         match error {
             quorate::Error::Refused { error, .. } => Failure::refused(error, subject),
@@ -121,7 +123,7 @@ impl Failure {
         }
     }
 
-    /// The same, with what to do about it.
+    /// Attaches a suggested remedy to the error.
     pub fn with_hint(mut self, text: impl Into<String>) -> Failure {
         if let Failure::Told { hint, .. } = &mut self {
             *hint = Some(text.into());
@@ -129,7 +131,7 @@ impl Failure {
         self
     }
 
-    /// What scripts see.
+    /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Told { code, .. } | Failure::Silent(code) => *code,
@@ -137,7 +139,7 @@ impl Failure {
         }
     }
 
-    /// Says it on the standard error, and returns the exit code.
+    /// Prints the error to standard error and returns the exit code.
     pub fn report(&self, format: Format) -> ExitCode {
         if let Failure::Told { kind, code, message, hint } = self {
             let text = match format {
@@ -167,7 +169,7 @@ impl fmt::Display for Failure {
         match self {
             Failure::Told { message, .. } => f.write_str(message),
             Failure::Silent(code) => write!(f, "exit code {code}"),
-            Failure::ClosedPipe => f.write_str("the reader has gone"),
+            Failure::ClosedPipe => f.write_str("the output pipe was closed"),
         }
     }
 }
@@ -181,7 +183,7 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// The exit code of a refusal.
+/// Returns the exit code for an error kind.
 pub fn exit_code_of(kind: ErrorKind) -> u8 {
     use ErrorKind::*;
     match kind {
@@ -198,51 +200,49 @@ pub fn exit_code_of(kind: ErrorKind) -> u8 {
     }
 }
 
-/// A refusal in words.
+/// Returns the message for an error kind.
 fn phrase_of(kind: ErrorKind) -> &'static str {
     use ErrorKind::*;
     match kind {
         NoNode => "no such node",
-        NodeExists => "the node exists already",
-        BadVersion => "the node has another version",
+        NodeExists => "the node already exists",
+        BadVersion => "version mismatch",
         NotEmpty => "the node has children",
-        NoChildrenForEphemerals => "an ephemeral node can have no children",
+        NoChildrenForEphemerals => "an ephemeral node cannot have children",
         BadArguments => "invalid argument",
         NoAuth => "permission denied",
         InvalidAcl => "invalid ACL",
-        AuthFailed => "wrong credential",
+        AuthFailed => "authentication failed",
         SessionExpired => "the session has expired",
-        SessionMoved => "another connection uses the session",
+        SessionMoved => "the session has moved to another connection",
         QuotaExceeded => "the quota would be exceeded",
         NoWatcher => "no such watch",
-        RuntimeInconsistency => "not done, because an operation before it failed",
-        MarshallingError => "the member does not understand the request",
+        RuntimeInconsistency => "skipped because an earlier operation failed",
+        MarshallingError => "the member cannot decode the request",
         Unimplemented => {
-            "the member's release does not know this operation; `quorate cluster status` shows who runs which"
+            "the member's release does not support this operation; `quorate cluster status` shows each member's release"
         }
         NotReadOnly => "this member serves only reads",
-        ReconfigDisabled => "changes of the membership are disabled",
-        ReconfigInProgress => "another change of the membership is in progress",
+        ReconfigDisabled => "membership changes are disabled",
+        ReconfigInProgress => "another membership change is in progress",
         NewConfigNoQuorum => "the new membership would have no quorum",
         Throttled => "too many requests",
-        GuardFailed => "a guard does not hold",
+        GuardFailed => "a transaction guard failed",
         TooLarge => "too large",
         Overloaded => "the cluster is overloaded",
         OutcomeUnknown => "the outcome is unknown: it may or may not have taken effect",
-        WatchGap => "the cluster no longer remembers events that old",
+        WatchGap => "the requested events are no longer in the change log",
         MemberBehind => "the member has not caught up",
         Unavailable => "unavailable",
-        Internal => "the member has failed",
+        Internal => "internal error on the member",
     }
 }
 
 fn hint_of(kind: ErrorKind) -> Option<&'static str> {
     use ErrorKind::*;
     Some(match kind {
-        NotEmpty => "delete -r deletes the children too",
-        NoAuth => {
-            "prove an identity with --auth scheme:credential; `quorate acl get PATH` shows who may do what"
-        }
+        NotEmpty => "use `delete -r` to delete the node and its children",
+        NoAuth => "authenticate with --auth scheme:credential; `quorate acl get PATH` shows the node's ACL",
         WatchGap => "watch without --since, and read the nodes again",
         OutcomeUnknown => "check whether it took effect before you try again",
         Unavailable => "`quorate cluster status` shows which members run",
@@ -251,17 +251,17 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
     })
 }
 
-/// What may be wrong with a path that the cluster has refused, whatever it said.
+/// Returns a hint if `path` is malformed, regardless of the error that the cluster returned.
 fn hint_of_path(path: &str) -> Option<&'static str> {
     match path {
         "" | "/" => None,
-        path if !path.starts_with('/') => Some("a path begins with /"),
-        path if path.ends_with('/') => Some("a path does not end with /"),
+        path if !path.starts_with('/') => Some("a path must begin with /"),
+        path if path.ends_with('/') => Some("a path must not end with /"),
         _ => None,
     }
 }
 
-/// A kind's name in JSON.
+/// Returns the name of an error kind in JSON output.
 fn name_of(kind: ErrorKind) -> &'static str {
     use ErrorKind::*;
     match kind {
@@ -334,7 +334,7 @@ mod tests {
         let failure = Failure::refused(&Error::new(ErrorKind::NoNode, "/b"), "/a");
         assert_eq!(failure.to_string(), "no such node: /b");
         let failure = Failure::refused(&Error::new(ErrorKind::BadVersion, "/b").at_operation(1), "");
-        assert_eq!(failure.to_string(), "operation 2 of the transaction: the node has another version: /b");
+        assert_eq!(failure.to_string(), "operation 2 of the transaction: version mismatch: /b");
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Decides when the command of `lock` or `elect` must end, so that it has ended before its session can expire.
+//! Decides when to terminate the command of `lock` or `elect`, so that it exits before its session can
+//! expire.
 //!
 //! ```text
 //! last confirmed heartbeat        SIGTERM          SIGKILL   deadline
@@ -27,13 +28,14 @@ pub fn session_options(builder: ClientBuilder, timeout: Duration) -> ClientBuild
         .keep_alive_timeout(Duration::from_secs(10).min(timeout) * 35 / 100)
 }
 
-/// The deadlines of one command. Dropping it without [`Fence::release`] makes the supervisor end the command.
+/// The termination deadlines of one command. If dropped without [`Fence::release`], the supervisor terminates
+/// the command.
 pub struct Fence {
     deadlines: watch::Receiver<Instant>,
     /// The session's deadline when it was last read.
     deadline: Instant,
     grace: Duration,
-    /// For SIGKILL to take effect, and for clocks that run at different rates.
+    /// A safety margin for SIGKILL to take effect and for clock drift.
     margin: Duration,
     supervisor: Option<Supervisor>,
 }
@@ -70,9 +72,10 @@ impl Fence {
     /// Waits until SIGTERM is due.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// Cancel safe: no deadline update is lost.
     pub async fn due(&mut self) {
-        // After a pause the old deadline counts: the supervisor has acted on it.
+        // If this process was suspended past the deadline, ignore newer deadlines: the supervisor has already
+        // acted.
         while !self.is_due() {
             let terminate_at = self.terminate_at();
             tokio::select! {
@@ -94,7 +97,7 @@ impl Fence {
         GRACE.min(self.kill_at().saturating_duration_since(Instant::now()))
     }
 
-    /// Dismisses the supervisor, because the command has ended.
+    /// Stops the supervisor after the command has exited.
     pub fn release(self) {
         if let Some(supervisor) = self.supervisor {
             supervisor.release();

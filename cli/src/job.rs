@@ -1,11 +1,11 @@
-//! Runs a command as a shell does: with its own process group, its signals and the terminal.
+//! Shell-style job control for a child command: process group, signal forwarding and terminal ownership.
 //!
-//! The process group lets us end everything that the command has started. A terminal gives keys and Ctrl-C to
-//! one group, the foreground. If that is ours, we lend it to the command and take it back at the end. If our
-//! output goes into a pipe, the program that reads it, such as a pager, may need the keys too; then we lend
-//! the terminal only when the command asks for it.
+//! A separate process group lets `quorate` terminate everything that the command has started. A terminal
+//! sends input and Ctrl-C only to its foreground process group. If `quorate` is in the foreground, it hands
+//! the terminal to the command and reclaims it at the end. If the output is piped, the reader (such as a
+//! pager) may need the terminal too, so the command only gets it when it tries to use it.
 //!
-//! Processes that leave the group, such as daemons, are not followed.
+//! Processes that leave the group, such as daemons, are not tracked.
 
 pub use of_this_system::{Job, Signals};
 
@@ -34,7 +34,7 @@ mod of_this_system {
         Terminate,
         Suspend,
         Resume,
-        /// A child of ours has stopped, gone on or ended.
+        /// SIGCHLD: a child process has stopped, continued or exited.
         Child,
     }
 
@@ -45,7 +45,7 @@ mod of_this_system {
         }
     }
 
-    /// Those that others send to us.
+    /// Listeners for the signals that this process handles.
     pub struct Signals {
         hangup: Option<unix::Signal>,
         interrupt: unix::Signal,
@@ -56,7 +56,7 @@ mod of_this_system {
     }
 
     impl Signals {
-        /// Those by which somebody wants us to end.
+        /// Listens for the termination signals SIGHUP, SIGINT and SIGTERM.
         pub fn new() -> Outcome<Signals> {
             Ok(Signals {
                 hangup: if is_hangup_ignored() { None } else { Some(unix::signal(SignalKind::hangup())?) },
@@ -68,14 +68,15 @@ mod of_this_system {
             })
         }
 
-        /// Those that concern a job too.
+        /// Listens for the termination signals and the job control signals.
         pub fn of_a_job() -> Outcome<Signals> {
             let listen = |kind: Kind| unix::signal(SignalKind::from_raw(kind.as_raw()));
             let mut signals = Signals::new()?;
             signals.resume = Some(listen(Kind::CONT)?);
             signals.child = Some(unix::signal(SignalKind::child())?);
-            // Where the foreground is ours, Ctrl-Z stops us, and the command must not go on alone.
-            // Nor must a pager that asks for keys in vain stop us: to have listened once prevents it.
+            // While this process keeps the foreground, Ctrl-Z reaches only it and must be forwarded to the
+            // command. A pager reading from the background must not stop this process either: registering a
+            // SIGTTIN handler once prevents that.
             if !is_lent_at_once() {
                 signals.suspend = Some(listen(Kind::TSTP)?);
                 drop(listen(Kind::TTIN)?);
@@ -83,8 +84,10 @@ mod of_this_system {
             Ok(signals)
         }
 
+        /// Waits for the next signal.
+        ///
         /// # Cancel safety
-        /// No signal is missed, but those of a kind that come together count as one.
+        /// Cancel safe: no signal is lost, but signals of the same kind may be coalesced.
         pub async fn next(&mut self) -> Signal {
             tokio::select! {
                 () = heard(&mut self.hangup) => Signal::Hangup,
@@ -106,8 +109,8 @@ mod of_this_system {
         }
     }
 
-    /// Whether who started us has protected us from hangups (`nohup`), and with us what we start: to
-    /// listen would undo it. Only Linux says so to a program without unsafe code.
+    /// Returns whether SIGHUP is ignored, as under `nohup`. Installing a handler would undo that for this
+    /// process and its children. Without unsafe code, this can only be detected on Linux.
     fn is_hangup_ignored() -> bool {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -115,16 +118,16 @@ mod of_this_system {
         ignored.is_some_and(|mask| mask & (1 << (Kind::HUP.as_raw() - 1)) != 0)
     }
 
-    /// Dropping it takes the terminal back, and leaves the command alone.
+    /// A running command's process group. Dropping it reclaims the terminal but does not signal the command.
     pub struct Job {
-        /// The command's process id, and its group's.
+        /// The command's process id, which is also its process group id.
         group: Pid,
         terminal: Option<Terminal>,
     }
 
     impl Job {
-        /// The job of a command started just now in a group of its own; `None` if it has been waited
-        /// for.
+        /// Creates the job for a command just spawned in its own process group. Returns `None` if it was
+        /// already reaped.
         pub fn of(child: &Child) -> Option<Job> {
             let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
             let mut job = Job { group, terminal: Terminal::of_stdin() };
@@ -134,17 +137,17 @@ mod of_this_system {
             Some(job)
         }
 
-        /// Passes a signal on, or does for the job what a shell does.
+        /// Forwards a termination signal to the job, or handles a job control signal as a shell would.
         pub fn hear(&mut self, signal: Signal) {
             match signal {
                 Signal::Hangup => self.send(Kind::HUP),
                 Signal::Interrupt => self.send(Kind::INT),
                 Signal::Terminate => self.send(Kind::TERM),
-                // As the system has it for who does not listen: nobody could let us go on.
+                // Ignore SIGTSTP in an orphaned process group, as the kernel does: no shell could resume it.
                 Signal::Suspend if has_no_shell() => {}
                 Signal::Suspend => {
                     self.send(Kind::TSTP);
-                    // It returns when somebody lets us go on.
+                    // This call returns after SIGCONT.
                     let _ = kill_process(getpid(), Kind::STOP);
                     self.resume();
                 }
@@ -153,48 +156,49 @@ mod of_this_system {
             }
         }
 
-        /// Asks all of it to end.
+        /// Sends SIGTERM to the process group.
         pub fn terminate(&self) {
             self.send(Kind::TERM);
-            // What is stopped hears it when it goes on.
+            // Stopped processes only handle SIGTERM after they are continued.
             self.send(Kind::CONT);
         }
 
-        /// Ends all of it.
+        /// Sends SIGKILL to the process group.
         pub fn kill(&self) {
             self.send(Kind::KILL);
         }
 
-        /// Takes the terminal back from a command that has ended. A Ctrl-C that ended it was meant for
-        /// whoever started us, too: a script that goes on with its next line could not be interrupted.
+        /// Reclaims the terminal after the command has exited. If Ctrl-C killed the command, SIGINT is also
+        /// sent to this process's group, so that a calling script is interrupted too.
         pub fn ended(&mut self, status: ExitStatus) {
             let Some(terminal) = &mut self.terminal else { return };
             let was_lent = terminal.is_lent;
             terminal.take_back();
             if was_lent && status.signal() == Some(Kind::INT.as_raw()) {
-                // We listen, and have nothing left to do.
+                // This process handles SIGINT, so it survives the signal and exits normally.
                 let _ = kill_process_group(getpgrp(), Kind::INT);
             }
         }
 
-        /// Whether nothing of it is left. What has ended is left until its parent has heard of it.
+        /// Returns whether the process group is empty. Zombies count as members until they are reaped.
         pub fn is_gone(&self) -> bool {
             test_kill_process_group(self.group) == Err(Errno::SRCH)
         }
 
         fn send(&self, kind: Kind) {
-            // It may have ended: then there is nobody left to tell. The id names nobody else as long
-            // as anything is left of the group.
+            // Ignore errors: the group may have exited. Its id cannot be reused while it has any member.
             let _ = kill_process_group(self.group, kind);
         }
 
-        /// Gives the terminal to the job if it is ours to give. False: it is not the job's.
+        /// Moves the job to the foreground if this process owns the terminal. Returns whether the job is in
+        /// the foreground.
         fn lend_terminal(&mut self) -> bool {
             let group = self.group;
             self.terminal.as_mut().is_some_and(|terminal| terminal.lend(group))
         }
 
-        /// After a stop of ours: who let us go on has decided in whose hands the terminal is.
+        /// Continues the job after this process was stopped. The shell may have changed the foreground group
+        /// meanwhile.
         fn resume(&mut self) {
             if let Some(terminal) = &mut self.terminal {
                 terminal.is_lent = terminal.foreground() == Some(self.group);
@@ -205,8 +209,8 @@ mod of_this_system {
             self.send(Kind::CONT);
         }
 
-        /// If the terminal has stopped the command, we stop too, so that the shell above us hears of
-        /// it; the command goes on with us.
+        /// Handles SIGCHLD. If the terminal stopped the command, this process stops too so that the parent
+        /// shell notices, and both continue together.
         fn follow(&mut self) {
             if self.terminal.is_none() {
                 return;
@@ -226,34 +230,35 @@ mod of_this_system {
             if let Some(terminal) = &mut self.terminal {
                 terminal.take_back();
             }
-            // As the terminal would have done it: with all of our pipeline. It returns when somebody
-            // lets us go on.
+            // Stop the whole pipeline, as the terminal would. This call returns after SIGCONT.
             let _ = kill_process_group(getpgrp(), Kind::STOP);
             self.resume();
         }
 
-        /// What has stopped the command since this was asked last. It does not reap the command.
+        /// Returns the signal that stopped the command since the last call, if any. Does not reap the
+        /// command.
         fn stopped_by(&self) -> Option<i32> {
             let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG;
             waitid(WaitId::Pid(self.group), options).ok().flatten()?.stopping_signal()
         }
     }
 
-    /// Whether nobody above us could let us go on after a stop.
+    /// Returns whether this process group leads its session, so that no job control shell could resume it.
     fn has_no_shell() -> bool {
         getsid(None) == Ok(getpgrp())
     }
 
-    /// Whether nobody but the command can want the keys.
+    /// Returns whether the command gets the terminal immediately, because no other process in a pipeline can
+    /// need it.
     fn is_lent_at_once() -> bool {
         std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
     }
 
-    /// The terminal that controls us.
+    /// The controlling terminal.
     ///
-    /// - While it exists, this thread may speak to the terminal from the background: SIGTTOU, which
-    ///   would stop us, is blocked. Hence it is made after the command was started, and dropped on
-    ///   the thread that made it.
+    /// While this value exists, SIGTTOU is blocked on the current thread, so that the thread can use the
+    /// terminal from the background without being stopped. It must therefore be created after the command is
+    /// spawned, and dropped on the same thread.
     struct Terminal {
         own_group: Pid,
         is_lent: bool,
@@ -273,7 +278,8 @@ mod of_this_system {
             tcgetpgrp(std::io::stdin()).ok()
         }
 
-        /// Makes `group` the foreground if we are it. True: it is the foreground.
+        /// Moves `group` to the foreground if this process is there. Returns whether `group` is in the
+        /// foreground.
         fn lend(&mut self, group: Pid) -> bool {
             let foreground = self.foreground();
             if foreground == Some(self.own_group) {
@@ -285,7 +291,7 @@ mod of_this_system {
 
         fn take_back(&mut self) {
             if self.is_lent {
-                // A terminal that is gone belongs to nobody.
+                // Ignore errors: the terminal may have been closed.
                 let _ = tcsetpgrp(std::io::stdin(), self.own_group);
                 self.is_lent = false;
             }
@@ -295,7 +301,7 @@ mod of_this_system {
     impl Drop for Terminal {
         fn drop(&mut self) {
             self.take_back();
-            // It was this thread's mask before.
+            // Restore the thread's previous signal mask.
             let _ = self.mask_before.thread_set_mask();
         }
     }
@@ -303,7 +309,7 @@ mod of_this_system {
 
 #[cfg(not(unix))]
 mod of_this_system {
-    //! Where there are no signals: Ctrl-C, which reaches the command by itself, and ending a process.
+    //! Fallback for platforms without Unix signals. Ctrl-C reaches the command directly.
 
     use tokio::process::Child;
 
@@ -339,7 +345,7 @@ mod of_this_system {
         }
     }
 
-    /// Nothing softer than the end of the command is known here, and that is left to the caller.
+    /// A no-op job. There is no graceful termination on this platform, so the caller kills the command.
     pub struct Job;
 
     impl Job {

@@ -1,8 +1,8 @@
-//! `quorate`: look at and change a Quorate cluster from a terminal or a script.
+//! `quorate`: the command-line client for a Quorate cluster.
 //!
-//! [`arguments`] defines the command line, and each command is a file of [`commands`]. Most commands use
-//! [`api`]: single calls without a session, which also work for an operator while there is no quorum.
-//! Ephemeral nodes, locks and elections use the SDK's session.
+//! [`arguments`] defines the command line, and each command is a module of [`commands`]. Most commands use
+//! [`api`], which sends individual calls without a session, so that administration also works without a
+//! quorum. Ephemeral nodes, locks and elections use an SDK session.
 
 mod api;
 mod arguments;
@@ -33,7 +33,7 @@ use commands::link::with_theirs;
 use context::Context;
 use failure::Failure;
 
-/// Runs the command line that this process was given.
+/// Parses this process's arguments, runs the command and returns its exit code.
 pub fn run() -> ExitCode {
     if std::env::args_os().nth(1).is_some_and(|argument| argument == supervisor::ARGUMENT) {
         supervisor::run();
@@ -49,7 +49,7 @@ pub fn run() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("quorate: cannot start: {error}");
+            eprintln!("quorate: cannot start the async runtime: {error}");
             return ExitCode::FAILURE;
         }
     };
@@ -59,7 +59,7 @@ pub fn run() -> ExitCode {
         context.close().await;
         outcome
     });
-    // Nobody waits for what may still be under way, such as a read of the terminal.
+    // Do not wait for blocking tasks, such as a pending read from the terminal.
     runtime.shutdown_background();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -67,7 +67,7 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Ends the process because of what was typed: with help that was asked for, or with what is wrong.
+/// Prints clap's help or usage error and exits. Errors are printed as JSON if JSON output was requested.
 fn refuse(error: &clap::Error) -> ! {
     let mut words = std::env::args().skip(1).take_while(|word| word != "--").peekable();
     let mut wants_json = std::env::var("QUORATE_OUTPUT").is_ok_and(|output| output == "json");

@@ -1,4 +1,4 @@
-//! Reports on standard error when a long-running command loses the cluster, and when it is back.
+//! Reports on standard error when a long-running command disconnects and reconnects.
 
 use std::fmt::Display;
 
@@ -21,13 +21,13 @@ impl Outage {
         }
     }
 
-    /// Waits before the next attempt, longer each time.
+    /// Sleeps before the next attempt, with increasing backoff.
     pub async fn pause(&mut self) {
         tokio::time::sleep(backoff(self.failures)).await;
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Records that a member serves the command.
+    /// Records that the command is connected, and reports the end of an outage.
     pub fn end(&mut self, output: &Output) {
         if std::mem::take(self).is_disconnected {
             output.warn("reconnected");

@@ -1,4 +1,4 @@
-//! The command line's parsers, without the commands that use them: what the fuzzer calls.
+//! Exposes the CLI's parsers to the fuzz targets.
 
 use bytes::Bytes;
 
@@ -6,22 +6,22 @@ use crate::commands::backup::moment::Moment;
 use crate::commands::backup::objects::{Entries, Object};
 use crate::transaction_file;
 
-/// Whether `quorate txn` can read this text.
+/// Returns whether `text` is valid input for `quorate txn`.
 pub fn is_transaction(text: &str) -> bool {
     transaction_file::parse(text).is_ok()
 }
 
-/// Whether this names a moment of a backup.
+/// Returns whether `text` is a valid restore point.
 pub fn is_moment(text: &str) -> bool {
     text.parse::<Moment>().is_ok()
 }
 
-/// Whether a file of a backup can have this name.
+/// Returns whether `name` is a valid name for a backup file.
 pub fn is_backup_name(name: &str) -> bool {
     Object::parse(name).is_some()
 }
 
-/// Whether these bytes are a backup's file of log entries.
+/// Returns whether `file` is a valid log segment of a backup.
 pub fn is_backup_of_entries(file: Bytes) -> bool {
     Entries::decode(file).is_ok()
 }

@@ -1,13 +1,14 @@
-//! A file that gets its name only when it is complete and on disk.
+//! Atomic file creation: writes a temporary file, syncs it, and only then gives it its final name.
 //!
-//! Only its owner can read it: snapshots hold data that ACLs protect, and the passwords of sessions.
+//! The file is readable only by its owner, because snapshots contain ACL-protected data and session
+//! passwords.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
 
 use crate::failure::{Failure, Outcome};
 
-/// An incomplete file, removed unless it is finished.
+/// A temporary file that is removed on drop unless it was finished.
 pub struct Partial {
     pub file: File,
     path: PathBuf,
@@ -15,16 +16,17 @@ pub struct Partial {
 }
 
 impl Partial {
-    /// Makes one beside the target, which need not exist.
+    /// Creates a temporary file next to `target`, which need not exist.
     pub fn create(target: &Path) -> Outcome<Partial> {
-        let name = target.file_name().ok_or_else(|| Failure::usage("name a file, not a directory"))?;
+        let name =
+            target.file_name().ok_or_else(|| Failure::usage("the path must name a file, not a directory"))?;
         let mut partial = name.to_os_string();
         partial.push(format!(".{}.partial", std::process::id()));
         let path = target.with_file_name(partial);
-        // Left behind under the same process id; whatever else is in the way is told below.
+        // Remove a leftover from an earlier process with the same pid. Other problems are reported by `open`.
         let _ = std::fs::remove_file(&path);
         let mut options = OpenOptions::new();
-        // A file, or a link, that somebody else has put there is not written to.
+        // `create_new` avoids writing through a file or symlink that another user has planted.
         options.write(true).create_new(true);
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
@@ -34,13 +36,13 @@ impl Partial {
         }
     }
 
-    /// Where it is until then.
+    /// Returns the path of the temporary file.
     #[cfg(feature = "s3")]
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Syncs the file, then gives it its name. What had it before is gone.
+    /// Syncs the file and renames it to `target`, replacing any existing file.
     pub fn finish(mut self, target: &Path) -> Outcome {
         let synced = self.file.sync_all().and_then(|()| std::fs::rename(&self.path, target));
         synced.map_err(|error| self.failed(&error))?;
@@ -49,7 +51,7 @@ impl Partial {
         Ok(())
     }
 
-    /// The same, unless something has the name: then that stays, and this is false.
+    /// Like [`finish`](Self::finish), but keeps an existing `target` and returns false in that case.
     pub fn finish_new(self, target: &Path) -> Outcome<bool> {
         let linked = self.file.sync_all().and_then(|()| std::fs::hard_link(&self.path, target));
         match linked {
@@ -58,13 +60,13 @@ impl Partial {
                 Ok(true)
             }
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),
-            // Not every file system has links.
+            // Fall back to a rename on file systems without hard links.
             Err(_) if !target.exists() => self.finish(target).map(|()| true),
             Err(error) => Err(self.failed(&error)),
         }
     }
 
-    /// Writing has failed.
+    /// Converts a write error into a failure that names the file.
     pub fn failed(&self, error: &std::io::Error) -> Failure {
         Failure::other(format!("cannot write {}: {error}; nothing was saved", self.path.display()))
     }
@@ -73,7 +75,7 @@ impl Partial {
 impl Drop for Partial {
     fn drop(&mut self) {
         if !self.is_done {
-            // What cannot be removed has a name that says what it is.
+            // Best effort: a leftover file is recognisable by its `.partial` suffix.
             let _ = std::fs::remove_file(&self.path);
         }
     }
@@ -81,7 +83,7 @@ impl Drop for Partial {
 
 fn sync_folder(file: &Path) {
     let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Where folders cannot be synced, their file system does it itself.
+    // Ignore errors: file systems that cannot sync a directory persist its entries themselves.
     let _ = File::open(folder).and_then(|folder| folder.sync_all());
 }
 
@@ -101,14 +103,19 @@ mod tests {
         Partial::create(&target).expect("created").finish(&target).expect("finished");
         assert!(target.exists());
         assert_eq!(count(), 1);
-        assert!(!Partial::create(&target).expect("created").finish_new(&target).expect("it stays"));
+        assert!(
+            !Partial::create(&target)
+                .expect("created")
+                .finish_new(&target)
+                .expect("an existing target is not an error")
+        );
         assert!(
             Partial::create(&target)
                 .expect("created")
                 .finish_new(&target.with_extension("new"))
                 .expect("new")
         );
-        assert_eq!(count(), 2, "nothing else is left");
+        assert_eq!(count(), 2, "no temporary file should remain");
     }
 
     #[cfg(unix)]
@@ -118,12 +125,14 @@ mod tests {
 
         let directory = tempfile::tempdir().expect("a directory");
         let target = directory.path().join("snapshot");
-        let mode = |path: &Path| std::fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
+        let mode =
+            |path: &Path| std::fs::metadata(path).expect("the file exists").permissions().mode() & 0o777;
         std::fs::write(&target, "replaced").expect("written");
         let left_behind = directory.path().join(format!("snapshot.{}.partial", std::process::id()));
         std::fs::write(&left_behind, "longer than what is saved now").expect("written");
         for path in [&target, &left_behind] {
-            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666)).expect("ours");
+            std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
+                .expect("the test owns the file");
         }
         let mut partial = Partial::create(&target).expect("created");
         assert_eq!(mode(&partial.path), 0o600);

@@ -1,8 +1,8 @@
-//! Reads a snapshot file and checks every byte: checksums, order, totals, and the digest of the state that
-//! the records make. Writes one of a state that no member has just now.
+//! Reads and writes snapshot files. Reading verifies the checksums, record order, totals and state digest.
+//! Writing is used for states rebuilt from a backup.
 //!
-//! [`quorate_core::record_file`] defines the format, and docs/formats.md the header's meta. Only its end is read here: 16
-//! bytes of digest before 4 bytes of checksum.
+//! [`quorate_core::record_file`] defines the format, and docs/formats.md the header metadata. Reading uses
+//! only the metadata's version prefix and its end: a 16-byte digest followed by a 4-byte checksum.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -17,13 +17,13 @@ use quorate_core::state::{Digest, State, StateLoader};
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::Partial;
 
-/// A file that is whole.
+/// A verified snapshot file.
 #[derive(Debug)]
 pub struct Snapshot {
     pub bytes: u64,
     pub chunks: u64,
     pub records: u64,
-    /// What the file claims, and what its records have.
+    /// The state digest from the header, which matches the records.
     pub digest: Digest,
     pub state: State,
 }
@@ -31,7 +31,7 @@ pub struct Snapshot {
 /// Reads and verifies a file.
 ///
 /// # Errors
-/// Exit code 2 if it cannot be read, 1 if it is no snapshot file or is damaged.
+/// Returns exit code 2 if the file cannot be read, and 1 if it is corrupt or not a snapshot.
 pub fn read(path: &Path) -> Outcome<Snapshot> {
     let file = File::open(path)
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
@@ -45,10 +45,10 @@ pub fn read(path: &Path) -> Outcome<Snapshot> {
     })
 }
 
-/// Writes a state to a file, as `quorated restore` takes it.
+/// Writes `state` as a snapshot file that `quorated restore` accepts.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write(state: &State, partial: &mut Partial) -> Outcome {
     let meta = meta_of(state);
     let mut output = BufWriter::with_capacity(1 << 20, &partial.file);
@@ -69,7 +69,8 @@ pub fn write(state: &State, partial: &mut Partial) -> Outcome {
     written.map_err(|error| partial.failed(&error))
 }
 
-/// The meta of a state whose place in the log and members do not matter: a restored cluster has its own.
+/// Encodes the header metadata. The log id and membership are placeholders, because a restored cluster gets
+/// its own.
 fn meta_of(state: &State) -> Vec<u8> {
     let mut meta = Vec::new();
     rules::encode_stamp(state.rules(), &mut meta);
@@ -97,7 +98,7 @@ impl From<PieceError> for Problem {
         match error {
             PieceError::Damaged(what) => Problem::Damaged(what),
             PieceError::Version(version) => Problem::Foreign(format!(
-                "it has format {version}; this version knows {}",
+                "unsupported format version {version}; this release supports {}",
                 record_file::VERSION
             )),
         }
@@ -123,7 +124,7 @@ impl<R: Read> Pieces<R> {
             chunks += 1;
             for record in record_file::records(&body) {
                 let (key, Some(value)) = record? else {
-                    return damaged("a snapshot has no record that is gone");
+                    return damaged("unexpected tombstone record");
                 };
                 loader.push(key, value).or_else(|error| damaged(error.to_string()))?;
                 records += 1;
@@ -131,17 +132,17 @@ impl<R: Read> Pieces<R> {
         }
         match self.input.read(&mut [0]) {
             Ok(0) => {}
-            Ok(_) => return damaged("bytes follow its end"),
+            Ok(_) => return damaged("unexpected data after the footer"),
             Err(error) => return Err(Problem::Unreadable(error)),
         }
         let state = loader.finish().or_else(|error| damaged(error.to_string()))?;
         if state.recompute_digest() != digest {
-            return damaged("its records do not have the digest that it claims");
+            return damaged("the records do not match the digest in the header");
         }
         Ok(Snapshot { bytes: self.bytes, chunks, records, digest, state })
     }
 
-    /// The digest that the header's meta claims.
+    /// Reads the header and returns the state digest stored in it.
     fn header(&mut self) -> Result<Digest, Problem> {
         let foreign = || Problem::Foreign("it has no snapshot header".into());
         let mut header = self.take(HEADER).map_err(|_| foreign())?;
@@ -150,11 +151,11 @@ impl<R: Read> Pieces<R> {
         let meta = record_file::decode_header(&header, Kind::Snapshot)?;
         rules::decode_stamp(meta).map_err(|error| Problem::Foreign(error.to_string()))?;
         let digest = meta.split_last_chunk::<4>().and_then(|(before, _checksum)| before.last_chunk());
-        let Some(digest) = digest else { return damaged("its meta is cut short") };
+        let Some(digest) = digest else { return damaged("the header metadata is truncated") };
         Ok(Digest(u128::from_le_bytes(*digest)))
     }
 
-    /// The next chunk or footer, not verified yet.
+    /// Reads the next chunk or the footer, without verifying it.
     fn piece(&mut self) -> Result<Vec<u8>, Problem> {
         let mut piece = self.take(CHUNK_HEADER)?;
         let length = PieceReader::piece_length(&piece)?;
@@ -165,7 +166,7 @@ impl<R: Read> Pieces<R> {
     fn take(&mut self, length: usize) -> Result<Vec<u8>, Problem> {
         let mut bytes = vec![0; length];
         self.input.read_exact(&mut bytes).map_err(|error| match error.kind() {
-            std::io::ErrorKind::UnexpectedEof => Problem::Damaged("it is cut short".into()),
+            std::io::ErrorKind::UnexpectedEof => Problem::Damaged("the file is truncated".into()),
             _ => Problem::Unreadable(error),
         })?;
         self.bytes += length as u64;
@@ -177,7 +178,7 @@ impl<R: Read> Pieces<R> {
 mod tests {
     use super::*;
 
-    /// A file with one chunk of a fresh state's records.
+    /// Returns a snapshot file of an empty state, with a single chunk.
     fn file() -> Vec<u8> {
         let state = State::new();
         let mut meta = b"\x01\0\0\0the server's".to_vec();
@@ -201,7 +202,7 @@ mod tests {
     #[test]
     fn a_whole_file_gives_its_state() {
         let bytes = file();
-        let snapshot = check(&bytes).ok().expect("whole");
+        let snapshot = check(&bytes).ok().expect("the file is valid");
         assert_eq!(snapshot.bytes, bytes.len() as u64);
         assert_eq!(snapshot.chunks, 1);
         assert_eq!(snapshot.state.counts().znodes, State::new().counts().znodes);
@@ -209,12 +210,12 @@ mod tests {
 
     #[test]
     fn a_written_state_reads_back() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a directory");
         let path = folder.path().join("snapshot");
         let mut partial = Partial::create(&path).expect("created");
         write(&State::new(), &mut partial).expect("written");
         partial.finish(&path).expect("finished");
-        assert_eq!(read(&path).expect("whole").state.digest(), State::new().digest());
+        assert_eq!(read(&path).expect("the file is valid").state.digest(), State::new().digest());
     }
 
     #[test]
@@ -228,6 +229,6 @@ mod tests {
         for length in 0..whole.len() {
             assert!(check(&whole[..length]).is_err(), "length {length}");
         }
-        assert!(check(&[&whole[..], &[0]].concat()).is_err(), "bytes behind the end");
+        assert!(check(&[&whole[..], &[0]].concat()).is_err(), "trailing bytes should be rejected");
     }
 }

@@ -1,4 +1,4 @@
-//! A small process that ends the command of `lock` or `elect` if `quorate` is killed or stopped.
+//! A helper process that terminates the command of `lock` or `elect` if `quorate` is killed or stopped.
 //!
 //! It is this program, started with [`ARGUMENT`] in a process group of its own. It reads lines from a pipe:
 //!
@@ -32,7 +32,8 @@ mod platform {
 
     /// How often the clock is read. A timer would not count the time that the machine was suspended.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    /// The head start of `quorate` for SIGTERM, so that the command gets only one.
+    /// How long the supervisor delays its SIGTERM so that `quorate` can send it first and the command gets
+    /// only one.
     const HEAD_START: Duration = Duration::from_millis(250);
 
     /// The pipe to a running supervisor.
@@ -54,7 +55,7 @@ mod platform {
             Ok(Supervisor { pipe })
         }
 
-        /// Names the process group to end.
+        /// Tells the supervisor which process group to terminate.
         pub fn attach(&mut self, group: u32) {
             self.send(&format!("group {group}"));
         }

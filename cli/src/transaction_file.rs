@@ -1,7 +1,7 @@
-//! Reads the text of a transaction: one operation a line, in the words of the command line.
+//! Parses the input of `quorate txn`: one operation per line, in command-line syntax.
 //!
 //! ```text
-//! # Move the leader's mark, if nobody else did.
+//! # Update the service only if it is unchanged and the lock is still held.
 //! check  /service --version 3
 //! guard  lock /locks/service 1207
 //! create /service/new "some data" --sequential
@@ -21,7 +21,7 @@ use crate::failure::{Failure, Outcome};
 use crate::values::{DataArgument, parse_acl_entry, parse_duration};
 use crate::words;
 
-/// One line.
+/// One line of a transaction file.
 #[derive(Debug, Parser)]
 #[command(no_binary_name = true, disable_help_flag = true, disable_help_subcommand = true)]
 struct Line {
@@ -76,14 +76,14 @@ enum LineGuard {
     Modified { path: String, zxid: u64 },
     /// The node was created by this transaction.
     Created { path: String, zxid: u64 },
-    /// There is no such node.
+    /// The node does not exist.
     Absent { path: String },
 }
 
-/// An operation with its name, for telling what became of it.
+/// An operation with a label for reporting its result.
 #[derive(Debug)]
 pub struct NamedOperation {
-    /// What and where: "create /a", "guard absent /b".
+    /// The operation and its path, such as "create /a" or "guard absent /b".
     pub name: String,
     pub operation: MultiOperation,
 }
@@ -91,7 +91,7 @@ pub struct NamedOperation {
 /// Parses a whole file.
 ///
 /// # Errors
-/// Names the line and what is wrong with it.
+/// Returns a usage error with the line number and the cause.
 pub fn parse(text: &str) -> Outcome<Vec<NamedOperation>> {
     let mut operations = Vec::new();
     let mut grammar = Line::command();
@@ -151,13 +151,13 @@ fn name_of(operation: &MultiOperation) -> String {
 fn read(data: DataArgument) -> Outcome<bytes::Bytes> {
     match data {
         DataArgument::Stdin => {
-            Err(Failure::usage("data cannot come from the standard input here; write @FILE"))
+            Err(Failure::usage("cannot read data from standard input inside a transaction; use @FILE"))
         }
         data => data.read(),
     }
 }
 
-/// What clap says, on one line.
+/// Returns the first paragraph of a clap error as one line.
 fn first_sentence(error: &clap::Error) -> String {
     let text = error.to_string();
     let paragraph = text.split("\n\n").next().unwrap_or_default();
@@ -220,7 +220,7 @@ mod tests {
             ("guard", "subcommand"),
             ("guard lock /l", "TOKEN"),
             ("create -e /a", "-e"),
-            ("set /a 'x", "not closed"),
+            ("set /a 'x", "unterminated"),
             ("set /a -", "standard input"),
             ("set /a @/no/such/file", "/no/such/file"),
         ] {

@@ -13,27 +13,28 @@ use quorate_core::text::decode;
 
 use crate::failure::Failure;
 
-/// Parses "500ms", "30s", "5m", "2h", "1d". A bare number is refused: nobody knows of what.
+/// Parses a duration such as "500ms", "30s", "5m", "2h" or "1d". A number without a unit is rejected as
+/// ambiguous.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let (number, unit) = text.split_at(digits);
     if number.is_empty() {
-        return Err("write a number and a unit: 500ms, 30s, 5m, 2h, 1d".into());
+        return Err("expected a number and a unit, such as 500ms, 30s, 5m, 2h or 1d".into());
     }
-    let number: u64 = number.parse().map_err(|_| "too large".to_string())?;
+    let number: u64 = number.parse().map_err(|_| "the duration is too large".to_string())?;
     let unit_ms: u64 = match unit {
         "ms" => 1,
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
         "d" => 86_400_000,
-        "" => return Err(format!("{text} needs a unit: write {text}s, {text}ms or {text}m")),
+        "" => return Err(format!("{text} needs a unit: use {text}s, {text}ms or {text}m")),
         _ => return Err(format!("unknown unit {unit:?}: use ms, s, m, h or d")),
     };
-    number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(|| "too large".into())
+    number.checked_mul(unit_ms).map(Duration::from_millis).ok_or_else(|| "the duration is too large".into())
 }
 
-/// Data as the command line gives it.
+/// A data argument: literal text, `@FILE`, or `-` for standard input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DataArgument {
     Text(String),
@@ -56,7 +57,7 @@ impl FromStr for DataArgument {
 }
 
 impl DataArgument {
-    /// The bytes.
+    /// Reads the data from its source.
     pub fn read(self) -> Result<Bytes, Failure> {
         match self {
             DataArgument::Text(text) => Ok(text.into()),
@@ -68,21 +69,21 @@ impl DataArgument {
                 let mut bytes = Vec::new();
                 std::io::stdin()
                     .read_to_end(&mut bytes)
-                    .map_err(|error| Failure::other(format!("cannot read the standard input: {error}")))?;
+                    .map_err(|error| Failure::other(format!("cannot read standard input: {error}")))?;
                 Ok(bytes.into())
             }
         }
     }
 }
 
-/// A text file, however it was saved.
+/// Reads a text file, accepting any encoding and line endings that [`decode`] supports.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
     let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
     let bytes = std::fs::read(path).map_err(|error| wrong(&error))?;
     decode(&bytes).map_err(|error| wrong(&error))
 }
 
-/// A proof of identity. Never printed.
+/// A credential. Its `Debug` output hides the secret.
 #[derive(Clone, PartialEq, Eq)]
 pub struct AuthArgument {
     pub scheme: String,
@@ -103,19 +104,20 @@ impl FromStr for AuthArgument {
             Some((scheme, credential)) if !scheme.is_empty() && !credential.is_empty() => {
                 Ok(AuthArgument { scheme: scheme.into(), credential: credential.into() })
             }
-            _ => Err("write SCHEME:CREDENTIAL, such as digest:alice:secret".into()),
+            _ => Err("expected SCHEME:CREDENTIAL, such as digest:alice:secret".into()),
         }
     }
 }
 
-/// Parses one line of an ACL: "world:anyone:cdrwa", "digest:alice:HASH:rw", "ip:10.0.0.0/8:r", "auth::cdrwa".
+/// Parses an ACL entry such as "world:anyone:cdrwa", "digest:alice:HASH:rw", "ip:10.0.0.0/8:r" or
+/// "auth::cdrwa".
 pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
     let parts = text.split_once(':').and_then(|(scheme, rest)| {
         let (id, letters) = rest.rsplit_once(':')?;
         Some((scheme, id, letters))
     });
     let Some((scheme, id, letters)) = parts else {
-        return Err("write SCHEME:ID:PERMISSIONS, such as world:anyone:r or auth::cdrwa".into());
+        return Err("expected SCHEME:ID:PERMISSIONS, such as world:anyone:r or auth::cdrwa".into());
     };
     let permissions = letters.parse()?;
     Ok(AclEntry { permissions, scheme: scheme.into(), id: id.into() })
@@ -127,7 +129,7 @@ pub fn parse_session_id(text: &str) -> Result<SessionId, String> {
         Some(hex) => u64::from_str_radix(hex, 16),
         None => text.parse(),
     };
-    parsed.map(SessionId).map_err(|_| "write it as `quorate session list` shows it: 0x…".into())
+    parsed.map(SessionId).map_err(|_| "expected a session id as shown by `quorate session list` (0x…)".into())
 }
 
 /// Parses HOST:PORT.
@@ -135,13 +137,13 @@ pub fn parse_address(text: &str) -> Result<String, String> {
     let is_good = text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|port| port > 0)
     });
-    if is_good { Ok(text.into()) } else { Err("write HOST:PORT, such as 10.0.0.4:7401".into()) }
+    if is_good { Ok(text.into()) } else { Err("expected HOST:PORT, such as 10.0.0.4:7401".into()) }
 }
 
 /// Parses a member's id.
 pub fn parse_member_id(text: &str) -> Result<u64, String> {
     match text.parse() {
-        Ok(0) | Err(_) => Err("a member's id is a number from 1".into()),
+        Ok(0) | Err(_) => Err("a member id must be a positive integer".into()),
         Ok(id) => Ok(id),
     }
 }

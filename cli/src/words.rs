@@ -1,7 +1,9 @@
-//! Splits a line of a shell or a transaction file into words: quotes, escapes, comments.
+//! Splits a shell or transaction line into words, handling quotes, escapes and comments.
 
-/// Splits a line at blanks. '…' keeps everything, "…" keeps all but `\"` and `\\`, `\` keeps the
-/// next character, # at a word's beginning starts a comment.
+/// Splits a line at whitespace.
+///
+/// Single quotes preserve all characters, and double quotes all except the escapes `\"` and `\\`. Outside
+/// quotes, `\` escapes the next character, and `#` at the start of a word begins a comment.
 pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
@@ -16,7 +18,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                     match characters.next() {
                         Some('\'') => break,
                         Some(c) => word.push(c),
-                        None => return Err("a ' is not closed".into()),
+                        None => return Err("unterminated single quote".into()),
                     }
                 }
             }
@@ -29,13 +31,13 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                             word.extend(characters.next());
                         }
                         Some(c) => word.push(c),
-                        None => return Err("a \" is not closed".into()),
+                        None => return Err("unterminated double quote".into()),
                     }
                 }
             }
             '\\' => match characters.next() {
                 Some(c) => word.get_or_insert_default().push(c),
-                None => return Err("nothing follows the last \\".into()),
+                None => return Err("the line ends with a backslash".into()),
             },
             c => word.get_or_insert_default().push(c),
         }

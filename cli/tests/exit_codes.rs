@@ -1,4 +1,4 @@
-//! The exit codes that need no cluster, on the real binary.
+//! Tests the exit codes that need no cluster, using the real binary.
 
 use std::process::{Command, Output};
 
@@ -19,7 +19,7 @@ fn a_word_that_is_no_command_is_a_usage_error() {
 
 #[test]
 fn no_member_at_the_endpoint_is_unavailable_and_says_where() {
-    // Port 1 of loopback: nobody listens there, and the refusal comes at once.
+    // Nothing listens on loopback port 1, so the connection is refused immediately.
     let output = quorate(&["--endpoints", "127.0.0.1:1", "--timeout", "2s", "get", "/a"]);
     assert_eq!(output.status.code(), Some(5), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stderr).contains("127.0.0.1:1"), "{output:?}");

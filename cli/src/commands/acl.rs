@@ -13,7 +13,7 @@ use crate::output::json::AclEntryJson;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_acl_entry;
 
-/// Show or set a node's ACL: who may do what.
+/// Get or set a node's access control list (ACL).
 #[derive(Args, Debug)]
 pub struct AclArguments {
     #[command(subcommand)]
@@ -24,19 +24,19 @@ pub struct AclArguments {
 enum AclCommand {
     /// Print a node's ACL. Without the admin permission, digests are masked.
     Get {
-        /// The node.
+        /// Path of the node.
         path: String,
     },
-    /// Set a node's ACL. Each node has its own; nothing is inherited.
+    /// Set a node's ACL. ACLs are not inherited by children.
     Set {
-        /// The node.
+        /// Path of the node.
         path: String,
-        /// SCHEME:ID:PERMISSIONS, with the permissions c (create), d (delete), r (read), w (write) and a
-        /// (admin): world:anyone:r, ip:10.0.0.0/8:rw, digest:USER:HASH:cdrwa, or auth::cdrwa for the
-        /// identities that --auth proves.
+        /// ACL entries as SCHEME:ID:PERMISSIONS, with the permissions c (create), d (delete), r (read), w
+        /// (write) and a (admin). Examples: world:anyone:r, ip:10.0.0.0/8:rw, digest:USER:HASH:cdrwa, or
+        /// auth::cdrwa for the identities authenticated with --auth.
         #[arg(required = true, value_name = "ENTRY", value_parser = parse_acl_entry)]
         entries: Vec<AclEntry>,
-        /// Only if the ACL has this version; -1 is any.
+        /// Set the ACL only if it has this version; -1 matches any version.
         #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
         version: Option<i32>,
     },
@@ -75,7 +75,7 @@ async fn get(context: &mut Context, path: String) -> Outcome {
         .acl
         .unwrap_or_default()
         .try_into()
-        .map_err(|error| Failure::other(format!("invalid answer from a member: {error}")))?;
+        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
     let acl: Vec<AclEntryJson> = entries.iter().map(Into::into).collect();
     let document = AclJson { path, zxid: answer.zxid, version: stat.aversion, acl: Some(acl) };
     context.output.show(&document, |style| {
@@ -105,5 +105,5 @@ async fn set(context: &mut Context, path: String, entries: Vec<AclEntry>, versio
     let document = AclJson { path, zxid: answer.zxid, version: stat.aversion, acl: None };
     context
         .output
-        .show(&document, |_| format!("the ACL of {} has version {}", document.path, document.version))
+        .show(&document, |_| format!("the ACL of {} is now at version {}", document.path, document.version))
 }

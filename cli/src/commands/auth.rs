@@ -1,4 +1,4 @@
-//! `quorate auth`: checks a credential and shows the identities that it proves.
+//! `quorate auth`: checks a credential and prints the authenticated identities.
 
 use clap::Args;
 use serde::Serialize;
@@ -8,13 +8,13 @@ use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 use crate::values::AuthArgument;
 
-/// Check a credential, and print the identities that this connection proves.
+/// Check a credential and print the connection's authenticated identities.
 ///
-/// ACLs name these ids. In the shell, later commands use the credential too. Elsewhere, give it with
-/// --auth.
+/// These are the ids to use in ACL entries. In `quorate shell`, later commands also use the credential.
+/// Otherwise, pass it to each command with --auth.
 #[derive(Args, Debug)]
 pub struct AuthArguments {
-    /// For example digest:alice:secret. Without it, the command prints the present identities.
+    /// The credential, for example digest:alice:secret. If omitted, print the current identities.
     #[arg(value_name = "SCHEME:CREDENTIAL")]
     credential: Option<AuthArgument>,
 }

@@ -1,4 +1,4 @@
-//! `quorate bench`: how fast one's own cluster is, and whether its disks are fast enough.
+//! `quorate bench`: measures a cluster's latency and throughput, and checks that its disks are fast enough.
 
 use std::future::Future;
 use std::time::{Duration, Instant};
@@ -18,31 +18,31 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_duration;
 
-/// Each load lasts no longer than this.
+/// The maximum duration of one workload.
 const TIME_MAX: Duration = Duration::from_secs(600);
-/// Nodes that a load takes in turn.
+/// The maximum number of nodes that a workload cycles through.
 const NODES_MAX: usize = 64;
-/// What 99 of 100 lone writes should stay below. OpenShift's documentation asks the same of fsyncs for etcd.
+/// The target p99 latency of serial writes. OpenShift's documentation sets the same target for etcd's fsyncs.
 const LONE_WRITE_US_MAX: u64 = 10_000;
-/// Letters of the longest bar.
+/// The width of the longest histogram bar, in characters.
 const BAR: usize = 12;
 
-/// Measure how fast the cluster is.
+/// Measure the cluster's latency and throughput.
 ///
-/// Reads and writes for some seconds, one at a time and many at once. It uses ephemeral nodes of its own, which go at the end.
-/// Other clients feel the load.
+/// Runs write and read workloads for a few seconds each, first serially and then concurrently. Uses its own
+/// ephemeral nodes and deletes them afterwards. The load affects other clients.
 #[derive(Args, Debug)]
 pub struct BenchArguments {
-    /// Create the nodes below this one.
+    /// Create the benchmark nodes under this path.
     #[arg(long, default_value = "/")]
     path: String,
-    /// How long each of the four loads lasts; at most 10m.
+    /// Duration of each of the four workloads; at most 10m.
     #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = parse_duration)]
     time: Duration,
-    /// Bytes of each value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(..=1_000_000))]
     size: u32,
-    /// How many reads or writes are under way at once in the second half.
+    /// Number of requests in flight in the concurrent workloads.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u16).range(2..=10_000))]
     depth: u16,
 }
@@ -50,7 +50,7 @@ pub struct BenchArguments {
 #[derive(Debug, Serialize)]
 struct BenchJson {
     loads: Vec<LoadJson>,
-    /// How much longer a lone write takes than a lone read, which needs no disk.
+    /// The estimated disk latency: the median serial write minus the median serial read, which needs no disk.
     disks_us: u64,
     is_fast_enough: bool,
 }
@@ -64,7 +64,7 @@ struct LoadJson {
     median_us: u64,
     p99_us: u64,
     slowest_us: u64,
-    /// How many took up to 1 µs, 2, 5, 10 and so on, and longer than the step before.
+    /// The latency histogram, with bucket bounds of 1, 2, 5, 10 … µs. Counts are not cumulative.
     steps: Vec<StepJson>,
 }
 
@@ -76,7 +76,7 @@ struct StepJson {
 
 pub async fn run(arguments: BenchArguments, context: &mut Context) -> Outcome {
     if arguments.time.is_zero() || arguments.time > TIME_MAX {
-        return Err(Failure::usage("--time must be more than 0 and at most 10m"));
+        return Err(Failure::usage("--time must be greater than 0 and at most 10m"));
     }
     let client = context.session().await?;
     let data = Bytes::from(vec![b'x'; arguments.size as usize]);
@@ -92,7 +92,7 @@ pub async fn run(arguments: BenchArguments, context: &mut Context) -> Outcome {
     let loads = measure_all(&client, &names, &data, &arguments, &bar).await;
     bar.finish_and_clear();
     for name in &names {
-        // They go with the session, too.
+        // Errors are harmless: the nodes are ephemeral.
         let _ = client.delete(name).await;
     }
     let loads = loads?;
@@ -133,7 +133,8 @@ async fn measure_all(
     Ok(loads)
 }
 
-/// Keeps so many calls under way for a while. Gives how long they took, in microseconds.
+/// Keeps the given number of calls in flight for `time`. Returns their latencies in microseconds and the
+/// elapsed time.
 async fn measure<F: Future<Output = quorate::Result<()>>>(
     call: impl Fn(usize) -> F,
     under_way: u16,
@@ -157,9 +158,9 @@ async fn measure<F: Future<Output = quorate::Result<()>>>(
     Ok((times, began.elapsed()))
 }
 
-/// Microseconds up to the longest load, to a thousandth.
+/// Creates a latency histogram in microseconds, with three significant digits.
 fn histogram() -> Histogram<u64> {
-    Histogram::new_with_max(2 * TIME_MAX.as_micros() as u64, 3).expect("these bounds are allowed")
+    Histogram::new_with_max(2 * TIME_MAX.as_micros() as u64, 3).expect("the histogram bounds are valid")
 }
 
 impl LoadJson {
@@ -168,7 +169,7 @@ impl LoadJson {
         for recorded in times.iter_recorded() {
             let time = times.lowest_equivalent(recorded.value_iterated_to());
             while let Some(last) = steps.last().filter(|last| last.up_to_us < time) {
-                // 1, 2, 5, 10
+                // Bounds follow the series 1, 2, 5, 10, …
                 let up_to_us = last.up_to_us * 2 + u64::from(steps.len() % 3 == 2) * last.up_to_us / 2;
                 steps.push(StepJson { up_to_us, operations: 0 });
             }
@@ -191,12 +192,12 @@ impl LoadJson {
 
 fn title(what: &str, under_way: u16) -> String {
     match under_way {
-        1 => format!("{what}, one at a time"),
-        _ => format!("{what}, {under_way} at once"),
+        1 => format!("{what}, serial"),
+        _ => format!("{what}, {under_way} in flight"),
     }
 }
 
-/// 950 µs, 1.5 ms, 12 ms.
+/// Formats a latency, for example as 950 µs, 1.5 ms or 12 ms.
 fn period(microseconds: u64) -> String {
     match microseconds {
         0..1_000 => format!("{microseconds} µs"),
@@ -207,7 +208,7 @@ fn period(microseconds: u64) -> String {
 }
 
 fn draw(document: &BenchJson, style: &Style) -> String {
-    let mut table = Table::new(&["LOAD", "PER SECOND", "MEDIAN", "99 %", "SLOWEST"]);
+    let mut table = Table::new(&["WORKLOAD", "OPS/S", "MEDIAN", "P99", "MAX"]);
     for load in &document.loads {
         table.row(vec![
             Cell::text(title(load.what, load.under_way)),
@@ -220,7 +221,7 @@ fn draw(document: &BenchJson, style: &Style) -> String {
     let mut text = table.render(style) + "\n" + &chart(&document.loads).render(style) + "\n";
     let write = &document.loads[0];
     let disks = format!(
-        "the disks take about {} of a lone write's {}",
+        "disks account for about {} of the median write latency of {}",
         period(document.disks_us),
         period(write.median_us)
     );
@@ -229,18 +230,18 @@ fn draw(document: &BenchJson, style: &Style) -> String {
         false => {
             let slow = period(write.p99_us);
             let cause = match document.disks_us * 2 > write.median_us {
-                true => "Look for slow disks: a write waits for an fsync on a majority of the members",
-                false => "Look at the network between the members, and at what else their machines do",
+                true => "Check for slow disks: each write waits for an fsync on a majority of the members",
+                false => "Check the network between the members and the load on their hosts",
             };
-            style.warn(&format!("Slow: one lone write of 100 takes {slow} or longer; {disks}. {cause}.\n"))
+            style.warn(&format!("Slow: the p99 latency of serial writes is {slow}; {disks}. {cause}.\n"))
         }
     };
     text
 }
 
-/// How many took how long: a column for each load.
+/// Builds the latency histogram table, with one column per workload.
 fn chart(loads: &[LoadJson]) -> Table {
-    let mut table = Table::new(&["UP TO", "WRITE", "READ", "WRITES AT ONCE", "READS AT ONCE"]);
+    let mut table = Table::new(&["UP TO", "WRITE", "READ", "CONCURRENT WRITE", "CONCURRENT READ"]);
     let share = |load: &LoadJson, step: usize| {
         let operations = load.steps.get(step).map_or(0, |step| step.operations);
         operations as f64 / load.operations.max(1) as f64
@@ -256,7 +257,7 @@ fn chart(loads: &[LoadJson]) -> Table {
     table
 }
 
-/// Eighths of a letter make short bars differ, too.
+/// Draws a bar for a fraction from 0 to 1, with a resolution of one eighth of a character.
 fn bar(share: f64) -> String {
     let eighths = (share * (BAR * 8) as f64).ceil() as usize;
     let rest = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"][eighths % 8];

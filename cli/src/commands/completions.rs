@@ -1,4 +1,4 @@
-//! `quorate completions`: prints the completions for a shell.
+//! `quorate completions`: prints a shell completion script.
 
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
@@ -7,15 +7,15 @@ use crate::arguments::Arguments;
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Print completions for a shell: source <(quorate completions bash).
+/// Generate a shell completion script: source <(quorate completions bash).
 #[derive(Args, Debug)]
 pub struct CompletionsArguments {
-    /// The shell.
+    /// The shell to generate the script for.
     shell: Shell,
 }
 
 pub fn run(arguments: CompletionsArguments, context: &mut Context) -> Outcome {
-    // Through a buffer: the generator panics if its reader has gone.
+    // Generate into a buffer, because the generator panics on a closed pipe.
     let mut script = Vec::new();
     clap_complete::generate(arguments.shell, &mut Arguments::command(), "quorate", &mut script);
     context.output.raw(&script)

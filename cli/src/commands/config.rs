@@ -1,4 +1,4 @@
-//! `quorate config`: named values with their last revisions.
+//! `quorate config`: manages named configuration values and their revision history.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -16,13 +16,12 @@ use crate::output::json::DataJson;
 use crate::output::table::{Cell, Table};
 use crate::values::DataArgument;
 
-/// A put that lost a race looks again so often.
+/// The maximum number of attempts for a put that conflicts with concurrent writers.
 const TRIES: usize = 8;
 
-/// Keep configuration values with their history.
+/// Manage versioned configuration values.
 ///
-/// NAME consists of DNS labels with dots between them, for example orders.timeouts. The last 32 revisions
-/// are kept.
+/// NAME is a dot-separated list of DNS labels, for example orders.timeouts. The last 32 revisions are kept.
 #[derive(Args, Debug)]
 pub struct ConfigArguments {
     #[command(subcommand)]
@@ -32,12 +31,12 @@ pub struct ConfigArguments {
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
     /// Set a value.
-    #[command(alias = "set")] // as nodes are
+    #[command(alias = "set")] // matches `quorate set` for nodes
     Put {
         name: String,
         /// The value. @FILE reads it from a file, and - from standard input.
         value: DataArgument,
-        /// Set the value only if this is the present revision. 0: only if there is no value.
+        /// Set the value only if this is the current revision. 0 means that the value must not exist.
         #[arg(long)]
         revision: Option<u32>,
     },
@@ -50,27 +49,27 @@ enum ConfigCommand {
         /// Print this revision.
         #[arg(long)]
         revision: Option<u32>,
-        /// Print the bytes as they are, and nothing else.
+        /// Print only the raw bytes.
         #[arg(long)]
         raw: bool,
     },
-    /// List the names.
+    /// List all configuration values.
     List,
     /// Print a value whenever it changes, until Ctrl-C.
     Watch { name: String },
     /// List a value's revisions and their changes.
     History { name: String },
-    /// Let a linked cluster mirror a value, and all below it: `orders` is for `orders` and all `orders.*`.
+    /// Export a value to a linked cluster. Exporting `orders` also exports `orders.*`.
     Export {
         name: String,
-        /// What that cluster calls itself in its link (--as).
+        /// Name of the importing cluster, as given by --as in its link.
         #[arg(long, value_name = "NAME")]
         to: String,
-        /// It may no longer.
+        /// Stop exporting the value.
         #[arg(long)]
         stop: bool,
     },
-    /// Set the value of an earlier revision again, as a new revision.
+    /// Roll back to an earlier revision by writing its value as a new revision.
     Rollback {
         name: String,
         #[arg(long)]
@@ -101,7 +100,7 @@ struct RevisionJson {
     time_ms: i64,
     #[serde(flatten)]
     data: DataJson,
-    /// Lines that went (-) and came (+) with it.
+    /// The lines that this revision removed (-) and added (+).
     changes: Vec<String>,
 }
 
@@ -139,7 +138,7 @@ fn path(name: &str) -> Outcome<String> {
     configuration::path(name).map_err(bad)
 }
 
-/// A node's data, Stat and the view's transaction; `None` if it is missing.
+/// Reads a node's data and `Stat`, with the zxid of the read. Returns `None` if the node does not exist.
 pub(super) async fn read(context: &mut Context, path: &str) -> Outcome<Option<(Bytes, v1::Stat, u64)>> {
     let request = v1::GetRequest {
         path: path.into(),
@@ -158,7 +157,7 @@ pub(super) async fn read(context: &mut Context, path: &str) -> Outcome<Option<(B
     }
 }
 
-/// A node's children, with data and Stat.
+/// Lists a node's children with their data and `Stat`. A missing node has no children.
 async fn children(context: &mut Context, path: &str) -> Outcome<Vec<v1::Child>> {
     let request = v1::ListRequest {
         path: path.into(),
@@ -209,7 +208,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
                 let document = PutJson { name: name.into(), revision, zxid };
                 return context.output.show(&document, |_| format!("{name} is at revision {revision}"));
             }
-            // The first value of all.
+            // The configuration root does not exist before the first value is set.
             Err(Failure::Told { kind: "no_node", .. }) if current.is_none() => {
                 create_parents(context, &path).await?;
             }
@@ -218,7 +217,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
             Err(failure) => return Err(failure),
         }
     }
-    Err(Failure::conflict(format!("{name} keeps changing; try again")))
+    Err(Failure::conflict(format!("cannot update {name}: too many concurrent changes; try again")))
 }
 
 async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool) -> Outcome {
@@ -228,7 +227,7 @@ async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool
     };
     let Some((data, stat, zxid)) = read(context, &path).await? else {
         return Err(Failure::not_found(match revision {
-            None => format!("no value is named {name}"),
+            None => format!("no such configuration value: {name}"),
             Some(revision) => format!("{name} has no revision {revision}"),
         }));
     };
@@ -254,7 +253,7 @@ async fn list(context: &mut Context) -> Outcome {
         if values.is_empty() {
             return style.dim("no values");
         }
-        let mut table = Table::new(&["NAME", "REVISION", "CHANGED BY"]);
+        let mut table = Table::new(&["NAME", "REVISION", "ZXID"]);
         for value in &values {
             table.row(vec![Cell::text(&value.name), Cell::number(value.revision), Cell::number(value.zxid)]);
         }
@@ -265,7 +264,7 @@ async fn list(context: &mut Context) -> Outcome {
 async fn history(context: &mut Context, name: &str) -> Outcome {
     let kept = children(context, &path(name)?).await?;
     if kept.is_empty() {
-        return Err(Failure::not_found(format!("no value is named {name}")));
+        return Err(Failure::not_found(format!("no such configuration value: {name}")));
     }
     let mut revisions = Vec::new();
     let mut before: Option<Bytes> = None;
@@ -302,7 +301,7 @@ async fn history(context: &mut Context, name: &str) -> Outcome {
     })
 }
 
-/// Lines that went and lines that came, in order: what is common before and behind is left out.
+/// Returns a simple diff: the removed lines, then the added lines, without the common prefix and suffix.
 fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
     let (before, after) = (String::from_utf8_lossy(before), String::from_utf8_lossy(after));
     let (old, new): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());

@@ -18,37 +18,37 @@ use crate::values::{DataArgument, parse_acl_entry, parse_duration};
 
 /// Create a node.
 ///
-/// An ephemeral node lives as long as its session. The command keeps it until Ctrl-C, or in the shell until
-/// the shell ends.
+/// An ephemeral node exists as long as its session. The command keeps the session open until Ctrl-C, or in
+/// `quorate shell` until the shell exits.
 #[derive(Args, Debug)]
 pub struct CreateArguments {
-    /// The path. For a sequential node, the beginning of its name.
+    /// Path of the node. For a sequential node, the prefix of its name.
     path: String,
-    /// The data. - reads it from standard input, and @FILE from a file. Null if absent.
+    /// Data to store. Use - for standard input or @FILE for a file. Null if omitted.
     #[arg(allow_negative_numbers = true)]
     data: Option<DataArgument>,
-    /// Ephemeral: the node is deleted when its session ends.
+    /// Create an ephemeral node, which is deleted when its session ends.
     #[arg(short, long, conflicts_with_all = ["container", "ttl"])]
     ephemeral: bool,
-    /// Sequential: the name ends in the parent's counter, ten digits.
+    /// Create a sequential node, whose name ends in the parent's ten-digit counter.
     #[arg(short, long, conflicts_with = "container")]
     sequential: bool,
-    /// Container: the node is deleted some time after its last child.
+    /// Create a container node, which is deleted some time after its last child is deleted.
     #[arg(long, conflicts_with = "ttl")]
     container: bool,
-    /// The node is deleted when it has no children and was not changed for this long: 30s, 5m, 1h.
+    /// Delete the node once it has no children and is unchanged for this long, such as 30s, 5m or 1h.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     ttl: Option<Duration>,
-    /// Create missing parents too: persistent, open to everyone, without data.
+    /// Create missing parents as empty persistent nodes with an open ACL.
     #[arg(short, long)]
     parents: bool,
-    /// An entry of the ACL: SCHEME:ID:PERMISSIONS, for example world:anyone:r. By default everyone may do
-    /// everything.
+    /// Add an ACL entry, SCHEME:ID:PERMISSIONS, for example world:anyone:r. The default ACL grants all
+    /// permissions to everyone.
     #[arg(long, value_name = "ENTRY", value_parser = parse_acl_entry)]
     acl: Vec<AclEntry>,
 }
 
-/// The kind of node that the flags mean. clap has refused contradictions.
+/// Returns the create mode for the flags. clap has already rejected conflicting flags.
 pub fn mode(ephemeral: bool, sequential: bool, container: bool, ttl: Option<Duration>) -> CreateMode {
     let ttl_ms = ttl.map(|ttl| i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
     match (ephemeral, sequential, container, ttl_ms) {
@@ -77,7 +77,7 @@ pub async fn run(arguments: CreateArguments, context: &mut Context) -> Outcome {
     }
     let (path, stat, zxid) = created.map_err(|failure| match failure {
         Failure::Told { kind: "no_node", hint: None, .. } => {
-            failure.with_hint("its parent is missing; create -p makes missing parents too")
+            failure.with_hint("the parent does not exist; use `create -p` to create missing parents")
         }
         failure => failure,
     })?;
@@ -112,14 +112,15 @@ pub(super) async fn create(
     Ok((answer.path, stat, answer.zxid))
 }
 
-/// Creates the nodes above `path`; those that exist stay as they are.
+/// Creates the missing ancestors of `path`.
 pub(super) async fn create_parents(context: &mut Context, path: &str) -> Outcome {
     let ends = path.match_indices('/').map(|(at, _)| at).filter(|at| *at > 0);
     let mut forbidden = None;
     for parent in ends.map(|end| &path[..end]) {
         match create(context, parent, None, CreateMode::Persistent, AclEntry::open()).await {
             Ok(_) | Err(Failure::Told { kind: "node_exists", .. }) => forbidden = None,
-            // Said of a node that exists, too, whose parent may not be written.
+            // `no_auth` is also returned for an existing node under a read-only parent, so it may be
+            // harmless.
             Err(failure @ Failure::Told { kind: "no_auth", .. }) => forbidden = Some((parent, failure)),
             Err(failure @ Failure::Told { kind: "no_node", .. }) => {
                 return Err(forbidden.map_or(failure, |(_, forbidden)| forbidden));
@@ -155,16 +156,16 @@ async fn create_ephemeral(
     context.api.saw(zxid);
     show(context, created.path.clone(), &created.stat, zxid)?;
     if context.is_shell {
-        context.output.note("It lives until this shell ends.");
+        context.output.note("The ephemeral node exists until this shell exits.");
         return Ok(());
     }
     if context.output.format == Format::Table {
         let session = client.session_id();
-        context.output.note(&format!("It lives as long as session {session}: until Ctrl-C."));
+        context.output.note(&format!("Keeping the ephemeral node in session {session} until Ctrl-C."));
     }
     tokio::select! {
         error = client.ended() => Err(Failure::from_client(&error, &created.path)
-            .with_hint(format!("{} is gone", created.path))),
+            .with_hint(format!("the ephemeral node {} is deleted with its session", created.path))),
         signal = crate::child::stop_signal() => signal,
     }
 }

@@ -1,4 +1,5 @@
-//! `quorate delete`: deletes a node, or a whole subtree: in one transaction if it is small enough, else in parts.
+//! `quorate delete`: deletes a node or a subtree, in one transaction if it is small enough and otherwise in
+//! batches.
 
 use clap::Args;
 use indicatif::ProgressBar;
@@ -12,25 +13,26 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
 
-/// The most that one transaction deletes.
+/// The maximum number of nodes that one transaction deletes.
 const WHOLE_MAX: u32 = 100_000;
-/// Nodes of one transaction when a subtree is deleted in parts: small, so that others' writes pass between.
+/// The number of nodes per batch. Small batches let other clients' writes interleave.
 const PART: usize = 1_000;
-/// How often a subtree is looked through again into which others write.
+/// The maximum number of passes over a subtree in which other clients keep creating nodes.
 const ROUNDS: u32 = 10;
 
 /// Delete a node.
 #[derive(Args, Debug)]
 pub struct DeleteArguments {
-    /// The node.
+    /// Path of the node.
     path: String,
-    /// Delete the node only if it has this version; -1 is any.
+    /// Delete the node only if it has this version; -1 matches any version.
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
     version: Option<i32>,
-    /// Delete everything below it too: in one transaction up to 100,000 nodes, in parts beyond that.
+    /// Also delete all descendants: atomically for up to 100,000 nodes, otherwise in batches.
     #[arg(short, long)]
     recursive: bool,
-    /// Refuse to delete more nodes than this, at most 100000, and delete in one transaction only. 0 is no limit.
+    /// Delete atomically, and fail if the subtree has more nodes than this (at most 100000). 0 means no
+    /// limit.
     #[arg(long, requires = "recursive", default_value_t = 0)]
     limit: u32,
 }
@@ -48,12 +50,12 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
     let may_be_parts = recursive && limit == 0 && version.is_none_or(|version| version == -1);
     let (count, zxid) = match delete(context, request).await {
         Err(failure) if may_be_parts && failure.is(ErrorKind::TooLarge) => {
-            let bar = "{spinner} deleting in parts  {human_pos} nodes  {per_sec}  {elapsed}";
+            let bar = "{spinner} deleting in batches  {human_pos} nodes  {per_sec}  {elapsed}";
             let mut parts = Parts { bar: context.output.progress(bar), count: 0, zxid: 0 };
             let deleted = parts.subtree(context, &path).await;
             parts.bar.finish_and_clear();
             if parts.count > 0 && deleted.is_err() {
-                context.output.warn(&format!("{} nodes below {path} are deleted already", parts.count));
+                context.output.warn(&format!("{} nodes below {path} were already deleted", parts.count));
             }
             deleted?;
             (parts.count, parts.zxid)
@@ -78,7 +80,7 @@ async fn delete(context: &mut Context, request: v1::DeleteRequest) -> Outcome<(u
     Ok((answer.count, answer.zxid))
 }
 
-/// A subtree that goes in many transactions, the deepest nodes first.
+/// Deletes a subtree in multiple transactions, children before parents.
 struct Parts {
     bar: ProgressBar,
     count: u32,
@@ -89,7 +91,7 @@ impl Parts {
     async fn subtree(&mut self, context: &mut Context, top: &str) -> Outcome {
         for _ in 1..ROUNDS {
             match self.round(context, top).await {
-                // Somebody created a node behind us.
+                // Another client created a node in a part that was already listed.
                 Err(failure) if failure.is(ErrorKind::NotEmpty) => {}
                 other => return other,
             }
@@ -105,7 +107,7 @@ impl Parts {
                 let children = below(context, &path, false).await?;
                 waiting.push((path.clone(), false));
                 waiting.extend(children.into_iter().map(|child| {
-                    // Of one that may not be read, nobody knows.
+                    // An unreadable node has no `Stat`, so assume that it has children.
                     let has_children = child.stat.is_none_or(|stat| stat.num_children > 0);
                     (join(&path, &child.name), has_children)
                 }));
@@ -142,7 +144,7 @@ impl Parts {
                 self.bar.set_position(self.count.into());
                 Ok(())
             }
-            // Somebody else deleted one of them.
+            // Another client deleted a node of the batch. Bisect the batch to skip that node.
             Err(failure) if failure.is(ErrorKind::NoNode) && paths.len() == 1 => Ok(()),
             Err(failure) if failure.is(ErrorKind::NoNode) => {
                 let (first, second) = paths.split_at(paths.len() / 2);

@@ -1,4 +1,4 @@
-//! `quorate elect`: runs a command while it leads.
+//! `quorate elect`: runs a command while holding the leadership of an election.
 
 use clap::Args;
 use quorate::recipes::Election;
@@ -9,14 +9,14 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::fence::Fence;
 
-/// Run a command while this process leads.
+/// Campaign in a leader election and run a command while leader.
 ///
-/// Waits until it is elected, then runs the command with the fencing token in QUORATE_FENCING_TOKEN. When
-/// the command ends, it resigns and exits with the command's code. As with `lock`, the command's process
-/// group is ended before the leadership can pass on, and the exit code is then 5.
+/// Waits to be elected, then runs the command with the fencing token in QUORATE_FENCING_TOKEN. When the
+/// command exits, quorate resigns and returns the command's exit code. As with `lock`, the command's process
+/// group is terminated before another candidate can become leader, and the exit code is then 5.
 #[derive(Args, Debug)]
 pub struct ElectArguments {
-    /// The election's node. Created if it does not exist.
+    /// Path of the election node. Created if it does not exist.
     path: String,
     #[command(flatten)]
     run: RunArguments,

@@ -16,16 +16,16 @@ use crate::output::json::{DataJson, NodeJson};
 
 /// Print a node's data.
 ///
-/// A terminal shows bytes that are not UTF-8, and control characters, as escapes; JSON has them as base64 (field
-/// data_base64). A file or another program gets the bytes as they are stored.
+/// On a terminal, control characters and invalid UTF-8 are escaped. JSON output encodes non-UTF-8 data as
+/// base64 (field data_base64). Output to a file or pipe is the raw bytes.
 #[derive(Args, Debug)]
 pub struct GetArguments {
-    /// The node.
+    /// Path of the node.
     path: String,
-    /// Print the bytes as they are, also to a terminal.
+    /// Print the raw bytes, even to a terminal.
     #[arg(long)]
     raw: bool,
-    /// Print the metadata too. JSON always has it.
+    /// Also print the node's metadata. JSON output always includes it.
     #[arg(long, conflicts_with = "raw")]
     stat: bool,
 }

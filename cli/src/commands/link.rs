@@ -1,4 +1,4 @@
-//! `quorate link`: other clusters, whose services stand in for this one's.
+//! `quorate link`: manages links to remote clusters, from which services are imported for failover.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -16,10 +16,10 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
 
-/// Link other clusters: their services stand in when this one's are not enough.
+/// Manage links to remote clusters for cross-cluster service failover.
 ///
-/// A link leads one way. The other cluster says what may be imported: quorate service export SERVICE --to NAME, where NAME is
-/// this link's --as.
+/// A link is one-way. The remote cluster controls what can be imported with `quorate service export SERVICE
+/// --to NAME`, where NAME is the value of this link's --as.
 #[derive(Args, Debug)]
 pub struct LinkArguments {
     #[command(subcommand)]
@@ -28,44 +28,47 @@ pub struct LinkArguments {
 
 #[derive(Debug, Subcommand)]
 enum LinkCommand {
-    /// Link another cluster.
+    /// Create a link to a remote cluster.
     ///
-    /// Behind `create`, --endpoints, --tls-ca and --tls-server-name are the other cluster's. This cluster's stand before `link`.
+    /// After `create`, the options --endpoints, --tls-ca and --tls-server-name refer to the remote cluster.
+    /// Put options for the local cluster before `link`.
     Create(CreateArguments),
-    /// Print the links, how they do, and which services others may import.
+    /// List the links with their state, and the exports to other clusters.
     List,
-    /// Print one link, with its problem and what to do.
+    /// Show a link's details, including any error and its remedy.
     Show { name: String },
-    /// Remove a link, and the instances that came by it.
+    /// Remove a link and the instances imported through it.
     Remove { name: String },
 }
 
 #[derive(Args, Debug)]
 struct CreateArguments {
-    /// What this cluster calls the other one, as in a policy's --failover-cluster.
+    /// Local name of the remote cluster, as used in a policy's failover clusters.
     name: String,
-    /// Client addresses of its members. Also written --endpoints.
+    /// Client addresses of the remote members. Also accepted as --endpoints.
     #[arg(long, value_delimiter = ',', value_name = "H:P,…", required = true)]
     their_endpoints: Vec<String>,
-    /// What the other cluster calls this one.
+    /// Name by which the remote cluster knows this cluster.
     #[arg(long = "as", value_name = "NAME")]
     own_name: String,
-    /// The authority that signs its members' certificates, as a PEM file. Also written --tls-ca. Default: the one that this
-    /// cluster's members believe.
+    /// CA of the remote members' certificates (PEM file). Also accepted as --tls-ca. Defaults to the CA that
+    /// the local members trust.
     #[arg(long, value_name = "FILE")]
     their_tls_ca: Option<PathBuf>,
-    /// The name in its members' certificates, if it is not that of the endpoint. Also written --tls-server-name.
+    /// Server name in the remote members' certificates, if it differs from the endpoint's host. Also accepted
+    /// as --tls-server-name.
     #[arg(long, value_name = "NAME", default_value = "")]
     their_tls_server_name: String,
-    /// Change the link if there is one of this name.
+    /// Replace an existing link with the same name.
     #[arg(long)]
     replace: bool,
 }
 
-/// Options that `link create` has for the other cluster, though each command has them for its own.
+/// Global options that refer to the remote cluster when they follow `link create`.
 const THEIRS: [&str; 3] = ["endpoints", "tls-ca", "tls-server-name"];
 
-/// The words of a command line. Behind `link create` options name the other cluster.
+/// Rewrites those options after `link create` to their remote variants, so that clap does not parse them as
+/// globals.
 pub fn with_theirs(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     let Some(create) = words.windows(2).position(|pair| pair == ["link", "create"]) else { return words };
@@ -89,9 +92,9 @@ struct LinksJson {
 struct LinkJson {
     name: String,
     state: &'static str,
-    /// How long it has been so; absent if no leader has tried yet.
+    /// When the link entered this state, in Unix milliseconds. `None` if no leader has tried to connect yet.
     since_ms: Option<i64>,
-    /// How old the newest is that is known of the other cluster; absent if the leader does not say.
+    /// The age of the latest data from the remote cluster. Absent if the leader does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     lag_ms: Option<u64>,
     endpoints: Vec<String>,
@@ -99,7 +102,7 @@ struct LinkJson {
     services: u32,
     instances: u32,
     stale_services: u32,
-    /// The member that answered last.
+    /// The remote endpoint that responded last.
     #[serde(skip_serializing_if = "String::is_empty")]
     endpoint: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -132,7 +135,9 @@ pub async fn run(arguments: LinkArguments, context: &mut Context) -> Outcome {
             let request = v1::RemoveLinkRequest { name: name.clone(), credentials };
             context.api.links(Call::Write, async |client| client.remove(request.clone()).await).await?;
             let document = ChangedJson { link: name };
-            context.output.show(&document, |_| format!("{} is removed, and what came by it", document.link))
+            context.output.show(&document, |_| {
+                format!("removed link {} and everything imported through it", document.link)
+            })
         }
     }
 }
@@ -151,7 +156,7 @@ async fn create(arguments: CreateArguments, context: &mut Context) -> Outcome {
     context.api.links(Call::Write, async |client| client.create(request.clone()).await).await?;
     let document = ChangedJson { link: arguments.name };
     context.output.show(&document, |_| {
-        format!("{} is linked: quorate link show {} says how it does", document.link, document.link)
+        format!("created link {}; check its state with `quorate link show {}`", document.link, document.link)
     })
 }
 
@@ -162,16 +167,16 @@ struct ExportJson {
     exported: bool,
 }
 
-/// Lets a linked cluster have something, or no longer.
+/// Starts or stops exporting a service or configuration value to a linked cluster.
 pub(super) async fn export(context: &mut Context, request: v1::ExportRequest) -> Outcome {
     let request = v1::ExportRequest { credentials: context.api.credentials(), ..request };
-    // Repeating it is harmless.
+    // The request is idempotent, so it is safe to retry.
     context.api.links(Call::NamedWrite, async |client| client.export(request.clone()).await).await?;
     let what = if request.service.is_empty() { request.configuration } else { request.service };
     let document = ExportJson { what, to: request.to, exported: !request.stop };
     context.output.show(&document, |_| match document.exported {
-        true => format!("{} is for {}", document.what, document.to),
-        false => format!("{} is no longer for {}", document.what, document.to),
+        true => format!("{} is exported to {}", document.what, document.to),
+        false => format!("{} is no longer exported to {}", document.what, document.to),
     })
 }
 
@@ -221,7 +226,7 @@ async fn list(context: &mut Context) -> Outcome {
             text += &style.warn(&format!("{}: {}\n", link.name, link.problem));
         }
         if !document.exports.is_empty() {
-            let mut table = Table::new(&["FOR", "SERVICES", "CONFIGURATION"]);
+            let mut table = Table::new(&["EXPORTED TO", "SERVICES", "CONFIGURATION"]);
             for exports in &document.exports {
                 table.row(vec![
                     Cell::text(&exports.to),
@@ -238,17 +243,17 @@ async fn list(context: &mut Context) -> Outcome {
 
 async fn show(context: &mut Context, name: &str) -> Outcome {
     let links = read(context).await?.links;
-    let missing = || Failure::not_found(format!("there is no link {name}: quorate link list"));
+    let missing = || Failure::not_found(format!("no such link: {name}; see `quorate link list`"));
     let link = links.into_iter().find(|link| link.name == name).ok_or_else(missing)?;
     context.output.show(&link, |style| {
         let mut text = table_of(std::slice::from_ref(&link)).render(style);
         let since = link.since_ms.map(|since| instant(Timestamp(since)));
         let facts = [
-            ("members there", link.endpoints.join(", ")),
+            ("endpoints", link.endpoints.join(", ")),
             ("imports as", link.own_name.clone()),
             ("cluster", link.cluster_id.clone()),
             ("since", since.unwrap_or_default()),
-            ("answered last", link.endpoint.clone()),
+            ("last endpoint", link.endpoint.clone()),
         ];
         for (what, fact) in facts.iter().filter(|(_, fact)| !fact.is_empty()) {
             text += &format!("{what:<14}  {fact}\n");
@@ -261,7 +266,7 @@ async fn show(context: &mut Context, name: &str) -> Outcome {
 }
 
 fn table_of(links: &[LinkJson]) -> Table {
-    let mut table = Table::new(&["LINK", "STATE", "FOR", "LAG", "SERVICES", "INSTANCES", "STALE"]);
+    let mut table = Table::new(&["LINK", "STATE", "DURATION", "LAG", "SERVICES", "INSTANCES", "STALE"]);
     for link in links {
         let paint = match link.state {
             "connected" => Style::good,

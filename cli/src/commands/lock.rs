@@ -15,13 +15,14 @@ use crate::values::parse_duration;
 
 /// Run a command while holding a lock.
 ///
-/// The command gets the fencing token in QUORATE_FENCING_TOKEN. A transaction with "guard lock PATH TOKEN"
-/// is refused once the lock is lost. If the cluster cannot be reached, the command's process group is ended
-/// before the lock can pass on (SIGTERM after 60% of the session timeout, then SIGKILL) and the exit code is 5.
-/// The same happens if the lock is lost or quorate is killed. Otherwise the exit code is the command's.
+/// The command receives the fencing token in QUORATE_FENCING_TOKEN. A transaction with "guard lock PATH
+/// TOKEN" is rejected once the lock is lost. If the cluster is unreachable, the command's process group is
+/// terminated before another client can acquire the lock (SIGTERM after 60% of the session timeout, then
+/// SIGKILL) and the exit code is 5. The same happens if the lock is lost or quorate is killed. Otherwise
+/// quorate returns the command's exit code.
 #[derive(Args, Debug)]
 pub struct LockArguments {
-    /// The lock's node. Created if it does not exist.
+    /// Path of the lock node. Created if it does not exist.
     path: String,
     /// Wait for the lock at most this long, then exit with 4. 0s does not wait.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -30,16 +31,16 @@ pub struct LockArguments {
     pub run: RunArguments,
 }
 
-/// What to run, and how its session is held.
+/// The command to run and its session options, shared by `lock` and `elect`.
 #[derive(Args, Debug)]
 pub struct RunArguments {
     /// How long the session outlives a lost connection. The cluster clamps it, by default to 4s to 40s.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub session_timeout: Duration,
-    /// Data that other clients see of this one. By default the machine's name and the process id.
+    /// Data that identifies this contender to other clients. Defaults to the host name and process id.
     #[arg(long)]
     pub data: Option<String>,
-    /// The command.
+    /// The command to run.
     #[arg(last = true, required = true, value_name = "CMD")]
     pub command: Vec<String>,
 }
@@ -50,7 +51,7 @@ impl RunArguments {
         context.open_session(|builder| fence::session_options(builder, self.session_timeout)).await
     }
 
-    /// What others see of this contender.
+    /// Returns the data that identifies this contender to other clients.
     pub fn contender(&self) -> String {
         self.data.clone().unwrap_or_else(|| {
             let machine = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
@@ -76,7 +77,7 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
     let guard = match acquired.await.and_then(|acquired| acquired.map_err(failed)) {
         Ok(Some(guard)) => guard,
         outcome => {
-            // Leave the queue before this process ends.
+            // Close the session to leave the lock's wait queue before exiting.
             close(context, client).await;
             return outcome.and(Err(Failure::conflict(format!("another client holds {path}"))));
         }
@@ -116,8 +117,8 @@ pub async fn contend<T>(
     }
 }
 
-/// Closing the session gives up at once whatever it holds or waits for. If that cannot be told, its
-/// timeout does.
+/// Closes the session, which immediately releases its locks and queue positions. If the cluster is
+/// unreachable, they are released when the session expires.
 pub async fn close(context: &Context, client: Client) {
     let _ = tokio::time::timeout(context.timeout(), client.close()).await;
 }

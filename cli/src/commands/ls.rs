@@ -16,21 +16,21 @@ use crate::output::table::{Cell, Table};
 /// List a node's children.
 #[derive(Args, Debug)]
 pub struct LsArguments {
-    /// The parent.
+    /// Path of the parent node.
     #[arg(default_value = "/")]
     path: String,
-    /// List all nodes below it, as paths. The tree is read level by level, so it may change meanwhile.
+    /// List all descendants as paths. The tree is read level by level, so the result is not atomic.
     #[arg(short = 'R', long)]
     recursive: bool,
     /// Show metadata.
     #[arg(long)]
     stat: bool,
-    /// Show the beginning of the data. JSON has all of it.
+    /// Show the beginning of each node's data. JSON output includes all of it.
     #[arg(long)]
     data: bool,
 }
 
-/// What a list looks like in JSON. `zxid` is the moment of the list (recursive: of its beginning).
+/// The JSON output. `zxid` is the zxid of the read (the first read, for a recursive list).
 #[derive(Debug, Serialize)]
 struct ListJson {
     path: String,
@@ -38,7 +38,7 @@ struct ListJson {
     children: Vec<ChildJson>,
 }
 
-/// A child; recursive lists name it by its path below the parent.
+/// A child node. In a recursive list, `name` is the path relative to the parent.
 #[derive(Debug, Serialize)]
 struct ChildJson {
     name: String,
@@ -48,7 +48,7 @@ struct ChildJson {
     stat: Option<StatJson>,
 }
 
-/// A child as it was read.
+/// A child node as returned by a list request.
 #[derive(Clone, Debug)]
 pub struct Listed {
     /// Relative to the listed node.
@@ -59,7 +59,7 @@ pub struct Listed {
 }
 
 impl Listed {
-    /// The number of its children; 0 if the caller may not read the node.
+    /// Returns the number of children, or 0 if the caller may not read the node.
     pub fn children(&self) -> i32 {
         self.stat.map_or(0, |stat| stat.num_children)
     }
@@ -80,7 +80,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
             }
             next += 1;
         }
-        // A parent stands right before its children: "/" sorts before every character of a name.
+        // Sort depth-first, by making "/" sort before every other character.
         nodes.sort_by_cached_key(|node| node.name.replace('/', "\0"));
     }
     let document = ListJson {
@@ -94,7 +94,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     })
 }
 
-/// A node's children with their metadata, at one moment.
+/// Lists a node's children with their metadata in one consistent read, and returns its zxid.
 pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<Listed>, u64)> {
     let request = v1::ListRequest {
         path: path.into(),
@@ -125,7 +125,7 @@ pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Out
     Ok((listed.collect(), zxid))
 }
 
-/// The same for a node that was there a moment ago: if it has gone, it has no children.
+/// Like [`children`], but returns an empty list if the node was deleted concurrently.
 pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<Listed>> {
     match children(context, path, with_data).await {
         Ok((children, _)) => Ok(children),
@@ -134,17 +134,17 @@ pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcom
     }
 }
 
-/// The path of what is called `name` below `path`.
+/// Joins a parent path and a child name.
 pub fn join(path: &str, name: &str) -> String {
     format!("{}/{name}", path.trim_end_matches('/'))
 }
 
-/// A node's name in its colour.
+/// Returns the node's name, coloured by its kind.
 pub fn painted(style: &Style, node: &Listed) -> String {
     colour(node)(style, &node.name)
 }
 
-/// The colour of a node.
+/// Returns the style for an unreadable, ephemeral, parent or leaf node.
 fn colour(node: &Listed) -> fn(&Style, &str) -> String {
     match node.stat {
         None => Style::dim,
@@ -176,7 +176,7 @@ fn table(style: &Style, nodes: &[Listed], with_stat: bool, with_data: bool) -> S
         match &node.stat {
             _ if !with_stat => {}
             Some(stat) => {
-                let kind = if stat.ephemeral_owner.0 == 0 { "lasting" } else { "ephemeral" };
+                let kind = if stat.ephemeral_owner.0 == 0 { "persistent" } else { "ephemeral" };
                 row.extend([
                     Cell::text(kind),
                     Cell::number(size(u64::try_from(stat.data_length).unwrap_or_default())),

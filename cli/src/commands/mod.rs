@@ -1,4 +1,4 @@
-//! One command a file, each with its arguments, `run`, and the JSON document that it prints.
+//! The commands. Each module defines a command's arguments, its `run` function and its JSON output.
 
 pub mod acl;
 pub mod auth;
@@ -38,13 +38,13 @@ use crate::failure::{Failure, Outcome};
 /// Runs a command.
 pub async fn run(command: Command, context: &mut Context) -> Outcome {
     match command {
-        Command::Shell(_) if context.is_shell => Err(Failure::usage("this is a shell already")),
+        Command::Shell(_) if context.is_shell => Err(Failure::usage("cannot start a shell inside a shell")),
         Command::Shell(arguments) => shell::run(arguments, context).await,
         command => run_one(command, context).await,
     }
 }
 
-/// Runs any command but the shell, which runs these.
+/// Runs any command except `shell`, which calls this for each line.
 async fn run_one(command: Command, context: &mut Context) -> Outcome {
     match command {
         Command::Create(arguments) => create::run(arguments, context).await,
@@ -77,6 +77,6 @@ async fn run_one(command: Command, context: &mut Context) -> Outcome {
         Command::Quota(arguments) => quota::run(arguments, context).await,
         Command::Tls(arguments) => tls::run(arguments, context),
         Command::Completions(arguments) => completions::run(arguments, context),
-        Command::Shell(_) => Err(Failure::usage("this is a shell already")),
+        Command::Shell(_) => Err(Failure::usage("cannot start a shell inside a shell")),
     }
 }

@@ -1,4 +1,4 @@
-//! `quorate quota`: how much may be below a path.
+//! `quorate quota`: manages resource limits for subtrees.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -17,15 +17,15 @@ use crate::failure::{Failure, NOT_FOUND, Outcome};
 use crate::output::human::size;
 use crate::output::table::{Cell, Table};
 
-/// ZooKeeper's nodes for a quota.
+/// The names of ZooKeeper's quota nodes.
 const COUNTED_LIMITS: &str = "zookeeper_limits";
 const COUNTED: &str = "zookeeper_stats";
-/// A quota that is nearly used up is coloured from this share on.
+/// Usage is highlighted once it reaches this fraction of the limit.
 const NEARLY: f64 = 0.8;
 
-/// Limit what may be below a path.
+/// Manage resource quotas for subtrees.
 ///
-/// Whoever has a quota also gets a fair share when the cluster is busy: its writes take turns with the others'.
+/// A subtree with a quota also gets a fair share of write throughput when the cluster is busy.
 #[derive(Args, Debug)]
 pub struct QuotaArguments {
     #[command(subcommand)]
@@ -34,35 +34,35 @@ pub struct QuotaArguments {
 
 #[derive(Debug, Subcommand)]
 enum QuotaCommand {
-    /// Print the quotas, and what is used of them.
+    /// List the quotas and their usage.
     List,
-    /// Set limits for a node and all below it. Those that are not named stay; `none` lifts one.
+    /// Set limits for a subtree. Omitted limits are unchanged; `none` removes a limit.
     Set(SetArguments),
-    /// Lift all limits of a path.
+    /// Remove all limits from a subtree.
     Delete { path: String },
 }
 
 #[derive(Args, Debug)]
 struct SetArguments {
     path: String,
-    /// Most nodes.
+    /// Maximum number of nodes.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     nodes: Option<Amount>,
-    /// Most bytes of data, such as 64MiB.
+    /// Maximum total size of node data, such as 64MiB.
     #[arg(long, value_name = "SIZE", value_parser = amount)]
     bytes: Option<Amount>,
-    /// Most sessions with ephemeral nodes there.
+    /// Maximum number of sessions with ephemeral nodes in the subtree.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     sessions: Option<Amount>,
-    /// Most watches on each member.
+    /// Maximum number of watches per member.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     watches: Option<Amount>,
-    /// Most writes a second.
+    /// Maximum number of writes per second.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     writes: Option<Amount>,
 }
 
-/// `None` lifts a limit.
+/// A limit given on the command line. `None` removes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Amount(Option<u64>);
 
@@ -82,7 +82,9 @@ fn amount(text: &str) -> Result<Amount, String> {
     let parsed = factor.zip(digits.parse::<u64>().ok());
     let whole = parsed.and_then(|(shift, number)| number.checked_mul(1 << shift));
     let whole = whole.filter(|whole| *whole <= i64::MAX as u64);
-    whole.map(|whole| Amount(Some(whole))).ok_or_else(|| "write a number, 64MiB, or none".into())
+    whole
+        .map(|whole| Amount(Some(whole)))
+        .ok_or_else(|| "expected a number, a size such as 64MiB, or none".into())
 }
 
 #[derive(Debug, Serialize)]
@@ -148,7 +150,7 @@ async fn limit(context: &mut Context, asked: &SetArguments) -> Outcome {
         let (nodes, bytes) = (hard("countHardLimit", asked.nodes), hard("byteHardLimit", asked.bytes));
         let text = format!("count=-1,bytes=-1=;byteHardLimit={bytes};countHardLimit={nodes}");
         put(context, &place, text).await?;
-        // It fills itself, once.
+        // Create the stats node empty. The cluster fills in the usage.
         if read(context, &format!("{room}/{COUNTED}")).await?.is_none() {
             put(context, &format!("{room}/{COUNTED}"), String::new()).await?;
         }
@@ -169,7 +171,7 @@ async fn limit(context: &mut Context, asked: &SetArguments) -> Outcome {
     Ok(())
 }
 
-/// Sets a node's data, and makes the node if it is missing.
+/// Sets a node's data, creating the node if necessary.
 async fn put(context: &mut Context, path: &str, text: String) -> Outcome {
     let data = Bytes::from(text);
     match set(context, path, data.clone(), None).await {
@@ -194,7 +196,7 @@ async fn list(context: &mut Context) -> Outcome {
             .collect(),
     };
     context.output.show(&document, |style| {
-        let mut table = Table::new(&["PATH", "QUOTA", "USED", "MOST"]);
+        let mut table = Table::new(&["PATH", "QUOTA", "USED", "LIMIT"]);
         for QuotaJson { path, kind, used, most } in &document.quotas {
             let show = |amount: &Option<u64>| match amount {
                 Some(bytes) if kind == "bytes" => size(*bytes),

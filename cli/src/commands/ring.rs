@@ -1,4 +1,4 @@
-//! `quorate ring`: shows which instance owns a key, and what a change would move.
+//! `quorate ring`: inspects a service's consistent hash ring and simulates changes to it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
 
-/// Show which instance owns a key, and what a change would move.
+/// Inspect a service's consistent hash ring and locate keys.
 #[derive(Args, Debug)]
 pub struct RingArguments {
     #[command(subcommand)]
@@ -33,11 +33,11 @@ enum RingCommand {
         /// Show the ring of this version of the service.
         #[arg(long, default_value = "0", hide_default_value = true)]
         version: u64,
-        /// Write a picture of the ring to this file.
+        /// Write an SVG diagram of the ring to this file.
         #[arg(long, value_name = "FILE")]
         svg: Option<PathBuf>,
     },
-    /// Show the owners of keys.
+    /// Show which instance owns each key.
     Locate {
         #[arg(value_parser = parse_service)]
         service: ServiceName,
@@ -53,26 +53,26 @@ enum RingCommand {
     Simulate(SimulateArguments),
 }
 
-/// Show how many of your keys a change would move, by each algorithm.
+/// Simulate how many keys each hashing algorithm would move if instances were added or removed.
 ///
-/// This changes nothing. The plan is for the ring, which the cluster uses.
+/// Nothing is changed. The migration plan is for the ring algorithm, which the cluster uses.
 #[derive(Args, Debug)]
 struct SimulateArguments {
     #[arg(value_parser = parse_service)]
     service: ServiceName,
-    /// A file with the keys, one a line.
+    /// File with the keys, one per line.
     #[arg(long, value_name = "FILE")]
     keys: PathBuf,
-    /// An instance to add: ID=ADDRESS:PORT, or ID=ADDRESS:PORT*WEIGHT.
+    /// Add an instance: ID=ADDRESS:PORT or ID=ADDRESS:PORT*WEIGHT.
     #[arg(long, value_name = "ID=H:P[*W]", value_parser = parse_member)]
     add: Vec<Member>,
-    /// An instance to remove.
+    /// Remove an instance.
     #[arg(long, value_name = "ID")]
     remove: Vec<String>,
 }
 
 fn parse_member(text: &str) -> Result<Member, String> {
-    let usage = || "write ID=ADDRESS:PORT or ID=ADDRESS:PORT*WEIGHT".to_string();
+    let usage = || "expected ID=ADDRESS:PORT or ID=ADDRESS:PORT*WEIGHT".to_string();
     let (id, rest) = text.split_once('=').ok_or_else(usage)?;
     let (key, weight) = rest.split_once('*').unwrap_or((rest, "1"));
     if id.is_empty() || !key.contains(':') {
@@ -102,7 +102,7 @@ async fn read(context: &mut Context, service: &ServiceName, version: u64) -> Out
     Ok(ring.into_inner())
 }
 
-/// The same ring, built here.
+/// Rebuilds the ring locally from a `GetRing` response.
 fn build(answer: &v1::GetRingResponse) -> Ring {
     let members: Vec<Member> = answer
         .members
@@ -110,7 +110,7 @@ fn build(answer: &v1::GetRingResponse) -> Ring {
         .map(|member| Member::new(member.instance_id.as_str(), member.endpoint.as_str(), member.weight))
         .collect();
     let size = RingSize { min: answer.min_ring_size, max: answer.max_ring_size };
-    // Sizes that follow from the members go on doing so when the members change.
+    // If the size matches automatic sizing, keep it automatic so that it adapts to simulated changes.
     let stable = Sizing::Stable { max: size.max };
     let weights: Vec<u32> = members.iter().map(|member| member.weight).collect();
     let sizing = if stable.resolve(&weights) == size { stable } else { Sizing::Fixed(size) };
@@ -144,7 +144,7 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
         let title = format!("{service}, version {}", answer.version);
         std::fs::write(file, picture::svg(&build(&answer), &title))
             .map_err(|error| Failure::other(format!("{}: {error}", file.display())))?;
-        context.output.note(&format!("the picture is in {}", file.display()));
+        context.output.note(&format!("wrote {}", file.display()));
     }
     let member = |member: v1::RingMember| MemberJson {
         id: member.instance_id,
@@ -180,7 +180,9 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
         let mut text = table.render(style);
         text += &style.dim(&format!("version {}, {} points\n", document.version, document.points));
         for id in &document.draining {
-            text += &style.warn(&format!("{id} drains: its keys' new owners must wait until it is gone\n"));
+            text += &style.warn(&format!(
+                "{id} is draining: the new owners of its keys must wait until it is removed\n"
+            ));
         }
         text
     })
@@ -238,7 +240,7 @@ async fn locate(
         });
     }
     context.output.show(&documents, |style| {
-        let mut table = Table::new(&["KEY", "OWNER", "ENDPOINT", "STAND-INS", "VERSION"]);
+        let mut table = Table::new(&["KEY", "OWNER", "ENDPOINT", "REPLICAS", "VERSION"]);
         for location in &documents {
             let stand_ins: Vec<&str> = location.owners[1..].iter().map(|owner| owner.id.as_str()).collect();
             table.row(vec![
@@ -251,7 +253,10 @@ async fn locate(
         }
         let waiting = documents.iter().filter_map(|location| {
             let draining = location.handing_over.as_ref()?;
-            Some(style.warn(&format!("{}: waits for {draining}, which drains\n", location.key)))
+            Some(style.warn(&format!(
+                "{}: waiting for handover from {draining}, which is draining\n",
+                location.key
+            )))
         });
         waiting.fold(table.render(style), |text, line| text + &line)
     })
@@ -263,7 +268,7 @@ struct SimulationJson {
     version: u64,
     keys: u64,
     algorithms: Vec<ComparisonJson>,
-    /// The ring's plan: how many keys go from whom to whom.
+    /// The ring algorithm's migration plan: the number of keys that move between each pair of instances.
     plan: Vec<FlowJson>,
 }
 
@@ -286,7 +291,7 @@ struct FlowJson {
 async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcome {
     let SimulateArguments { service, keys, add, remove } = arguments;
     if add.is_empty() && remove.is_empty() {
-        return Err(Failure::usage("nothing to simulate: give --add or --remove"));
+        return Err(Failure::usage("nothing to simulate: specify --add or --remove"));
     }
     let text = read_text(&keys)?;
     let hashes: Vec<u64> = text.lines().filter(|key| !key.is_empty()).map(hash_key).collect();
@@ -296,7 +301,7 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
         ring.members().iter().map(|member| (member.id.clone(), member.clone())).collect();
     for id in &remove {
         if after.remove(id.as_str()).is_none() {
-            return Err(Failure::not_found(format!("{service} has no {id} on its ring")));
+            return Err(Failure::not_found(format!("{service} has no instance {id} on its ring")));
         }
     }
     after.extend(add.into_iter().map(|member| (member.id.clone(), member)));
@@ -332,7 +337,8 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
     };
     context.output.show(&document, |style| {
         let part = |moved: u64| format!("{:.1} %", 100.0 * moved as f64 / document.keys.max(1) as f64);
-        let mut table = Table::new(&["ALGORITHM", "MOVED", "OF ALL", "NEEDLESS", "PEAK/MEAN", "THEN"]);
+        let mut table =
+            Table::new(&["ALGORITHM", "MOVED", "SHARE", "UNNECESSARY", "PEAK/MEAN BEFORE", "AFTER"]);
         for row in &document.algorithms {
             table.row(vec![
                 Cell::text(row.algorithm),

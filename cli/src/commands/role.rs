@@ -1,4 +1,4 @@
-//! `quorate role`: who may look after the cluster, and who may do what below which path.
+//! `quorate role`: manages roles, which control cluster administration and access to subtrees.
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
@@ -17,19 +17,19 @@ use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::table::{Cell, Table};
 
-const WHO_MAY: &str = "the role operator sees roles, and only the role admin gives them; a member's socket needs \
+const WHO_MAY: &str = "listing roles requires the operator role, and changing them the admin role; a member's admin socket requires \
                        neither: quorate --endpoints unix:DATA_DIR/admin.sock role …";
 
-/// A change that lost a race looks again so often.
+/// The maximum number of attempts for a change that conflicts with concurrent writers.
 const TRIES: usize = 8;
 
-/// Say who may look after the cluster, and who may do what below which path.
+/// Manage roles and their permissions.
 ///
-/// A role that names a path closes it, and all below it, to everybody who has no role there. ACLs are judged as before.
+/// Once a role has a rule for a path, that subtree is accessible only through a role. ACLs still apply.
 ///
-/// The roles reader, operator and admin also let their holders look after the cluster, each like those before it, if the
-/// members are configured so (admin_access = "roles"). Whoever may read a member's data directory can always give one:
-/// quorate --endpoints unix:DATA_DIR/admin.sock role grant …
+/// If the members are configured with admin_access = "roles", the built-in roles reader, operator and admin
+/// also control cluster administration; each includes the rights of the previous one. A user with access to a
+/// member's data directory can always grant a role: quorate --endpoints unix:DATA_DIR/admin.sock role grant …
 #[derive(Args, Debug)]
 pub struct RoleArguments {
     #[command(subcommand)]
@@ -38,22 +38,22 @@ pub struct RoleArguments {
 
 #[derive(Debug, Subcommand)]
 enum RoleCommand {
-    /// Print who has which role, and what it allows.
+    /// List the roles with their identities and permissions.
     List,
-    /// Give a role.
+    /// Grant a role to an identity.
     Grant(Holder),
-    /// Take a role away.
+    /// Revoke a role from an identity.
     Revoke(Holder),
-    /// Let a role do something with a node and all below it.
+    /// Give a role permissions on a subtree.
     Allow {
         #[arg(value_parser = role_name)]
         role: String,
-        /// c (create), d (delete), r (read), w (write), a (admin), such as crw.
+        /// Any of c (create), d (delete), r (read), w (write) and a (admin), such as crw.
         permissions: Permissions,
         #[command(flatten)]
         place: Place,
     },
-    /// Take back what a role allows. A path that no role names is open to everybody whom the ACLs let in.
+    /// Remove a role's permissions on a subtree. A path without any role rule is protected by ACLs only.
     Disallow {
         #[arg(value_parser = role_name)]
         role: String,
@@ -64,25 +64,26 @@ enum RoleCommand {
 
 #[derive(Args, Debug)]
 struct Holder {
-    /// reader, operator, admin, or a name of your own.
+    /// Name of the role: reader, operator, admin or a custom name.
     #[arg(value_parser = role_name)]
     role: String,
-    /// As ACLs name it: x509:CN=ann, spiffe:spiffe://example.org/ops/*, digest:USER:HASH, ip:10.0.0.0/8. Of
-    /// digest:USER:PASSWORD only the hash is stored.
+    /// Identity in ACL syntax: x509:CN=ann, spiffe:spiffe://example.org/ops/*, digest:USER:HASH or
+    /// ip:10.0.0.0/8. For digest:USER:PASSWORD, only the hash is stored.
     #[arg(value_name = "SCHEME:ID", value_parser = identity)]
     identity: Identity,
 }
 
 #[derive(Args, Debug)]
 struct Place {
-    /// A path, such as /apps/*/settings, or service:NAMESPACE/SERVICE. * stands for any name.
+    /// A path, such as /apps/*/settings, or service:NAMESPACE/SERVICE. * matches any name.
     #[arg(value_name = "PATH", value_parser = place)]
     path: String,
 }
 
-/// Also takes a SPIFFE id without its scheme, and a password in place of its hash: a role must not store that.
+/// Parses an identity. Also accepts a bare SPIFFE id, and hashes a plaintext digest password so that it is
+/// never stored.
 fn identity(text: &str) -> Result<Identity, String> {
-    // SHA-1 in base64.
+    // A hash is a base64-encoded SHA-1 digest.
     let is_hash = |secret: &str| secret.len() == 28 && secret.ends_with('=');
     let text = match text.split_once(':') {
         Some(("spiffe", id)) if id.starts_with("//") => format!("spiffe:{text}"),
@@ -96,7 +97,7 @@ fn identity(text: &str) -> Result<Identity, String> {
 
 fn role_name(text: &str) -> Result<String, String> {
     match text.is_empty() || text.contains('/') {
-        true => Err("a role's name is the name of a node: no /".into()),
+        true => Err("a role name must be non-empty and must not contain /".into()),
         false => Ok(text.into()),
     }
 }
@@ -143,7 +144,7 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
         }
         RoleCommand::Revoke(Holder { role, identity }) => {
             let meant = Line::Holder(identity);
-            let missing = format!("{meant} has not the role {role}");
+            let missing = format!("{meant} does not have the role {role}");
             remove(context, &role, missing, |line| *line == meant).await?;
         }
         RoleCommand::Allow { role, permissions, place } => {
@@ -155,12 +156,12 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             .await?;
         }
         RoleCommand::Disallow { role, place } => {
-            let missing = format!("the role {role} says nothing of {}", place.path);
+            let missing = format!("the role {role} has no rule for {}", place.path);
             remove(context, &role, missing, |line| names(line, &place.path)).await?;
         }
     }
     match list(context).await {
-        // The caller has given up the role that it needs to see the result.
+        // The change succeeded, but the caller has just lost the role required to list roles.
         Err(Failure::Told { kind: "no_auth", .. }) => Ok(()),
         listed => listed,
     }
@@ -200,7 +201,7 @@ async fn list(context: &mut Context) -> Outcome {
         document.roles.push(role);
     }
     context.output.show(&document, |style| {
-        let mut table = Table::new(&["ROLE", "IDENTITY", "MAY", "BELOW"]);
+        let mut table = Table::new(&["ROLE", "IDENTITY", "PERMISSIONS", "PATH"]);
         for RoleJson { role, identities, allows } in &document.roles {
             for row in 0..identities.len().max(allows.len()) {
                 let allowed = allows.get(row);
@@ -232,7 +233,8 @@ async fn remove(
     if was_known { Ok(()) } else { Err(Failure::not_found(missing)) }
 }
 
-/// Changes the lines of a role, and keeps its comments. Somebody else may do the same at the same time.
+/// Edits the lines of a role's node, preserving comments. Retries if another client changes the node
+/// concurrently.
 async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec<String>)) -> Outcome {
     let path = format!("{}/{role}", roles::ROOT);
     for _ in 0..TRIES {
@@ -258,7 +260,7 @@ async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec
             other => return other.map_err(with_who_may),
         }
     }
-    Err(Failure::conflict(format!("{path} keeps changing: try again")))
+    Err(Failure::conflict(format!("cannot update {path}: too many concurrent changes; try again")))
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! `quorate session`: lists the cluster's sessions, or ends one.
+//! `quorate session`: lists or closes client sessions.
 
 use clap::{Args, Subcommand};
 use quorate_core::id::SessionId;
@@ -12,7 +12,7 @@ use crate::output::human::duration;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_session_id;
 
-/// List the cluster's sessions, or end one.
+/// List or close client sessions.
 #[derive(Args, Debug)]
 pub struct SessionArguments {
     #[command(subcommand)]
@@ -23,9 +23,9 @@ pub struct SessionArguments {
 enum SessionCommand {
     /// List the sessions.
     List,
-    /// End a session, and with it its ephemeral nodes and locks.
+    /// Close a session, which deletes its ephemeral nodes and releases its locks.
     Close {
-        /// The id, as `session list` shows it: 0x…
+        /// Session id as shown by `session list` (0x…).
         #[arg(value_parser = parse_session_id)]
         id: SessionId,
     },
@@ -77,7 +77,7 @@ async fn list(context: &mut Context) -> Outcome {
         if document.sessions.is_empty() {
             return style.dim("no sessions");
         }
-        let mut table = Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "ATTACHED"]);
+        let mut table = Table::new(&["ID", "MEMBER", "TIMEOUT", "EPHEMERALS", "CONNECTS"]);
         for session in &document.sessions {
             table.row(vec![
                 Cell::text(&session.id),
@@ -105,5 +105,5 @@ async fn close(context: &mut Context, id: SessionId) -> Outcome {
     let document = ClosedJson { id: id.to_string(), zxid };
     context
         .output
-        .show(&document, |_| format!("session {} is closed; its ephemeral nodes are gone", document.id))
+        .show(&document, |_| format!("session {} is closed; its ephemeral nodes are deleted", document.id))
 }

@@ -14,12 +14,12 @@ use crate::values::DataArgument;
 /// Set a node's data.
 #[derive(Args, Debug)]
 pub struct SetArguments {
-    /// The node.
+    /// Path of the node.
     path: String,
-    /// The data. - reads it from standard input, and @FILE from a file.
+    /// Data to store. Use - for standard input or @FILE for a file.
     #[arg(allow_negative_numbers = true)]
     data: DataArgument,
-    /// Set the data only if the node has this version; -1 is any.
+    /// Set the data only if the node has this version; -1 matches any version.
     #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
     pub version: Option<i32>,
 }

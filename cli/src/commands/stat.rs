@@ -15,7 +15,7 @@ use crate::output::table::{Cell, Table};
 /// Print a node's metadata.
 #[derive(Args, Debug)]
 pub struct StatArguments {
-    /// The node.
+    /// Path of the node.
     path: String,
 }
 
@@ -28,7 +28,7 @@ pub async fn run(arguments: StatArguments, context: &mut Context) -> Outcome {
     context.output.show(&document, |style| facts(style, &document.path, &stat))
 }
 
-/// A node's metadata, or `None` if it is missing; and the view's transaction.
+/// Returns a node's metadata (`None` if it does not exist) and the zxid of the read.
 pub(super) async fn look(context: &mut Context, path: &str) -> Outcome<(Option<Stat>, u64)> {
     let request = v1::ExistsRequest {
         path: path.into(),
@@ -41,7 +41,7 @@ pub(super) async fn look(context: &mut Context, path: &str) -> Outcome<(Option<S
     Ok((answer.stat.map(Stat::from), answer.zxid))
 }
 
-/// A node's metadata as a table of facts.
+/// Formats a node's metadata as a key-value table.
 pub fn facts(style: &Style, path: &str, stat: &Stat) -> String {
     let now = now_ms();
     let mut facts = vec![("path", Cell::text(path).painted(Style::bold))];
@@ -55,7 +55,7 @@ pub fn facts(style: &Style, path: &str, stat: &Stat) -> String {
         ("children", stat.num_children.to_string()),
         ("created", format!("{}, zxid {}", time(stat.ctime, now), stat.czxid)),
         ("modified", format!("{}, zxid {}", time(stat.mtime, now), stat.mzxid)),
-        ("children at", format!("zxid {}", stat.pzxid)),
+        ("child change", format!("zxid {}", stat.pzxid)),
         ("version", format!("{} (children {}, ACL {})", stat.version, stat.cversion, stat.aversion)),
     ];
     facts.extend(plain.map(|(name, value)| (name, Cell::text(value))));

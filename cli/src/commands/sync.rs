@@ -8,10 +8,10 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
 
-/// Wait for a quorum. Later reads see everything that was committed before.
+/// Wait for a quorum, so that later reads see all previously committed writes.
 #[derive(Args, Debug)]
 pub struct SyncArguments {
-    /// Any path: it is returned as it is.
+    /// Any path. It is only echoed in the response.
     #[arg(default_value = "/")]
     path: String,
 }
@@ -25,5 +25,5 @@ pub async fn run(arguments: SyncArguments, context: &mut Context) -> Outcome {
         .into_inner();
     context.api.saw(answer.zxid);
     let document = DoneJson { path: answer.path, zxid: answer.zxid, count: None };
-    context.output.show(&document, |_| format!("in step with zxid {}", document.zxid))
+    context.output.show(&document, |_| format!("synced to zxid {}", document.zxid))
 }

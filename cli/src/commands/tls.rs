@@ -1,4 +1,4 @@
-//! `quorate tls`: makes certificates, for teams without an authority of their own.
+//! `quorate tls`: creates a CA and certificates, for teams that have no CA of their own.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
 
-/// Make certificates for encrypted connections.
+/// Create a CA and TLS certificates.
 #[derive(Args, Debug)]
 pub struct TlsCommandArguments {
     #[command(subcommand)]
@@ -24,66 +24,66 @@ enum TlsCommand {
     CreateCert(CreateCertArguments),
 }
 
-/// Make an authority: ca.pem, for all members and clients, and ca-key.pem, which signs certificates.
+/// Create a CA: the certificate ca.pem, for all members and clients, and the signing key ca-key.pem.
 ///
-/// Whoever has ca-key.pem can be anybody. Keep it off the members.
+/// Anyone who has ca-key.pem can impersonate any member or client. Do not store it on the members.
 #[derive(Args, Debug)]
 struct CreateCaArguments {
-    /// The name in its certificate.
+    /// Name in the CA certificate.
     #[arg(long, default_value = "Quorate authority")]
     name: String,
-    /// How long it is valid.
+    /// Validity period in days.
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// The folder for the files.
+    /// Output directory.
     #[arg(long, default_value = ".")]
     dir: PathBuf,
 }
 
-/// Make a certificate and its key, signed by the authority in the same folder.
+/// Create a certificate and private key, signed by the CA in --dir.
 #[derive(Args, Debug)]
 struct CreateCertArguments {
     #[command(subcommand)]
     owner: OwnerArguments,
-    /// How long it is valid.
+    /// Validity period in days.
     #[arg(long, global = true, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// The folder with ca.pem and ca-key.pem, and for the new files.
+    /// Directory that contains ca.pem and ca-key.pem, and receives the new files.
     #[arg(long, global = true, default_value = ".")]
     dir: PathBuf,
 }
 
 #[derive(Clone, Debug, Subcommand)]
 enum OwnerArguments {
-    /// For a member. Other members let it in by this.
+    /// Create a member certificate, which authenticates the member to its peers.
     Member {
-        /// Its id (member_id).
+        /// Id of the member (member_id).
         id: u64,
-        /// The names and addresses by which clients reach it, comma-separated.
+        /// Host names and IP addresses at which clients reach the member, comma-separated.
         #[arg(long, value_delimiter = ',', required = true, value_name = "HOST,…")]
         host: Vec<String>,
-        /// The cluster's name (cluster_name).
+        /// Name of the cluster (cluster_name).
         #[arg(long, default_value = "quorate")]
         cluster_name: String,
     },
-    /// For a service or person that uses the cluster.
+    /// Create a client certificate for an application or user.
     Client {
-        /// The name that ACLs and roles mean.
+        /// Name of the client, as used in ACLs and roles.
         name: String,
     },
-    /// For somebody who looks after the cluster.
+    /// Create a certificate for a cluster operator.
     Operator {
-        /// The name that roles mean.
+        /// Name of the operator, as used in roles.
         name: String,
     },
 }
 
-/// What was made.
+/// The JSON summary of the created files.
 #[derive(Debug, Serialize)]
 struct MadeJson {
     certificate: PathBuf,
     key: PathBuf,
-    /// What the certificate proves; an authority has no such name.
+    /// The identity that the certificate authenticates. Absent for a CA.
     #[serde(skip_serializing_if = "Option::is_none")]
     identity: Option<String>,
 }
@@ -134,7 +134,7 @@ fn files(folder: &Path, name: &str) -> MadeJson {
 
 fn read(path: &Path) -> Outcome<String> {
     read_text(path).map_err(|failure| {
-        failure.with_hint("`quorate tls create-ca` makes an authority; --dir names its folder")
+        failure.with_hint("create a CA with `quorate tls create-ca`, or select its directory with --dir")
     })
 }
 

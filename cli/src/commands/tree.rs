@@ -1,4 +1,4 @@
-//! `quorate tree`: draws the tree below a node.
+//! `quorate tree`: prints a subtree as a diagram.
 
 use clap::Args;
 use serde::Serialize;
@@ -11,28 +11,28 @@ use crate::output::json::{DataJson, StatJson};
 use crate::output::outline::Outline;
 use crate::output::style::Style;
 
-/// Draw the tree below a node.
+/// Print a subtree as a diagram.
 ///
-/// The tree is read level by level, so it may change meanwhile.
+/// The tree is read level by level, so the result is not atomic.
 #[derive(Args, Debug)]
 pub struct TreeArguments {
-    /// The top.
+    /// Path of the subtree's root.
     #[arg(default_value = "/")]
     path: String,
     /// Show at most this many levels.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     depth: Option<u32>,
-    /// Show the beginning of the data. JSON has all of it.
+    /// Show the beginning of each node's data. JSON output includes all of it.
     #[arg(long)]
     data: bool,
 }
 
-/// A node with those below it.
+/// A node and its descendants.
 #[derive(Debug)]
 struct Branch {
     node: Listed,
     children: Vec<Branch>,
-    /// Whether its children were left out.
+    /// Whether the node's children were omitted because of `--depth`.
     is_cut: bool,
 }
 
@@ -98,7 +98,7 @@ fn count(branches: &[Branch]) -> usize {
 fn outline(style: &Style, branch: &Branch) -> Outline {
     let mut label = painted(style, &branch.node);
     if branch.is_cut {
-        label.push_str(&style.dim(&format!(" … {} below", branch.node.children())));
+        label.push_str(&style.dim(&format!(" … {} children", branch.node.children())));
     }
     if let Some(data) = branch.node.data.as_deref().filter(|data| !data.is_empty()) {
         label.push_str(&style.dim(&format!("  {}", excerpt(data, 50))));

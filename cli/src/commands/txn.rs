@@ -1,4 +1,4 @@
-//! `quorate txn`: runs several operations, all or none. [`crate::transaction_file`] reads the text.
+//! `quorate txn`: runs several operations atomically. [`crate::transaction_file`] parses the input.
 
 use clap::Args;
 use quorate_core::command::MultiOperation;
@@ -14,9 +14,9 @@ use crate::output::json::StatJson;
 use crate::transaction_file::{self, NamedOperation};
 use crate::values::DataArgument;
 
-/// Run several operations, all or none
+/// Run several operations as one atomic transaction
 ///
-/// One operation a line:
+/// Write one operation per line:
 ///   create PATH [DATA] [-s] [--container] [--ttl 30s] [--acl ENTRY]
 ///   set PATH DATA [--version N]
 ///   delete PATH [--version N]
@@ -26,7 +26,7 @@ use crate::values::DataArgument;
 #[derive(Args, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct TxnArguments {
-    /// The file. - is standard input.
+    /// File with the operations, or - for standard input.
     file: String,
 }
 
@@ -36,7 +36,7 @@ struct TxnJson {
     results: Vec<ResultJson>,
 }
 
-/// What one operation did.
+/// The result of one operation.
 #[derive(Debug, Serialize)]
 struct ResultJson {
     operation: String,
@@ -50,13 +50,13 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
     let source = if arguments.file == "-" { DataArgument::Stdin } else { DataArgument::File(arguments.file) };
     let name = match &source {
         DataArgument::File(file) => file.clone(),
-        _ => "the standard input".into(),
+        _ => "standard input".into(),
     };
     let text = decode(&source.read()?).map_err(|error| Failure::usage(format!("{name}: {error}")))?;
     let operations = transaction_file::parse(&text)?;
     if operations.is_empty() {
-        return Err(Failure::usage(format!("{name}: no operation in it"))
-            .with_hint("write one on each line, such as: create /a text"));
+        return Err(Failure::usage(format!("{name}: no operations found"))
+            .with_hint("write one operation per line, for example: create /a text"));
     }
     let (names, operations): (Vec<String>, Vec<MultiOperation>) =
         operations.into_iter().map(|NamedOperation { name, operation }| (name, operation)).unzip();
@@ -76,20 +76,20 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
         .into_iter()
         .map(WriteResult::try_from)
         .collect::<Result<_, _>>()
-        .map_err(|error| Failure::other(format!("invalid answer from a member: {error}")))?;
+        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
     let results =
         names.into_iter().zip(&results).map(|(operation, result)| result_json(operation, result)).collect();
     let document = TxnJson { zxid: answer.zxid, results };
     context.output.show(&document, |style| {
         let done = |result: &ResultJson| match &result.path {
-            // A numbered node's path is known only now.
+            // Show the generated path of a sequential node.
             Some(path) if !result.operation.ends_with(path) => {
                 format!("{}  {} → {path}\n", style.good("✓"), result.operation)
             }
             _ => format!("{}  {}\n", style.good("✓"), result.operation),
         };
         let lines: String = document.results.iter().map(done).collect();
-        format!("{lines}{}", style.dim(&format!("done as transaction {}", document.zxid)))
+        format!("{lines}{}", style.dim(&format!("committed as transaction {}", document.zxid)))
     })
 }
 

@@ -1,7 +1,7 @@
-//! `quorate watch`: prints events as they happen, one a line.
+//! `quorate watch`: prints watch events, one per line.
 //!
-//! If the stream breaks, the command opens it again after the last event that it printed. If the cluster no
-//! longer remembers that far back, it prints "gap".
+//! If the stream fails, the command resumes after the last event that it printed. If the change log no longer
+//! reaches back that far, it prints "gap".
 
 use std::time::Duration;
 
@@ -24,14 +24,15 @@ use crate::output::style::Style;
 /// A member reports its position every second. A stream without any progress for this long is stuck.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Print events as they happen, until Ctrl-C.
+/// Watch a node and print events until Ctrl-C.
 ///
-/// The watch continues over outages of any length without losing or repeating an event, or prints "gap".
+/// The watch resumes after an outage of any length without losing or repeating events. If events are no
+/// longer available, it prints "gap".
 #[derive(Args, Debug)]
 pub struct WatchArguments {
-    /// The node, which need not exist yet.
+    /// Path of the node, which does not have to exist yet.
     path: String,
-    /// Watch everything below it too.
+    /// Also watch all descendants.
     #[arg(short, long)]
     recursive: bool,
     /// Start with the changes after this transaction.
@@ -40,19 +41,19 @@ pub struct WatchArguments {
     /// Stop after this many events.
     #[arg(short = 'n', long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// The node itself only: nothing is said of its children.
+    /// Whether to suppress children-changed events.
     #[arg(skip)]
     without_children: bool,
 }
 
 impl WatchArguments {
-    /// A watch on one node's own data.
+    /// Returns the arguments for watching only one node's data.
     pub fn of(path: String) -> WatchArguments {
         WatchArguments { path, recursive: false, since: None, count: None, without_children: true }
     }
 }
 
-/// One line.
+/// One event in JSON output.
 #[derive(Debug, Serialize)]
 struct EventJson {
     event: &'static str,
@@ -61,7 +62,7 @@ struct EventJson {
     ordinal: u32,
     #[serde(flatten)]
     data: DataJson,
-    /// The data is too large to come along: read the node.
+    /// Whether the data was too large to include in the event, so that the client must read the node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     data_not_kept: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,8 +75,8 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     let mut position = since.map(|zxid| Position::after(Zxid(zxid)));
     let mut left = count.unwrap_or(u64::MAX);
     let mut has_started = false;
-    // A gap and its start. It is printed once the new watch is registered, so that a reader who reads again
-    // then misses nothing.
+    // A pending gap and its start position. It is printed only after the new watch is registered, so that a
+    // consumer that then rereads the nodes misses nothing.
     let mut missed: Option<Option<Position>> = None;
     let mut outage = Outage::default();
     loop {
@@ -103,9 +104,9 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             let news = match member.unless_stalled(STALL_TIMEOUT, stream.message()).await {
                 Some(Ok(Some(v1::WatchResponse { news: Some(news) }))) => news,
                 Some(Ok(Some(v1::WatchResponse { news: None }))) => continue,
-                Some(Ok(None)) => break Failure::unavailable("the member has ended the stream"),
+                Some(Ok(None)) => break Failure::unavailable("the member closed the stream"),
                 Some(Err(status)) => break stream_failure(&status, &path),
-                None => break Failure::unavailable("the member has stopped sending"),
+                None => break Failure::unavailable("the watch stream stalled"),
             };
             outage.end(&context.output);
             match news {
@@ -115,7 +116,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                         gap(context, &path, behind)?;
                     }
                     if !has_started {
-                        context.output.note(&format!("watching {path} (Ctrl-C ends it)"));
+                        context.output.note(&format!("watching {path} (press Ctrl-C to stop)"));
                     }
                     has_started = true;
                 }
@@ -161,7 +162,7 @@ fn gap(context: &Context, path: &str, position: Option<Position>) -> Outcome {
         stat: None,
     };
     context.output.show(&line, |style| {
-        let text = format!("events after transaction {zxid} are lost: read again");
+        let text = format!("events after transaction {zxid} are no longer available: read the nodes again");
         format!("{:>10}  {}  {text}", zxid.0, style.bad("gap    "))
     })
 }
@@ -174,7 +175,7 @@ fn show(context: &Context, event: v1::WatchEvent) -> Outcome {
         v1::EventKind::NodeChildrenChanged => ("children", Style::dim),
         v1::EventKind::Unspecified => ("unknown", Style::dim),
     };
-    // Of a deletion and of the parent there is no value to tell.
+    // Deleted and children-changed events carry no value.
     let has_value = matches!(event.kind(), v1::EventKind::NodeCreated | v1::EventKind::NodeDataChanged);
     let is_kept = !has_value || event.value.as_ref().is_none_or(|value| !value.not_kept);
     let data = event.value.and_then(|value| value.data);
@@ -191,7 +192,7 @@ fn show(context: &Context, event: v1::WatchEvent) -> Outcome {
     context.output.show(&line, |style| {
         let value = match (&data, is_kept) {
             (Some(data), _) if !data.is_empty() => format!("  {}", style.dim(&excerpt(data, 60))),
-            (_, false) => format!("  {}", style.dim("(large: read the node)")),
+            (_, false) => format!("  {}", style.dim("(data too large; use `quorate get`)")),
             _ => String::new(),
         };
         format!("{:>10}  {}  {}{value}", line.zxid, colour(style, &format!("{name:<8}")), line.path)

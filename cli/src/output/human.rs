@@ -1,5 +1,5 @@
-//! Formats times, sizes and data for people. Control characters in stored data are escaped, so they never
-//! reach a terminal.
+//! Formats times, sizes and data for human-readable output. Control characters in stored data are escaped, so
+//! they never reach a terminal.
 
 use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -7,13 +7,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub use quorate_core::human::{duration, size};
 use quorate_core::id::Timestamp;
 
-/// Milliseconds since the Unix epoch, by this machine's clock.
+/// Returns the local time in milliseconds since the Unix epoch.
 pub fn now_ms() -> i64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// "2026-11-21 08:46:54 UTC (3m 20s ago)".
+/// Formats a timestamp with its age, as in "2026-11-21 08:46:54 UTC (3m 20s ago)".
 pub fn time(at: Timestamp, now_ms: i64) -> String {
     let ago = now_ms.saturating_sub(at.0);
     match u64::try_from(ago) {
@@ -22,18 +22,18 @@ pub fn time(at: Timestamp, now_ms: i64) -> String {
     }
 }
 
-/// "2026-11-21 08:46:54".
+/// Formats a timestamp in UTC, as in "2026-11-21 08:46:54".
 pub fn instant(at: Timestamp) -> String {
     at.in_utc()
 }
 
-/// Data as text of many lines: what is no UTF-8, and control characters other than newline and
-/// tab, show as escapes.
+/// Formats data as multi-line text. Invalid UTF-8 and control characters other than newline and tab are
+/// escaped.
 pub fn block(data: &[u8]) -> String {
     escape(data, |c| c == '\n' || c == '\t')
 }
 
-/// Data as one short line.
+/// Formats data as one line, truncated to `width` characters.
 pub fn excerpt(data: &[u8], width: usize) -> String {
     let head = &data[..data.len().min(4 * width)];
     let text = escape(head, |_| false);
@@ -45,7 +45,7 @@ pub fn excerpt(data: &[u8], width: usize) -> String {
     short
 }
 
-/// Text as one line, whole.
+/// Formats text as one line by escaping all control characters.
 pub fn line(text: &str) -> String {
     escape(text.as_bytes(), |_| false)
 }

@@ -1,4 +1,4 @@
-//! The JSON documents that commands print. Their field names do not change.
+//! Shared parts of the JSON output. Field names are stable across releases.
 //!
 //! - times are milliseconds since the Unix epoch; zxids and versions are numbers;
 //! - session ids are strings ("0x…"), because many JSON readers cannot keep all 64 bits;
@@ -44,7 +44,7 @@ impl From<&Stat> for StatJson {
     }
 }
 
-/// Data, as a part of a document.
+/// Node data, flattened into the enclosing JSON object.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct DataJson {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -74,7 +74,7 @@ pub struct NodeJson {
     pub stat: Option<StatJson>,
 }
 
-/// Something that was done.
+/// The result of an operation that returns no node, such as `delete` or `sync`.
 #[derive(Clone, Debug, Serialize)]
 pub struct DoneJson {
     pub path: String,
@@ -83,7 +83,7 @@ pub struct DoneJson {
     pub count: Option<u32>,
 }
 
-/// One line of an ACL.
+/// One ACL entry.
 #[derive(Clone, Debug, Serialize)]
 pub struct AclEntryJson {
     pub scheme: String,
@@ -101,7 +101,7 @@ impl From<&AclEntry> for AclEntryJson {
     }
 }
 
-/// A digest's 16 bytes in hexadecimal.
+/// Formats bytes as lowercase hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -1,8 +1,8 @@
-//! Output: tables for people, JSON for programs. Results go to standard output; notes, progress and failures
-//! go to standard error.
+//! Prints results as tables or JSON. Results go to standard output; notes, progress and errors go to standard
+//! error.
 //!
-//! - [`style`]: colours; [`table`]: columns; [`outline`]: a tree;
-//! - [`human`]: times, sizes and data for people; [`json`]: the JSON documents.
+//! - [`style`] applies colours, [`table`] aligns columns, and [`outline`] draws trees.
+//! - [`human`] formats times, sizes and data, and [`json`] defines shared JSON types.
 //!
 //! A closed pipe (`quorate ls / | head -1`) ends the command silently.
 
@@ -33,7 +33,7 @@ impl Output {
         Output { format, style: Style::of_stdout() }
     }
 
-    /// The whole result of a command: as JSON, or as the text that `table` makes.
+    /// Prints a result: `document` as JSON, or the text that `table` returns.
     pub fn show<D: Serialize>(&self, document: &D, table: impl FnOnce(&Style) -> String) -> Outcome {
         match self.format {
             Format::Json => self.json_line(document),
@@ -41,14 +41,14 @@ impl Output {
         }
     }
 
-    /// One JSON document on a line.
+    /// Prints a JSON document on one line.
     pub fn json_line<D: Serialize>(&self, document: &D) -> Outcome {
-        let mut line = serde_json::to_vec(document).expect("our documents have string keys only");
+        let mut line = serde_json::to_vec(document).expect("all JSON map keys are strings");
         line.push(b'\n');
         self.raw(&line)
     }
 
-    /// Text, ended by a newline if it is not empty.
+    /// Prints text, adding a final newline unless the text is empty or already has one.
     pub fn text(&self, text: &str) -> Outcome {
         if text.is_empty() || text.ends_with('\n') {
             return self.raw(text.as_bytes());
@@ -56,14 +56,14 @@ impl Output {
         self.raw(format!("{text}\n").as_bytes())
     }
 
-    /// Bytes as they are.
+    /// Writes raw bytes to standard output.
     pub fn raw(&self, bytes: &[u8]) -> Outcome {
         let mut stdout = std::io::stdout().lock();
         stdout.write_all(bytes)?;
         Ok(stdout.flush()?)
     }
 
-    /// Prints a note for people, but not with JSON output.
+    /// Prints an informational note to standard error, unless the output format is JSON.
     pub fn note(&self, text: &str) {
         if self.format == Format::Table {
             // If standard error is closed, there is nothing to do about it.
@@ -71,13 +71,14 @@ impl Output {
         }
     }
 
-    /// Something that must not be overlooked.
+    /// Prints a warning to standard error, regardless of the output format.
     pub fn warn(&self, text: &str) {
         // If standard error is closed, there is nothing to do about it.
         let _ = writeln!(std::io::stderr(), "{} {text}", Style::of_stderr().bad("quorate:"));
     }
 
-    /// A bar for what takes long, drawn by indicatif's template. Only people at a terminal see it.
+    /// Creates a progress bar from an indicatif template. It is hidden for JSON output and if standard error
+    /// is not a terminal.
     pub fn progress(&self, template: &str) -> ProgressBar {
         let bar = ProgressBar::no_length();
         if self.format != Format::Table || !std::io::stderr().is_terminal() {

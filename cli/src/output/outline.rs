@@ -1,9 +1,9 @@
 //! Draws a tree with lines from parents to children.
 
-/// One node and those below it.
+/// A tree node and its descendants.
 #[derive(Clone, Debug, Default)]
 pub struct Outline {
-    /// The line itself, coloured already.
+    /// The node's text, including any colour codes.
     pub label: String,
     pub children: Vec<Outline>,
 }

@@ -1,15 +1,15 @@
-//! Colours, if the output is a terminal and NO_COLOR is not set.
+//! ANSI colours, enabled if the output is a terminal and NO_COLOR is not set.
 
 use std::io::IsTerminal;
 
-/// Whether to colour, and how.
+/// Applies colours to text if they are enabled for the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Style {
     colours: bool,
 }
 
 impl Style {
-    /// No colours.
+    /// Returns a style without colours.
     #[cfg(test)]
     pub fn plain() -> Style {
         Style { colours: false }
@@ -43,12 +43,12 @@ impl Style {
         self.paint("31", text)
     }
 
-    /// Nodes that have children.
+    /// Styles the name of a node that has children.
     pub fn parent(&self, text: &str) -> String {
         self.paint("1;34", text)
     }
 
-    /// Nodes that go by themselves.
+    /// Styles the name of an ephemeral node.
     pub fn passing(&self, text: &str) -> String {
         self.paint("35", text)
     }

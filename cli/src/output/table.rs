@@ -1,12 +1,11 @@
-//! Prints columns: each as wide as its widest cell, numbers on the right, a dim header.
+//! Renders tables with a dimmed header, columns sized to their widest cell, and right-aligned numbers.
 
 use unicode_width::UnicodeWidthStr;
 
 use super::human::line;
 use super::style::Style;
 
-/// One cell, with the colour it gets when it has been padded. Control characters in it show as
-/// escapes.
+/// A table cell. Its colour is applied after padding, and control characters are escaped.
 #[derive(Clone, Debug)]
 pub struct Cell {
     text: String,
@@ -41,13 +40,13 @@ impl Table {
         Table { header: header.to_vec(), rows: Vec::new() }
     }
 
-    /// A row with a cell a column.
+    /// Appends a row, which must have one cell per column.
     pub fn row(&mut self, cells: Vec<Cell>) {
-        debug_assert_eq!(cells.len(), self.header.len(), "a cell a column");
+        debug_assert_eq!(cells.len(), self.header.len(), "a row needs one cell per column");
         self.rows.push(cells);
     }
 
-    /// A table of names and values, without a header.
+    /// Renders a key-value table without a header.
     pub fn facts(style: &Style, facts: &[(&str, Cell)]) -> String {
         let width = facts.iter().map(|(name, _)| name.width()).max().unwrap_or(0);
         let line = |(name, value): &(&str, Cell)| {

@@ -1,21 +1,21 @@
-//! Where an ensemble is: "HOST:PORT,HOST:PORT/ROOT", as ZooKeeper's own clients take it.
+//! Parses a ZooKeeper connect string: "HOST:PORT,HOST:PORT/CHROOT".
 
 use super::error::Error;
 
-/// ZooKeeper's port for clients.
+/// ZooKeeper's default client port.
 const PORT: u16 = 2181;
 
-/// See the file's comment.
+/// A parsed connect string.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Addresses {
     /// Hosts and ports.
     pub servers: Vec<(String, u16)>,
-    /// The node that takes the place of the tree's root; empty for the root itself.
+    /// The chroot path, or empty if there is none.
     pub root: String,
 }
 
 impl Addresses {
-    /// Parses the words of the command line. Servers behind `tcp+tls://` are passed over.
+    /// Parses a connect string. Servers with the `tcp+tls://` scheme are skipped.
     pub fn parse(text: &str) -> Result<Addresses, Error> {
         if text.is_empty() {
             return Err(Error::BadArguments("empty connect string"));
@@ -45,7 +45,7 @@ impl Addresses {
     }
 }
 
-/// "host", "host:port", "[v6]" or "[v6]:port".
+/// Parses "host", "host:port", "[v6]" or "[v6]:port".
 fn parse_server(text: &str) -> Option<(String, u16)> {
     let (host, port) = match text.strip_prefix('[') {
         Some(rest) => {

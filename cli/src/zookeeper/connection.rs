@@ -1,4 +1,5 @@
-//! One connection to a ZooKeeper server: the greeting, then requests out, and replies and events in.
+//! A TCP connection to a ZooKeeper server: performs the handshake, sends requests, and receives replies and
+//! events.
 
 use std::time::Duration;
 
@@ -17,12 +18,13 @@ use tokio::time::{Instant, timeout};
 use super::error::Error;
 use super::request::Request;
 
-/// A frame above this ends the connection. A server sends all names of a node's children in one frame.
+/// A larger frame closes the connection. The limit is high because a server sends all child names in one
+/// frame.
 const FRAME_BYTES_MAX: usize = 256 << 20;
-/// The socket is read in pieces of about this size.
+/// The buffer space reserved for each socket read.
 const READ_BYTES: usize = 64 << 10;
 
-/// See the file's comment.
+/// A buffered connection to one ZooKeeper server.
 #[derive(Debug)]
 pub struct Connection {
     reader: OwnedReadHalf,
@@ -30,23 +32,23 @@ pub struct Connection {
     input: BytesMut,
     output: BytesMut,
     last_xid: i32,
-    /// When the server was last heard.
+    /// When data was last received.
     pub heard: Instant,
-    /// When something was last sent.
+    /// When a request was last queued for sending.
     pub sent: Instant,
 }
 
-/// What a server says.
+/// A message from the server.
 #[derive(Debug)]
 pub enum Message {
-    /// The answer to a request, its body only if there is no error.
+    /// The reply to a request. It has a body only if the header has no error.
     Reply(ReplyHeader, Reader),
     /// A watched node has changed.
     Event(EventKind, String),
 }
 
 impl Connection {
-    /// Connects and greets; each of the two may take `silence_max`.
+    /// Connects and performs the handshake. Each of the two steps times out after `silence_max`.
     pub async fn open(
         (host, port): &(String, u16),
         hello: &ConnectRequest,
@@ -63,9 +65,9 @@ impl Connection {
         Ok((connection, ConnectResponse::read(&mut frame)?))
     }
 
-    /// Queues a request and returns its number.
+    /// Queues a request and returns its xid.
     pub fn send(&mut self, request: &Request) -> i32 {
-        // The negative ones are the protocol's own.
+        // Wrap around to 1, because negative xids are reserved by the protocol.
         self.last_xid = self.last_xid.checked_add(1).unwrap_or(1);
         self.put(self.last_xid, request);
         self.last_xid
@@ -85,7 +87,7 @@ impl Connection {
         self.sent = Instant::now();
     }
 
-    /// Writes what is queued, and waits for what the server says next.
+    /// Flushes queued requests while waiting for the next message from the server.
     ///
     /// # Cancel safety
     /// Nothing is lost if the future is dropped.
@@ -108,7 +110,7 @@ impl Connection {
             tokio::select! {
                 read = self.reader.read_buf(&mut self.input) => {
                     if read? == 0 {
-                        return Err(Error::Connection("connection to server has lost".into()));
+                        return Err(Error::Connection("the server closed the connection".into()));
                     }
                     self.heard = Instant::now();
                 }

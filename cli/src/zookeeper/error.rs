@@ -1,68 +1,68 @@
-//! How a request to ZooKeeper fails.
+//! Errors of the ZooKeeper client.
 
 use quorate::ErrorKind;
 use quorate_proto::zookeeper::jute::Malformed;
 use thiserror::Error;
 
-/// See the file's comment.
+/// Why a connection attempt or a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Error {
-    /// The servers' addresses are wrong.
+    /// The connect string is invalid.
     #[error("bad arguments: {0}")]
     BadArguments(&'static str),
-    /// Each server was tried, none serves.
+    /// Every server was tried, and none accepted the session.
     #[error("no available hosts")]
     NoHosts,
-    /// No server has answered in time.
+    /// No server responded in time.
     #[error("timeout")]
     Timeout,
     /// The connection broke: a request may or may not have taken effect.
     #[error("{0}")]
     Connection(String),
-    /// The ensemble has ended the session, or will before it is reached again.
+    /// The session has expired, or will expire before the ensemble can be reached.
     #[error("session expired")]
     Expired,
-    /// An identity was refused.
+    /// The server rejected a credential.
     #[error("authentication failed")]
     AuthFailed,
     /// The client was dropped.
     #[error("client has been closed")]
     Closed,
-    /// An answer is not what its request's should be.
-    #[error("unable to unmarshal the answer")]
+    /// A reply could not be decoded or did not match its request.
+    #[error("malformed response from the server")]
     Malformed,
-    /// The ensemble has refused the request.
+    /// The server rejected the request.
     #[error("{}", phrase_of(*.0))]
     Refused(ErrorKind),
-    /// The ensemble has refused the request, for a reason that is not known here.
+    /// The server rejected the request with an unknown error code.
     #[error("unexpected error code: {0}")]
     Unknown(i32),
 }
 
-/// ZooKeeper's refusals, as its clients call them.
+/// The message for each error that a ZooKeeper server can return.
 const REFUSALS: [(ErrorKind, &str); 15] = [
-    (ErrorKind::NoNode, "node not exists"),
+    (ErrorKind::NoNode, "no such node"),
     (ErrorKind::NoAuth, "not authorized"),
-    (ErrorKind::BadVersion, "mismatch version"),
-    (ErrorKind::NoChildrenForEphemerals, "ephemeral node can not have children"),
+    (ErrorKind::BadVersion, "version mismatch"),
+    (ErrorKind::NoChildrenForEphemerals, "an ephemeral node cannot have children"),
     (ErrorKind::NodeExists, "node already exists"),
-    (ErrorKind::NotEmpty, "node has not empty children"),
-    (ErrorKind::InvalidAcl, "invalid acls"),
+    (ErrorKind::NotEmpty, "node has children"),
+    (ErrorKind::InvalidAcl, "invalid ACL"),
     (ErrorKind::SessionMoved, "session moved"),
-    (ErrorKind::NotReadOnly, "write request is sent to read only server"),
+    (ErrorKind::NotReadOnly, "the server is read-only"),
     (ErrorKind::NoWatcher, "no watcher"),
-    (ErrorKind::QuotaExceeded, "exceed path quota"),
-    (ErrorKind::Throttled, "request was throttled due to server heavy loading"),
-    (ErrorKind::MarshallingError, "server fail to marshal client request"),
+    (ErrorKind::QuotaExceeded, "quota exceeded"),
+    (ErrorKind::Throttled, "request throttled because the server is overloaded"),
+    (ErrorKind::MarshallingError, "the server cannot decode the request"),
     (ErrorKind::Unimplemented, "unimplemented operation"),
-    (ErrorKind::BadArguments, "bad arguments: server error"),
+    (ErrorKind::BadArguments, "the server rejected the arguments"),
 ];
 
-/// The server wants SASL, which is not spoken here.
+/// The error code of a server that requires SASL, which this client does not support.
 const WANTS_SASL: i32 = -124;
 
 impl Error {
-    /// What a server's code means.
+    /// Converts a ZooKeeper error code.
     pub fn of_code(code: i32) -> Error {
         if code == WANTS_SASL || code == ErrorKind::AuthFailed.zookeeper_code() {
             return Error::AuthFailed;
@@ -74,7 +74,7 @@ impl Error {
         refusal.map_or(Error::Unknown(code), |(kind, _)| Error::Refused(*kind))
     }
 
-    /// Whether the session has ended with it.
+    /// Returns whether the error ends the session.
     pub fn is_end(&self) -> bool {
         matches!(self, Error::Expired | Error::AuthFailed | Error::Closed)
     }
@@ -93,7 +93,7 @@ impl From<std::io::Error> for Error {
 }
 
 fn phrase_of(kind: ErrorKind) -> &'static str {
-    REFUSALS.iter().find(|(known, _)| *known == kind).map_or("refused", |(_, phrase)| phrase)
+    REFUSALS.iter().find(|(known, _)| *known == kind).map_or("request rejected", |(_, phrase)| phrase)
 }
 
 #[cfg(test)]
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn codes_are_told_as_what_they_mean() {
         assert_eq!(Error::of_code(-101), Error::Refused(ErrorKind::NoNode));
-        assert_eq!(Error::of_code(-101).to_string(), "node not exists");
+        assert_eq!(Error::of_code(-101).to_string(), "no such node");
         assert_eq!(Error::of_code(-124), Error::AuthFailed);
         assert!(Error::of_code(-112).is_end());
         assert_eq!(Error::of_code(-99).to_string(), "unexpected error code: -99");

@@ -1,12 +1,12 @@
-//! A small client of ZooKeeper's protocol: what import and export need of it, and no more.
+//! A minimal ZooKeeper client, limited to what `import` and `export` need.
 //!
-//! - [`Client`]: a session with an ensemble, and the operations on its nodes;
-//! - [`address`]: the servers to connect to; [`connection`]: one socket; [`session`]: the task that keeps
-//!   the session alive over several of them;
-//! - [`request`]: how operations are written; [`watch`]: how changes are told; [`error`]: how it fails.
+//! - [`Client`] is a session with an ensemble and offers the node operations.
+//! - [`address`] parses connect strings, [`connection`] handles one socket, and [`session`] keeps the session
+//!   alive across connections.
+//! - [`request`] encodes requests, [`watch`] delivers events, and [`error`] defines the errors.
 //!
-//! Left out: one-shot watches, ephemeral and sequential nodes, transactions, TLS and SASL. The encoding is
-//! [`quorate_proto::zookeeper`], which the server's ZooKeeper door uses too.
+//! One-shot watches, ephemeral and sequential nodes, transactions, TLS and SASL are not supported. The
+//! encoding is in [`quorate_proto::zookeeper`], which the server's ZooKeeper frontend also uses.
 
 mod address;
 mod connection;
@@ -31,7 +31,7 @@ use session::{Asked, Session};
 use watch::Watch;
 pub use watch::{Changes, Event};
 
-/// Requests that wait to be sent; further callers wait for room.
+/// The capacity of the request queue. Callers wait when it is full.
 const REQUESTS_MAX: usize = 256;
 
 /// A node's data.
@@ -43,14 +43,14 @@ pub struct Data {
 
 /// A session with an ensemble. Dropping it closes the session.
 ///
-/// A request that is under way when the connection breaks fails with [`Error::Connection`]; one that is made
-/// while there is none waits for the next.
+/// A request that is in flight when the connection fails returns [`Error::Connection`]. A request made while
+/// disconnected waits for the next connection.
 #[derive(Debug)]
 pub struct Client {
     requests: mpsc::Sender<Asked>,
     /// Why the session has ended, once it has.
     ended: Arc<OnceLock<Error>>,
-    /// Stands before every path; empty for the whole tree.
+    /// The chroot that is prepended to every path, or empty if there is none.
     root: String,
 }
 
@@ -58,8 +58,8 @@ impl Client {
     /// Opens a session at one of `servers` ("HOST:PORT,HOST:PORT/ROOT"), each of which is tried once.
     ///
     /// # Errors
-    /// [`Error::NoHosts`] or [`Error::Timeout`] if none of them serves, [`Error::AuthFailed`] if an identity is
-    /// refused.
+    /// Returns [`Error::NoHosts`] or [`Error::Timeout`] if no server accepts the session, and
+    /// [`Error::AuthFailed`] if a credential is rejected.
     pub async fn connect(servers: &str, identities: &[AuthArgument]) -> Result<Client, Error> {
         let Addresses { servers, root } = Addresses::parse(servers)?;
         let identities = identities.iter().map(|auth| Request::auth(&auth.scheme, &auth.credential));
@@ -129,7 +129,7 @@ impl Client {
         self.ended.get().cloned().unwrap_or(Error::Closed)
     }
 
-    /// The path as the ensemble knows it.
+    /// Prepends the chroot to `path`.
     fn full(&self, path: &str) -> String {
         match (self.root.as_str(), path) {
             ("", path) => path.to_owned(),

@@ -1,4 +1,4 @@
-//! How operations are written.
+//! Encodes ZooKeeper requests.
 
 use bytes::{BufMut, BytesMut};
 use quorate::AclEntry;
@@ -7,10 +7,10 @@ use quorate_proto::zookeeper::records::{opcode, put_acl};
 
 /// Matches every version of a node.
 const ANY_VERSION: i32 = -1;
-/// The mode of a watch that lasts and hears of all nodes below, too.
+/// The `addWatch` mode for a persistent watch on a node and all its descendants.
 const PERSISTENT_RECURSIVE: i32 = 1;
 
-/// An operation as it goes onto the wire, behind its number.
+/// An encoded request, without its xid.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub code: i32,
@@ -18,7 +18,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// One without a body.
+    /// Creates a request without a body.
     pub fn bare(code: i32) -> Request {
         Request { code, body: BytesMut::new() }
     }
@@ -29,7 +29,7 @@ impl Request {
         request
     }
 
-    /// Proves an identity.
+    /// Creates an authentication request.
     pub fn auth(scheme: &str, credential: &str) -> Request {
         let mut request = Request::bare(opcode::AUTH);
         request.body.put_i32(0);
@@ -84,7 +84,7 @@ impl Request {
         request
     }
 
-    /// A read that leaves no one-shot watch.
+    /// Appends `watch = false` to a read request.
     fn unwatched(mut self) -> Request {
         self.body.put_u8(0);
         self

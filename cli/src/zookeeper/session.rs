@@ -1,8 +1,7 @@
-//! A session: the task that sends its requests, keeps it alive by pings, and takes it to another server when
-//! a connection breaks.
+//! The session task: sends requests and pings, and fails over to another server when a connection is lost.
 //!
-//! - Requests are answered in the order in which they were sent.
-//! - After each greeting the identities are proved and the watches set again, before any request is sent.
+//! - Replies arrive in request order.
+//! - After each handshake, the task authenticates and restores its watches before it sends any other request.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -19,43 +18,43 @@ use super::error::Error;
 use super::request::Request;
 use super::watch::{Event, Watch};
 
-/// What a new session asks for; the server may grant another time.
+/// The session timeout to request. The server may negotiate a different one.
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// Requests that were sent and not answered; further ones wait.
+/// The maximum number of requests in flight. Further requests wait in the queue.
 const IN_FLIGHT_MAX: usize = 1024;
-/// Between two rounds of all servers.
+/// The delay before trying all servers again.
 const AGAIN: Duration = Duration::from_millis(200);
 
-/// A request, and who waits for its answer.
+/// A queued request and the channel for its reply.
 #[derive(Debug)]
 pub struct Asked {
     pub request: Request,
-    /// Set once the request has succeeded.
+    /// The watch to register once the request has succeeded.
     pub watch: Option<Watch>,
     pub answer: oneshot::Sender<Result<Reader, Error>>,
 }
 
-/// See the file's comment.
+/// The session state that persists across connections.
 #[derive(Debug)]
 pub struct Session {
     servers: Vec<(String, u16)>,
     identities: Vec<Request>,
-    /// 0: there is none yet.
+    /// The session id, or 0 before the first handshake.
     id: i64,
     password: [u8; 16],
     timeout: Duration,
     last_zxid: i64,
-    /// When a server was last heard.
+    /// When data was last received from any server.
     heard: Instant,
     watches: Vec<Watch>,
     ended: Arc<OnceLock<Error>>,
 }
 
-/// Those under way: the request's number, the watch that it sets, who waits.
+/// The requests in flight: each one's xid, the watch that it sets, and its reply channel.
 type InFlight = VecDeque<(i32, Option<Watch>, oneshot::Sender<Result<Reader, Error>>)>;
 
 impl Session {
-    /// One that is not open yet.
+    /// Creates a session without connecting.
     pub fn new(servers: Vec<(String, u16)>, identities: Vec<Request>) -> Session {
         Session {
             servers,
@@ -70,7 +69,7 @@ impl Session {
         }
     }
 
-    /// Why the session has ended, once it has.
+    /// Returns the cell that receives the error that ends the session.
     pub fn ended(&self) -> Arc<OnceLock<Error>> {
         self.ended.clone()
     }
@@ -81,7 +80,8 @@ impl Session {
         self.try_each(deadline).await?.ok_or(Error::NoHosts)
     }
 
-    /// Tries each server once, beginning with any; `None` if none serves, an error if trying on is no use.
+    /// Tries each server once, starting at a random one. Returns `None` if none accepts, and an error if
+    /// retrying is pointless.
     async fn try_each(&mut self, deadline: Instant) -> Result<Option<Connection>, Error> {
         let first = getrandom::u32().unwrap_or(0) as usize;
         for index in 0..self.servers.len() {
@@ -98,7 +98,7 @@ impl Session {
         Ok(None)
     }
 
-    /// Opens or resumes the session at one server, proves the identities and sets the watches again.
+    /// Opens or resumes the session on one server, authenticates, and restores the watches.
     async fn greet(&mut self, server: &(String, u16)) -> Result<Connection, Error> {
         let hello = ConnectRequest {
             last_zxid_seen: self.last_zxid,
@@ -120,7 +120,7 @@ impl Session {
             let xid = connection.send(request);
             self.await_reply(&mut connection, xid).await?;
         }
-        // A server that wants an identity of another kind says so to whatever follows.
+        // A server that requires SASL reports it only on the next request, so send a ping to find out.
         connection.ping();
         self.await_reply(&mut connection, XID_PING).await?;
         Ok(connection)
@@ -138,7 +138,7 @@ impl Session {
         }
     }
 
-    /// How long a server may be silent; it is pinged well before.
+    /// Returns the read timeout. Pings are sent well within it.
     fn silence_max(&self) -> Duration {
         self.timeout * 2 / 5
     }
@@ -147,7 +147,7 @@ impl Session {
         self.watches.iter().for_each(|watch| watch.tell(event));
     }
 
-    /// Serves requests until the session ends, or nobody can make any.
+    /// Serves requests until the session ends or the client is dropped.
     pub async fn run(mut self, mut connection: Connection, mut asked: mpsc::Receiver<Asked>) {
         let end = loop {
             let mut in_flight = InFlight::new();
@@ -156,7 +156,7 @@ impl Session {
             };
             self.heard = connection.heard;
             for (_, _, answer) in in_flight {
-                let _ = answer.send(Err(error.clone())); // nobody may wait any more
+                let _ = answer.send(Err(error.clone())); // the caller may have been cancelled
             }
             if error.is_end() {
                 break error;
@@ -167,11 +167,11 @@ impl Session {
             }
             self.tell(&Event::Missed);
         };
-        // Said before the channels close: who finds them closed looks here.
+        // Set the reason before the channels close, because callers read it when they find them closed.
         let _ = self.ended.set(end);
     }
 
-    /// Resumes the session at any server, until it must have expired.
+    /// Tries to resume the session on any server until it has certainly expired.
     async fn reopen(&mut self) -> Result<Connection, Error> {
         let deadline = self.heard + self.timeout * 7 / 5;
         loop {
@@ -184,7 +184,7 @@ impl Session {
         }
     }
 
-    /// Uses one connection until it breaks, or until the session is closed because nobody can make requests.
+    /// Serves requests on one connection until it fails, or closes the session if the client was dropped.
     async fn converse(
         &mut self,
         connection: &mut Connection,
@@ -197,7 +197,7 @@ impl Session {
                 connection.ping();
             }
             tokio::select! {
-                biased; // what has come is heard before a silence is found
+                biased; // read pending data before checking the read timeout
                 message = connection.receive() => match message? {
                     Message::Event(kind, path) => self.tell(&Event::Node { kind, path }),
                     Message::Reply(header, body) => {
@@ -215,7 +215,7 @@ impl Session {
                             self.watches.retain(Watch::is_read);
                             self.watches.extend(watch);
                         }
-                        let _ = answer.send(error.map_or(Ok(body), Err)); // nobody may wait any more
+                        let _ = answer.send(error.map_or(Ok(body), Err)); // the caller may have been cancelled
                     }
                 },
                 next = asked.recv(), if in_flight.len() < IN_FLIGHT_MAX => match next {
@@ -224,7 +224,7 @@ impl Session {
                     }
                     None => {
                         connection.send(&Request::bare(opcode::CLOSE_SESSION));
-                        // It answers, or ends the connection; either will do.
+                        // Wait for the reply or for the server to close the connection.
                         let _ = timeout(self.silence_max(), connection.receive()).await;
                         return Ok(());
                     }
@@ -232,7 +232,7 @@ impl Session {
                 _ = tick.tick() => {
                     let silence_max = self.silence_max();
                     if connection.heard.elapsed() >= silence_max {
-                        let silence = format!("no response from connection in {}ms", silence_max.as_millis());
+                        let silence = format!("no response from the server within {}ms", silence_max.as_millis());
                         return Err(Error::Connection(silence));
                     }
                 }
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
     use crate::values::AuthArgument;
 
-    /// A server's end of a connection, as far as it has come.
+    /// The server side of a connection in a mock ZooKeeper server.
     struct Server {
         stream: TcpStream,
         input: BytesMut,
@@ -266,7 +266,7 @@ mod tests {
         async fn accept(listener: &TcpListener, session: i64) -> (Server, ConnectRequest) {
             let (stream, _) = listener.accept().await.expect("a client");
             let mut server = Server { stream, input: BytesMut::new() };
-            let hello = ConnectRequest::read(&mut server.frame().await).expect("a greeting");
+            let hello = ConnectRequest::read(&mut server.frame().await).expect("a connect request");
             let mut out = BytesMut::new();
             let welcome =
                 ConnectResponse { timeout_ms: 4000, session, password: [7; 16], read_only: Some(false) };
@@ -284,10 +284,10 @@ mod tests {
             }
         }
 
-        /// Takes the next request, which must be of this kind, and answers it.
+        /// Reads the next request, asserts that its opcode is `code`, and replies with `error`.
         async fn answer(&mut self, code: i32, error: i32) {
             let mut frame = self.frame().await;
-            let xid = frame.int().expect("a number");
+            let xid = frame.int().expect("an xid");
             assert_eq!(frame.int(), Ok(code));
             let mut out = BytesMut::new();
             let start = begin_frame(&mut out);
@@ -330,8 +330,8 @@ mod tests {
             let identity: AuthArgument = "digest:ann:secret".parse().expect("an identity");
             let client = Client::connect(&address, &[identity]).await.expect("connected");
             let mut changes = client.watch("/a").await.expect("watched");
-            let missing = client.children("/a").await.expect_err("there is none");
-            assert_eq!(missing.to_string(), "node not exists");
+            let missing = client.children("/a").await.expect_err("the node does not exist");
+            assert_eq!(missing.to_string(), "no such node");
             assert_eq!(changes.changed().await, Event::Missed);
             let deleted = Event::Node { kind: EventKind::NodeDeleted, path: "/a/b".into() };
             assert_eq!(changes.changed().await, deleted);
@@ -351,6 +351,6 @@ mod tests {
         let identity: AuthArgument = "nope:ann".parse().expect("an identity");
         let identities = [identity];
         let (connected, ()) = tokio::join!(Client::connect(&address, &identities), serving);
-        assert_eq!(connected.expect_err("refused"), Error::AuthFailed);
+        assert_eq!(connected.expect_err("the credential is rejected"), Error::AuthFailed);
     }
 }

@@ -1,4 +1,4 @@
-//! How changes are told: a bounded queue from the session's task to its reader.
+//! Delivers watch events from the session task to a consumer through a bounded queue.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,21 +8,21 @@ use tokio::sync::mpsc;
 
 use super::error::Error;
 
-/// Events that wait for their reader. Those beyond it are dropped, and told as one [`Event::Missed`].
+/// The capacity of the event queue. On overflow, events are dropped and reported as one [`Event::Missed`].
 const EVENTS_MAX: usize = 100_000;
 
-/// What a watch tells.
+/// A watch notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A node has changed.
     Node { kind: EventKind, path: String },
-    /// Changes were not told, because the connection was away or the reader too slow: read the nodes again.
+    /// Events were lost because of a disconnect or a slow consumer, so the nodes must be read again.
     Missed,
     /// The session has ended: there are no further events.
     Ended(Error),
 }
 
-/// The session's end of a watch.
+/// The sending half of a watch, owned by the session task.
 #[derive(Debug)]
 pub struct Watch {
     path: String,
@@ -30,18 +30,18 @@ pub struct Watch {
     is_overfull: Arc<AtomicBool>,
 }
 
-/// The reader's end of a watch. Dropping it ends the watch.
+/// The receiving half of a watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct Changes {
     events: mpsc::Receiver<Event>,
     is_overfull: Arc<AtomicBool>,
     ended: Arc<OnceLock<Error>>,
-    /// Stands before the paths that the ensemble tells.
+    /// The chroot to strip from event paths.
     root: String,
 }
 
 impl Watch {
-    /// Both ends of one.
+    /// Creates both halves of a watch.
     pub fn new(path: &str, root: String, ended: Arc<OnceLock<Error>>) -> (Watch, Changes) {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let is_overfull = Arc::<AtomicBool>::default();
@@ -49,17 +49,17 @@ impl Watch {
         (watch, Changes { events, is_overfull, ended, root })
     }
 
-    /// The node that is watched with all below it.
+    /// Returns the root of the watched subtree.
     pub fn path(&self) -> &str {
         &self.path
     }
 
-    /// Whether somebody still reads.
+    /// Returns whether the receiving half still exists.
     pub fn is_read(&self) -> bool {
         !self.events.is_closed()
     }
 
-    /// Tells the reader, if it is about this watch's nodes.
+    /// Queues `event`, unless it concerns a node outside the watched subtree.
     pub fn tell(&self, event: &Event) {
         if let Event::Node { path, .. } = event
             && !is_within(path, &self.path)
@@ -78,7 +78,8 @@ impl Changes {
     /// # Cancel safety
     /// No event is lost if the future is dropped.
     pub async fn changed(&mut self) -> Event {
-        // What was dropped was dropped behind events that are still in the queue, so this is looked at again.
+        // Report an overflow before the queued events. The flag is checked on every call, so later drops are
+        // reported too.
         if self.is_overfull.swap(false, Ordering::Relaxed) {
             return Event::Missed;
         }
@@ -95,7 +96,7 @@ fn is_within(path: &str, top: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// The path without the root that stands before it.
+/// Strips the chroot `root` from `path`.
 fn below(path: &str, root: &str) -> String {
     match path.strip_prefix(root) {
         Some("") => "/".to_owned(),
@@ -121,7 +122,7 @@ mod tests {
         }
         assert_eq!(changes.changed().await, created("/a"));
         assert_eq!(changes.changed().await, created("/a/b"));
-        ended.set(Error::Expired).expect("the first end");
+        ended.set(Error::Expired).expect("the cell is empty");
         drop(watch);
         assert_eq!(changes.changed().await, Event::Ended(Error::Expired));
     }

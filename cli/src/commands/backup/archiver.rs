@@ -1,7 +1,8 @@
-//! `quorate backup run`: takes snapshots, and stores the log between them as the cluster applies it.
+//! `quorate backup run`: takes periodic snapshots and archives the Raft log between them.
 //!
-//! It reads a member's log as a stream. If that member stops or loses its quorum, another one continues, and entries that come twice
-//! are stored twice. A member keeps its log for some minutes only: whoever was away for longer has a gap, and begins again with a snapshot.
+//! The archiver streams the log from one member. If that member stops or loses its quorum, the archiver fails
+//! over to another, and entries received twice are stored twice. Members retain their log for only a few
+//! minutes, so a longer interruption leaves a gap and the backup continues with a new snapshot.
 
 use std::time::Duration;
 
@@ -30,46 +31,48 @@ use crate::output::json::hex;
 use crate::partial_file::Partial;
 use crate::values::parse_duration;
 
-/// What waits to be stored takes no more memory than this and one message.
+/// Buffered log entries are flushed at this many bytes, so the buffer exceeds it by at most one message.
 const PENDING_MAX: usize = 16 << 20;
-/// A cluster in which nothing happens is written to, and asked to write, only this often.
+/// The flush interval while the cluster is idle. It limits writes to both the store and the cluster.
 const IDLE: Duration = Duration::from_secs(300);
-/// The cluster is told how far the backup reaches this often.
+/// How often the backup's progress is reported to the cluster.
 const REPORT: Duration = Duration::from_secs(60);
-/// Once so much of the log has been stored, a snapshot is due that saves replaying it; and never for less than this much.
+/// A new snapshot is due once the archived log is this many times the size of the last snapshot, and larger
+/// than `LOG_MIN` bytes. This bounds replay time.
 const LOG_PER_SNAPSHOT: u64 = 4;
 const LOG_MIN: u64 = 256 << 20;
 /// The pause after a failed request to the cluster or the store.
 const AGAIN: Duration = Duration::from_secs(1);
 /// How often the member must confirm a quorum. Older releases keep the stream open when they are cut off.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// How long that may take. An election takes less.
+/// The timeout of that quorum check. It is longer than an election takes.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Back up the cluster continuously, until Ctrl-C.
 #[derive(Args, Debug)]
 pub struct RunArguments {
-    /// A directory of the backup's own, which is made if it is missing, or a bucket: s3://BUCKET/PREFIX.
+    /// Backup location: a dedicated directory (created if missing) or a bucket, s3://BUCKET/PREFIX.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     to: String,
-    /// Store changes at least this often: what is younger is lost with the cluster.
+    /// Flush changes at least this often. Unflushed changes are lost if the cluster is lost.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     every: Duration,
-    /// Take a new snapshot this often. A restore begins with one, and applies the log behind it.
+    /// Take a new snapshot this often. A restore loads a snapshot and replays the log after it.
     #[arg(long, value_name = "DURATION", default_value = "1d", value_parser = parse_duration)]
     snapshot_every: Duration,
-    /// Delete what is only needed for moments before this long ago. By default nothing is deleted.
+    /// Delete files that are not needed to restore any point within this period. By default nothing is
+    /// deleted.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     keep: Option<Duration>,
-    /// Store what there is, then end.
+    /// Back up the current state, then exit.
     #[arg(long)]
     once: bool,
-    /// What `cluster status` and the metrics call this backup.
+    /// Name of this backup in `cluster status` and in metrics.
     #[arg(long, default_value = "main")]
     name: String,
 }
 
-/// What was done, as JSON, one document each.
+/// A backup event, printed as one JSON document per line.
 #[derive(Debug, Serialize)]
 #[serde(tag = "event", rename_all = "lowercase")]
 enum EventJson {
@@ -98,7 +101,7 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
         };
         moves_left = moves_left.saturating_sub(1);
         archiver.bar.suspend(|| archiver.outage.begin(&archiver.context.output, &failure));
-        // What has arrived may be all that is left of the cluster.
+        // Flush buffered entries now, because the cluster may not come back.
         match archiver.store_pending().await {
             Err(failure) if !failure.is_unavailable() => break Err(failure),
             _ => {}
@@ -142,7 +145,7 @@ async fn respond<T>(
         Some(response) => {
             response.map(tonic::Response::into_inner).map_err(|status| stream_failure(&status, ""))
         }
-        None => Err(Failure::unavailable("the member does not respond")),
+        None => Err(Failure::unavailable("timed out waiting for the member to respond")),
     }
 }
 
@@ -158,16 +161,16 @@ async fn until_stale(member: &Connection) -> Failure {
     }
 }
 
-/// The state of a backup that is being made.
+/// The state of a running backup.
 struct Archiver<'a> {
     arguments: RunArguments,
     store: Store,
     context: &'a mut Context,
     bar: ProgressBar,
     cluster_id: String,
-    /// With `--once`, it ends when it has everything up to this entry.
+    /// With `--once`, the command exits after archiving this log index.
     wanted: u64,
-    /// The next entry to ask for; `None`: the one that the cluster applies next.
+    /// The next log index to request. `None` starts at the next entry that the cluster applies.
     next: Option<u64>,
     pending: Pending,
     reach: Option<Reach>,
@@ -176,18 +179,18 @@ struct Archiver<'a> {
     outage: Outage,
 }
 
-/// How far the log was followed.
+/// Why [`Archiver::follow`] returned.
 #[derive(Debug)]
 enum Followed {
-    /// As far as it was to be.
+    /// A signal arrived, or `--once` has archived its target index.
     ToTheEnd,
-    /// What comes next is no longer there: a new snapshot has it.
+    /// The member has purged the next entry, so a new snapshot is required.
     ToAGap,
     /// The member has failed or lost its quorum.
     Interrupted(Failure),
 }
 
-/// Entries that are not stored yet.
+/// Log entries that were received but not yet stored.
 #[derive(Default)]
 struct Pending {
     entries: Vec<v1::LogEntry>,
@@ -198,28 +201,28 @@ struct Pending {
     mark: Option<v1::LogMark>,
 }
 
-/// How far the backup reaches.
+/// The latest point in time that the backup can restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Reach {
     time_ms: i64,
     zxid: u64,
 }
 
-/// A snapshot on its way.
+/// A snapshot download in progress.
 type Snapshotting = LocalBoxFuture<'static, Outcome<Snapshot>>;
 
-/// A snapshot that has arrived.
+/// A downloaded snapshot that is not yet in the store.
 struct Snapshot {
     saved: SavedJson,
     partial: Partial,
     time_ms: i64,
 }
 
-/// When the next snapshot is due.
+/// Statistics of the last snapshot, which determine when the next one is due.
 struct Snapshots {
     last_ms: i64,
     bytes: u64,
-    /// Bytes of the log stored since the last one.
+    /// Bytes of log archived since the last snapshot.
     log_bytes: u64,
 }
 
@@ -259,15 +262,17 @@ impl<'a> Archiver<'a> {
         })
     }
 
-    /// Goes on until it is told to stop, or the member does not answer any more.
+    /// Streams and archives one member's log until the command should stop or the stream fails.
     async fn follow(&mut self, signals: &mut Signals) -> Outcome<Followed> {
         let (member, status) = tokio::select! {
             current = current_status(self.context) => current?,
             _ = signals.next() => return Ok(Followed::ToTheEnd),
         };
         if status.cluster_id != self.cluster_id {
-            let message =
-                format!("the endpoints now lead to cluster {}, not {}", status.cluster_id, self.cluster_id);
+            let message = format!(
+                "the endpoints now belong to cluster {}, expected {}",
+                status.cluster_id, self.cluster_id
+            );
             return Err(
                 Failure::conflict(message).with_hint("a restored cluster needs a new backup directory")
             );
@@ -285,7 +290,7 @@ impl<'a> Archiver<'a> {
             if snapshot.is_none() && self.is_snapshot_due() {
                 snapshot = Some(self.begin_snapshot()?);
             }
-            // A cluster in which nothing happens has no next entry for up to a minute.
+            // Do not wait for another entry: an idle cluster may not produce one for up to a minute.
             if self.arguments.once && snapshot.is_none() && self.next > Some(self.wanted) {
                 self.store_and_tell().await?;
                 return Ok(Followed::ToTheEnd);
@@ -324,12 +329,12 @@ impl<'a> Archiver<'a> {
         Ok(Followed::Interrupted(failure))
     }
 
-    /// The log no longer has what comes next. A new snapshot begins anew.
+    /// Records a gap in the archived log and schedules a new snapshot.
     async fn leave_gap(&mut self, why: &str) -> Outcome {
         self.store_pending().await?;
         self.next = None;
         self.snapshot.last_ms = 0;
-        let detail = format!("some moments before the next snapshot cannot be restored: {why}");
+        let detail = format!("some points in time before the next snapshot cannot be restored: {why}");
         self.bar.suspend(|| {
             self.context.output.show(&EventJson::Gap { detail: detail.clone() }, |style| style.warn(&detail))
         })
@@ -347,7 +352,7 @@ impl<'a> Archiver<'a> {
         self.next = Some(part.through_index + 1);
     }
 
-    /// When what waits is to be stored.
+    /// Returns when the buffered entries must be flushed, or `None` if there are none.
     fn due(&self) -> Option<Instant> {
         let zxid = self.pending.mark.as_ref().map(|mark| mark.zxid);
         let is_idle = zxid.is_some() && zxid == self.reach.map(|reach| reach.zxid);
@@ -355,7 +360,7 @@ impl<'a> Archiver<'a> {
         self.pending.since.map(|since| since + wait)
     }
 
-    /// Stores what waits. If that fails, it waits on.
+    /// Writes the buffered entries to the store. On failure they stay buffered.
     async fn store_pending(&mut self) -> Outcome {
         let Pending { entries, first, through, mark, since, .. } = &self.pending;
         if since.is_none() {
@@ -381,7 +386,7 @@ impl<'a> Archiver<'a> {
             let reach = instant(Timestamp(mark.time_ms));
             let log = size(self.snapshot.log_bytes);
             self.bar.set_message(format!(
-                "backed up to {reach}, transaction {}; {log} behind the last snapshot",
+                "backed up to {reach}, transaction {}; {log} of log since the last snapshot",
                 mark.zxid
             ));
         }
@@ -415,13 +420,14 @@ impl<'a> Archiver<'a> {
         is_old || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
     }
 
-    /// Begins to receive a snapshot. The log is followed meanwhile: it would not reach back to the snapshot's beginning later.
+    /// Starts a snapshot download. The log stream keeps running meanwhile, because the member could purge the
+    /// entries after the snapshot before the download ends.
     fn begin_snapshot(&self) -> Outcome<Snapshotting> {
         let mut context = self.context.another()?;
         let mut partial = self.store.begin()?;
         Ok(Box::pin(async move {
             let saved = download(&mut context, &mut partial, &ProgressBar::hidden()).await?;
-            // Later than everything in it.
+            // Read the time after the download, so that it is later than every change in the snapshot.
             let time_ms = context.api.time_ms().await?;
             Ok(Snapshot { saved, partial, time_ms })
         }))
@@ -443,12 +449,12 @@ impl<'a> Archiver<'a> {
         self.forget().await
     }
 
-    /// Deletes what no moment needs any more that is to be kept.
+    /// Deletes the files that are not needed to restore any point within `--keep`.
     async fn forget(&mut self) -> Outcome {
         let Some(keep) = self.arguments.keep else { return Ok(()) };
         let stored = self.store.list().await?;
         let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
-        // From the last snapshot before that moment on, all is needed.
+        // Keep the last snapshot before the retention window, and everything after it.
         let mut snapshots = stored.iter().map(|stored| &stored.object).filter(|object| object.is_snapshot());
         let Some(needed) = snapshots.rfind(|object| object.time_ms() <= oldest) else {
             return Ok(());
@@ -477,15 +483,15 @@ impl<'a> Archiver<'a> {
     fn say_reach(&self) -> Outcome {
         let Some(Reach { time_ms, zxid }) = self.reach else { return Ok(()) };
         self.context.output.show(&EventJson::Reaches { time_ms, zxid }, |_| {
-            format!("the backup reaches to {} UTC, transaction {zxid}", instant(Timestamp(time_ms)))
+            format!("backed up to {} UTC, transaction {zxid}", instant(Timestamp(time_ms)))
         })
     }
 }
 
-/// The snapshot that is on its way, if one is.
+/// Waits for the snapshot download in progress. Never returns if there is none.
 ///
 /// # Cancel safety
-/// It goes on when this is called again.
+/// Cancel safe: the download continues on the next call.
 async fn wait_for(snapshot: &mut Option<Snapshotting>) -> Outcome<Snapshot> {
     match snapshot {
         Some(snapshot) => snapshot.await,
@@ -493,14 +499,14 @@ async fn wait_for(snapshot: &mut Option<Snapshotting>) -> Outcome<Snapshot> {
     }
 }
 
-/// The next part of the log.
+/// Receives the next part of the log stream.
 ///
 /// # Cancel safety
-/// No part is lost.
+/// Cancel safe: no part is lost.
 async fn next(parts: &mut Streaming<v1::LogPart>) -> Outcome<v1::LogPart> {
     match parts.message().await {
         Ok(Some(part)) => Ok(part),
-        Ok(None) => Err(Failure::unavailable("the member has ended the stream")),
+        Ok(None) => Err(Failure::unavailable("the member closed the stream")),
         Err(status) => Err(stream_failure(&status, "")),
     }
 }

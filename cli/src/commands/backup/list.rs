@@ -1,4 +1,4 @@
-//! `quorate backup list`: which moments a backup reaches. It reads names only.
+//! `quorate backup list`: prints the time ranges that a backup can restore. Reads only file names.
 
 use clap::Args;
 use quorate_core::id::Timestamp;
@@ -12,23 +12,23 @@ use crate::output::human::{instant, size};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
-/// Show which moments can be restored.
+/// List the time ranges that can be restored.
 #[derive(Args, Debug)]
 pub struct ListArguments {
-    /// Where the backup is.
+    /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
 }
 
-/// A time of which every moment can be restored.
+/// A time range in which every point can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Range {
     /// In milliseconds since the Unix epoch.
     pub from_ms: i64,
     pub to_ms: i64,
-    /// The transaction with which it begins.
+    /// The zxid at the start of the range.
     pub from_zxid: u64,
-    /// The same in entries of the log.
+    /// The first and last log index of the range.
     #[serde(skip)]
     pub first: u64,
     #[serde(skip)]
@@ -39,7 +39,6 @@ pub struct Range {
 struct ListJson {
     cluster_id: String,
     bytes: u64,
-    /// Every moment within one can be restored.
     ranges: Vec<Range>,
     snapshots: Vec<SnapshotJson>,
 }
@@ -67,13 +66,13 @@ pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
     context.output.show(&document, |style| picture(style, &document))
 }
 
-/// From each snapshot on, as far as the log goes without a gap.
+/// Returns the restorable ranges. Each starts at a snapshot and extends to the next gap in the log.
 pub fn ranges(stored: &[Stored]) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     for snapshot in stored {
         let Object::Snapshot { index, zxid, time_ms } = snapshot.object else { continue };
         if ranges.last().is_some_and(|range| range.last >= index) {
-            continue; // the log leads here from the one before
+            continue; // the previous range already covers this snapshot
         }
         let mut range =
             Range { from_ms: time_ms, to_ms: time_ms, from_zxid: zxid, first: index, last: index };
@@ -91,7 +90,7 @@ pub fn ranges(stored: &[Stored]) -> Vec<Range> {
 }
 
 fn picture(style: &Style, document: &ListJson) -> String {
-    let mut table = Table::new(&["ANY MOMENT FROM", "TO", "FROM TRANSACTION"]);
+    let mut table = Table::new(&["RESTORABLE FROM", "TO", "FROM TRANSACTION"]);
     for range in &document.ranges {
         table.row(vec![
             Cell::text(instant(Timestamp(range.from_ms))),
@@ -100,7 +99,7 @@ fn picture(style: &Style, document: &ListJson) -> String {
         ]);
     }
     let snapshots = document.snapshots.len();
-    let total = format!("{snapshots} snapshots, {} in all; times in UTC", size(document.bytes));
+    let total = format!("{snapshots} snapshots, {} in total; times in UTC", size(document.bytes));
     format!("{}{}", table.render(style), style.dim(&total))
 }
 

@@ -1,7 +1,7 @@
-//! `quorate backup`: keeps a copy of the cluster from which any moment can be restored. One subcommand a file.
+//! `quorate backup`: continuous backup with point-in-time restore. Each subcommand has its own file.
 //!
-//! - [`archiver`]: what `run` does; [`objects`]: the files of a backup; [`store`]: where they are;
-//! - [`replay`]: the state at a [`moment`].
+//! - [`archiver`] implements `run`, [`objects`] defines the backup files, and [`store`] stores them.
+//! - [`replay`] rebuilds the state at a restore point ([`moment`]).
 
 mod archiver;
 mod list;
@@ -17,10 +17,10 @@ use clap::{Args, Subcommand};
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// How far a backup has been read.
+/// The progress bar template for reading a backup.
 const BYTES_READ: &str = "{spinner} {msg}  {wide_bar}  {binary_bytes}/{binary_total_bytes}  {eta}";
 
-/// Keep a backup from which any moment can be restored.
+/// Manage continuous backups with point-in-time restore.
 #[derive(Args, Debug)]
 pub struct BackupArguments {
     #[command(subcommand)]

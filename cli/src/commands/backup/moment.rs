@@ -1,4 +1,4 @@
-//! A moment in the life of a cluster, as people name it.
+//! Parses the restore point given to `backup restore --at`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,26 +13,27 @@ use crate::values::parse_duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// As far as there is something.
+    /// The latest point in the backup.
     Newest,
-    /// With everything that happened until then, in milliseconds since the Unix epoch.
+    /// The state at this time (inclusive), in milliseconds since the Unix epoch.
     Time(i64),
-    /// Right after a transaction.
+    /// The state right after this transaction.
     Zxid(u64),
 }
 
 impl Moment {
-    /// Whether it is over when an entry with this time comes.
+    /// Returns whether an entry with timestamp `time` lies after the restore point.
     pub fn is_before(self, time: Timestamp) -> bool {
         matches!(self, Moment::Time(until) if time.0 > until)
     }
 
-    /// Whether a state is that of this moment. Of a time only the next entry tells.
+    /// Returns whether `state` is at the target zxid. A target time is only detected by the entry that
+    /// follows it.
     pub fn is_reached(self, state: &State) -> bool {
         self == Moment::Zxid(state.zxid().0)
     }
 
-    /// Whether it can be reached from a snapshot.
+    /// Returns whether the restore point is at or after `snapshot`.
     pub fn may_be_behind(self, snapshot: &Object) -> bool {
         match (self, snapshot) {
             (Moment::Time(until), snapshot) => snapshot.time_ms() <= until,
@@ -45,7 +46,7 @@ impl Moment {
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Moment::Newest => f.write_str("its end"),
+            Moment::Newest => f.write_str("the latest point"),
             Moment::Time(time) => f.write_str(&instant(Timestamp(*time))),
             Moment::Zxid(zxid) => write!(f, "transaction {zxid}"),
         }
@@ -65,9 +66,8 @@ impl FromStr for Moment {
             let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
             return Ok(Moment::Time(now_ms().saturating_sub(ago)));
         }
-        let time = humantime::parse_rfc3339_weak(text).map_err(|_| {
-            "write a time in UTC (2026-01-31 13:05:00), how long ago it was (10m), or a transaction's number".to_owned()
-        })?;
+        let time = humantime::parse_rfc3339_weak(text)
+            .map_err(|_| "expected a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid".to_owned())?;
         let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         Ok(Moment::Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
     }
@@ -84,7 +84,7 @@ mod tests {
             assert_eq!(text.parse(), Ok(time), "{text}");
         }
         assert_eq!("1234".parse(), Ok(Moment::Zxid(1234)));
-        let Ok(Moment::Time(ago)) = "10m ago".parse() else { panic!("a time") };
+        let Ok(Moment::Time(ago)) = "10m ago".parse() else { panic!("expected a time") };
         assert!((now_ms() - 600_000 - ago).abs() < 10_000);
         for text in ["", "yesterday", "31.01.2026", "2026-13-01 00:00:00", "-5"] {
             assert!(text.parse::<Moment>().is_err(), "{text}");

@@ -1,13 +1,13 @@
-//! What a backup consists of: snapshots, and the log between them, each in files whose names say what they hold.
+//! The files of a backup: snapshots and the log segments between them. File names describe their contents.
 //!
 //! ```text
-//! archive.json                                   whose backup it is
-//! snapshot-INDEX-ZXID-TIME.qsnap                 a whole state, as `quorate snapshot save` writes it
-//! entries-FIRST-LAST-TIME.qlog                   the log's entries from FIRST to LAST
+//! archive.json                                   the format and the cluster id
+//! snapshot-INDEX-ZXID-TIME.qsnap                 a full state, as written by `quorate snapshot save`
+//! entries-FIRST-LAST-TIME.qlog                   log entries from FIRST to LAST
 //! ```
 //!
-//! Names sort in the order of the log. Entries may be there twice, after a break: readers take each once. docs/formats.md has
-//! the bytes.
+//! Names sort in log order. After a reconnect, segments may overlap; readers apply each entry once.
+//! docs/formats.md specifies the format.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
 
-/// A longer entry is stored in pieces: a record of a file has a limit.
+/// Entries longer than this many bytes are split, because a record has a maximum size.
 const PIECE: usize = 64 << 10;
 const CHUNK: usize = 1 << 20;
 
-/// One file of a backup, by its name.
+/// A backup file, as described by its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Object {
     Snapshot { index: u64, zxid: u64, time_ms: i64 },
@@ -43,7 +43,7 @@ impl Object {
         }
     }
 
-    /// What a name means; `None` if it is not ours.
+    /// Parses a file name. Returns `None` if it is not the name of a backup file.
     pub fn parse(name: &str) -> Option<Object> {
         let (stem, ending) = name.rsplit_once('.')?;
         let mut parts = stem.split('-');
@@ -61,7 +61,7 @@ impl Object {
         matches!(self, Object::Snapshot { .. })
     }
 
-    /// The last entry of the log that is in it.
+    /// Returns the last log index that the file covers.
     pub fn last(&self) -> u64 {
         match self {
             Object::Snapshot { index, .. } => *index,
@@ -76,7 +76,7 @@ impl Object {
     }
 }
 
-/// What `archive.json` says.
+/// The contents of `archive.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
     pub format: u32,
@@ -88,18 +88,18 @@ impl Archive {
     pub const FORMAT: u32 = 1;
 }
 
-/// What a file of entries says of itself.
+/// The metadata in the header of a log segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntriesMeta {
     pub cluster_id: String,
     pub first: u64,
     pub last: u64,
-    /// The digest of content after the last entry, in hexadecimal; missing if it was not known.
+    /// The state digest after the last entry, in hexadecimal. Absent if it was unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<String>,
 }
 
-/// Entries of the log, with their commands; those that have none are left out.
+/// A log segment: the commands of each entry by log index. Entries without commands are omitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entries {
     pub meta: EntriesMeta,
@@ -107,14 +107,14 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// The file's bytes.
+    /// Encodes the segment as a file.
     pub fn encode(&self) -> Vec<u8> {
         let meta = serde_json::to_vec(&self.meta).expect("plain data encodes");
         let mut bytes = record_file::encode_header(Kind::Entries, &meta);
         let mut writer = ChunkWriter::new(CHUNK);
         for (index, commands) in &self.commands {
             for (number, piece) in commands.chunks(PIECE).enumerate() {
-                let number = u16::try_from(number).expect("an entry has a limit far below this");
+                let number = u16::try_from(number).expect("the entry size limit allows far fewer pieces");
                 let key = [&index.to_be_bytes()[..], &number.to_be_bytes()].concat();
                 bytes.extend(writer.push(&key, Some(piece)).unwrap_or_default());
             }
@@ -125,10 +125,10 @@ impl Entries {
         bytes
     }
 
-    /// Reads a file whole, and checks every byte.
+    /// Reads a segment file and verifies its checksums.
     ///
     /// # Errors
-    /// Exit code 1 if it is damaged, and names it.
+    /// Returns exit code 1, naming the file, if it is unreadable or corrupt.
     pub fn read(path: &Path, name: &str) -> Outcome<Entries> {
         let bytes =
             std::fs::read(path).map_err(|error| Failure::other(format!("cannot read {name}: {error}")))?;
@@ -136,7 +136,10 @@ impl Entries {
             Failure::other(match error {
                 PieceError::Damaged(what) => format!("{name} is damaged: {what}"),
                 PieceError::Version(version) => {
-                    format!("{name} has format {version}, and this release knows {}", record_file::VERSION)
+                    format!(
+                        "{name} has unsupported format version {version}; this release supports {}",
+                        record_file::VERSION
+                    )
                 }
             })
         })
@@ -146,7 +149,7 @@ impl Entries {
     pub fn decode(bytes: Bytes) -> Result<Entries, PieceError> {
         let damaged = |what: &str| PieceError::Damaged(what.to_owned());
         let header = HEADER + meta_length(&bytes)?;
-        let meta = bytes.get(..header).ok_or_else(|| damaged("it is cut short"))?;
+        let meta = bytes.get(..header).ok_or_else(|| damaged("the file is truncated"))?;
         let meta = record_file::decode_header(meta, Kind::Entries)?;
         let meta: EntriesMeta = serde_json::from_slice(meta).map_err(|error| damaged(&error.to_string()))?;
         let (mut offset, mut reader) = (header, PieceReader::default());
@@ -155,7 +158,7 @@ impl Entries {
             let rest = bytes.slice(offset..);
             let length = if rest.len() < CHUNK_HEADER { 0 } else { PieceReader::piece_length(&rest)? };
             if length == 0 || length > rest.len() {
-                return Err(damaged("it is cut short"));
+                return Err(damaged("the file is truncated"));
             }
             offset += length;
             let Piece::Chunk(body) = reader.accept(rest.slice(..length))? else { break };
@@ -163,13 +166,13 @@ impl Entries {
                 let (key, value) = record?;
                 let index = key.first_chunk::<8>().filter(|_| key.len() == 10);
                 let (Some(index), Some(value)) = (index, value) else {
-                    return Err(damaged("a record is no entry"));
+                    return Err(damaged("a record is not a log entry"));
                 };
                 commands.entry(u64::from_be_bytes(*index)).or_default().extend_from_slice(value);
             }
         }
         if offset != bytes.len() {
-            return Err(damaged("bytes follow its end"));
+            return Err(damaged("unexpected data after the footer"));
         }
         let commands = commands.into_iter().map(|(index, commands)| (index, commands.into())).collect();
         Ok(Entries { meta, commands })
@@ -196,7 +199,7 @@ mod tests {
         ];
         let names: Vec<String> = objects.iter().map(Object::name).collect();
         assert!(names.is_sorted(), "{names:?}");
-        // A time before 1970 has a sign of its own, which no clock of ours tells.
+        // Skip the first object: a negative timestamp adds a dash to the name, and never occurs in practice.
         for (object, name) in objects[1..].iter().zip(&names[1..]) {
             assert_eq!(Object::parse(name).as_ref(), Some(object));
         }

@@ -1,7 +1,7 @@
-//! The state at any moment that a backup reaches: the last snapshot before it, and the log from there on.
+//! Rebuilds the state at a restore point: loads the last snapshot before it and replays the log from there.
 //!
-//! It is the core that applies the log, by the rules that were in force, so the outcome is what the cluster had, to the byte.
-//! Digests on the way prove it.
+//! The core applies the log under the cluster version that was active at the time, so the result is
+//! byte-identical to the cluster's state. The digests stored with the log segments verify this.
 
 use std::collections::BTreeMap;
 
@@ -18,27 +18,28 @@ use crate::output::human::instant;
 use crate::output::json::hex;
 use crate::snapshot_file;
 
-/// A state on its way through the log.
+/// A state that is being rebuilt from the log.
 #[derive(Debug)]
 pub struct Replay {
     pub state: State,
-    /// Everything up to this entry is in the state.
+    /// The last applied log index.
     pub index: u64,
-    /// Checksums of entries that later files may have once more.
+    /// Checksums of applied entries by log index, to compare with duplicates in later segments.
     seen: BTreeMap<u64, u32>,
 }
 
 impl Replay {
-    /// Begins with a snapshot of the backup.
+    /// Starts a replay from a snapshot in the backup.
     pub async fn begin(store: &Store, snapshot: &Object) -> Outcome<Replay> {
         let read = snapshot_file::read(&store.fetch(snapshot).await?.path)?;
         Ok(Replay { state: read.state, index: snapshot.last(), seen: BTreeMap::new() })
     }
 
-    /// Applies what a file adds; true once the moment is reached.
+    /// Applies the new entries of a segment. Returns true once the restore point is reached.
     ///
     /// # Errors
-    /// Exit code 1 for a gap before it, for an entry that an earlier file has otherwise, or if the digest is not the cluster's.
+    /// Returns exit code 1 if there is a gap before the segment, an entry differs from its duplicate in an
+    /// earlier segment, or the digest does not match the cluster's.
     pub fn take(&mut self, entries: &Entries, name: &str, until: Moment) -> Outcome<bool> {
         let first = entries.meta.first;
         if first > self.index + 1 {
@@ -49,13 +50,15 @@ impl Replay {
             let checksum = crc32fast::hash(commands);
             if *index <= self.index {
                 if self.seen.get(index).is_some_and(|seen| *seen != checksum) {
-                    let what = format!("{name} has another entry {index} than an earlier file of the backup");
+                    let what =
+                        format!("{name}: entry {index} differs from its copy in an earlier backup file");
                     return Err(Failure::other(what)
-                        .with_hint("restore to a moment before it, or behind a later snapshot"));
+                        .with_hint("restore to a point before this entry, or after a later snapshot"));
                 }
                 continue;
             }
-            // What is behind the moment may be damaged, or need a later release.
+            // Check the time first: entries after the restore point may be corrupt or require a newer
+            // release.
             if Batch::parse(commands).is_ok_and(|(stamp, _)| until.is_before(stamp.time)) {
                 return Ok(true);
             }
@@ -73,15 +76,16 @@ impl Replay {
             && let Some(wanted) = &entries.meta.digest
             && *wanted != self.digest()
         {
-            let what = format!("{name}: the state after entry {} is not what the cluster had", self.index);
+            let what =
+                format!("{name}: the state digest after entry {} does not match the cluster's", self.index);
             return Err(
-                Failure::other(what).with_hint("the backup is damaged there: restore to a moment before it")
+                Failure::other(what).with_hint("this backup file is damaged; restore to an earlier point")
             );
         }
         Ok(false)
     }
 
-    /// True once the moment is reached.
+    /// Applies the commands of one entry. Returns true if it stopped early at the restore point.
     fn apply(&mut self, stamp: &Stamp, commands: &[Command], until: Moment) -> bool {
         for command in commands {
             if until.is_reached(&self.state) {
@@ -99,13 +103,13 @@ impl Replay {
 
 fn gap(first: u64, last: u64) -> Failure {
     Failure::other(format!("the backup has a gap: log entries {first} to {last} are missing"))
-        .with_hint("`quorate backup list` shows which moments can be restored")
+        .with_hint("`quorate backup list` shows which time ranges can be restored")
 }
 
-/// The state at a moment.
+/// Rebuilds the state at a restore point.
 ///
 /// # Errors
-/// Exit code 3 if the backup does not reach there.
+/// Returns exit code 3 if the backup does not cover that point.
 pub async fn state_at(store: &Store, moment: Moment, bar: &ProgressBar) -> Outcome<Replay> {
     let stored = store.list().await?;
     let snapshots = stored.iter().rev().map(|stored| &stored.object).filter(|object| object.is_snapshot());
@@ -115,11 +119,11 @@ pub async fn state_at(store: &Store, moment: Moment, bar: &ProgressBar) -> Outco
         let begins = first.map_or("it has no snapshot".into(), |first| {
             let zxid = if let Object::Snapshot { zxid, .. } = first { *zxid } else { 0 };
             format!(
-                "it begins {}, with transaction {zxid}",
+                "it starts at {} with transaction {zxid}",
                 instant(quorate_core::id::Timestamp(first.time_ms()))
             )
         });
-        return Err(Failure::not_found(format!("the backup does not reach back to {moment}: {begins}")));
+        return Err(Failure::not_found(format!("the backup does not cover {moment}: {begins}")));
     };
     bar.set_message("reading a snapshot");
     let mut replay = Replay::begin(store, snapshot).await?;
@@ -141,13 +145,13 @@ pub async fn state_at(store: &Store, moment: Moment, bar: &ProgressBar) -> Outco
     if !is_reached && moment != Moment::Newest && !moment.is_reached(&replay.state) {
         let (ends, zxid) = (instant(replay.state.time()), replay.state.zxid());
         return Err(Failure::not_found(format!(
-            "the backup does not reach {moment}: it ends {ends}, with transaction {zxid}"
+            "the backup does not cover {moment}: it ends at {ends} with transaction {zxid}"
         )));
     }
     Ok(replay)
 }
 
-/// Whether it adds something to a state at `index`.
+/// Returns whether `object` is a log segment with entries after `index`.
 fn is_behind(object: &Object, index: u64) -> bool {
     !object.is_snapshot() && object.last() > index
 }

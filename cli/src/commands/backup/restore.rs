@@ -1,5 +1,5 @@
-//! `quorate backup restore`: a moment of the past, as a new cluster, as a snapshot file, or as one subtree of a running
-//! cluster.
+//! `quorate backup restore`: restores a point in time into a new cluster, a snapshot file, or a subtree of a
+//! running cluster.
 
 use std::path::PathBuf;
 
@@ -17,33 +17,32 @@ use crate::output::human::instant;
 use crate::partial_file::Partial;
 use crate::snapshot_file;
 
-/// Restore a moment of the past.
+/// Restore a backup to a point in time.
 ///
-/// With --data-dir it makes the first member of a new cluster (runs quorated restore): it has another id, no sessions and no
-/// ephemeral nodes. With --subtree it writes one subtree into the running cluster.
+/// With --data-dir, create the first member of a new cluster (runs `quorated restore`). The new cluster has a
+/// new id, no sessions and no ephemeral nodes. With --subtree, write one subtree into the running cluster.
 #[derive(Args, Debug)]
 #[command(group(clap::ArgGroup::new("target").required(true).args(["data_dir", "snapshot", "subtree"])))]
 pub struct RestoreArguments {
-    /// Where the backup is.
+    /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
-    /// The moment: a time in UTC (2026-01-31 13:05:00), how long ago it was (10m), or a transaction's number. By default as
-    /// late as the backup goes.
+    /// Restore point: a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid. Defaults to the latest point.
     #[arg(long, value_name = "TIME|ZXID")]
     at: Option<Moment>,
-    /// The new member's data directory; it must be empty or absent.
+    /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Write a snapshot file instead.
+    /// Restore into a snapshot file.
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
-    /// Write this node and all below it into the running cluster, as they were, without ephemeral nodes.
+    /// Restore this node and its descendants into the running cluster, except ephemeral nodes.
     #[arg(long, value_name = "PATH")]
     subtree: Option<String>,
-    /// With --subtree: delete what was not there then.
+    /// With --subtree, delete nodes that did not exist at the restore point.
     #[arg(long, requires = "subtree")]
     delete: bool,
-    /// Further options of quorated restore, such as --member-id 1 --config quorate.toml.
+    /// Additional options for `quorated restore`, such as --member-id 1 --config quorate.toml.
     #[arg(last = true, requires = "data_dir")]
     options: Vec<String>,
 }
@@ -51,18 +50,17 @@ pub struct RestoreArguments {
 pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome {
     let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, options } = arguments;
     if let Some(file) = snapshot.as_ref().filter(|file| file.exists()) {
-        return Err(Failure::conflict(format!("{} exists", file.display())));
+        return Err(Failure::conflict(format!("{} already exists", file.display())));
     }
     if let Some(directory) = data_dir.as_ref().filter(|directory| is_full(directory)) {
-        let what =
-            format!("{} is not empty: a backup is restored into an empty directory", directory.display());
+        let what = format!("{} is not empty: restore into an empty or new directory", directory.display());
         return Err(Failure::conflict(what));
     }
     let (store, _) = Store::open(&from).await?;
     let bar = context.output.progress(BYTES_READ);
     let Replay { state, .. } = state_at(&store, at.unwrap_or(Moment::Newest), &bar).await?;
     let (reach, zxid) = (instant(state.time()), state.zxid());
-    context.output.note(&format!("the backup as of {reach} UTC, transaction {zxid}"));
+    context.output.note(&format!("restoring the state as of {reach} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
         return mirror::write_subtree(context, state, path, delete).await;
     }
@@ -74,14 +72,15 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         return context.output.show(&document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
-    // Beside the directory, where there must be room for it anyway.
+    // Write the temporary snapshot next to the data directory, whose file system needs that much space
+    // anyway.
     let file = data_dir.with_extension(format!("{}.qsnap", std::process::id()));
     let mut partial = Partial::create(&file)?;
     snapshot_file::write(&state, &mut partial)?;
     partial.finish(&file)?;
     drop(state);
     let restored = run_server(&file, &data_dir, &options, context);
-    // Its name says what it is, should it stay.
+    // Best effort: a leftover file is recognisable by its name.
     let _ = std::fs::remove_file(&file);
     restored
 }

@@ -1,4 +1,4 @@
-//! `quorate backup verify`: replays a whole backup and compares digests on the way.
+//! `quorate backup verify`: replays a whole backup and checks its digests.
 
 use clap::Args;
 use indicatif::ProgressBar;
@@ -15,10 +15,10 @@ use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
 use crate::snapshot_file;
 
-/// Read a whole backup, apply its log, and compare digests with those of the cluster.
+/// Verify a backup by replaying it and comparing digests with those recorded from the cluster.
 #[derive(Args, Debug)]
 pub struct VerifyArguments {
-    /// Where the backup is.
+    /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
 }
@@ -27,7 +27,7 @@ pub struct VerifyArguments {
 struct VerifiedJson {
     snapshots: u64,
     entries: u64,
-    /// Digests that were the cluster's.
+    /// The number of digests that matched the cluster's.
     digests: u64,
     gaps: usize,
 }
@@ -55,14 +55,14 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
             0 => String::new(),
             gaps => format!("\n{}", style.warn(&format!("{gaps} gaps: `quorate backup list` shows them"))),
         };
-        let verdict = Style::good(style, "whole");
+        let verdict = Style::good(style, "valid");
         format!(
-            "{verdict}: {snapshots} snapshots, {entries} entries; {digests} digests are the cluster's{gaps}"
+            "{verdict}: {snapshots} snapshots, {entries} entries; verified {digests} digests against the cluster{gaps}"
         )
     })
 }
 
-/// Replays what hangs together.
+/// Replays and verifies one gap-free range.
 async fn verify(
     store: &Store,
     stored: &[Stored],
@@ -85,7 +85,7 @@ async fn verify(
         }
         let name = entries.object.name();
         let whole = Entries::read(&store.fetch(&entries.object).await?.path, &name)?;
-        // Snapshots on the way are compared where they stand: the entries are divided there.
+        // Split the segment at each snapshot's index, to compare the snapshot with the replayed state.
         while let Some(snapshot) = later.next_if(|snapshot| snapshot.object.last() <= whole.meta.last) {
             let index = snapshot.object.last();
             let mut before = whole.clone();
@@ -99,7 +99,10 @@ async fn verify(
             bar.inc(snapshot.bytes);
             if replay.index == index {
                 if read.digest != replay.state.digest() {
-                    let what = format!("{} is not what the log before it leads to", snapshot.object.name());
+                    let what = format!(
+                        "{} does not match the state replayed from the preceding log",
+                        snapshot.object.name()
+                    );
                     return Err(Failure::other(what));
                 }
                 verified.digests += 1;

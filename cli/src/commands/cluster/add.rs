@@ -1,4 +1,4 @@
-//! `quorate cluster add`: adds a member, at first without a vote.
+//! `quorate cluster add`: adds a member as a learner.
 
 use clap::Args;
 use quorate_proto::v1;
@@ -9,10 +9,10 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
 
-/// Add a member as a learner: it receives the log, but has no vote.
+/// Add a member as a learner, which replicates the log but does not vote.
 #[derive(Args, Debug)]
 pub struct AddArguments {
-    /// A new id. Ids are never used again.
+    /// Id of the new member. Ids cannot be reused.
     #[arg(value_parser = parse_member_id)]
     id: u64,
     #[command(flatten)]
@@ -34,7 +34,7 @@ pub async fn run(arguments: AddArguments, context: &mut Context) -> Outcome {
     let members: Vec<MemberJson> = answer.members.iter().map(Into::into).collect();
     let mut next = start_steps();
     next.push(format!(
-        "When cluster status shows it as up, give it a vote, unless it is to be an observer: quorate cluster promote {id}"
+        "When `cluster status` shows it as up, promote it to voter (skip this for an observer): quorate cluster promote {id}"
     ));
     let settings = Some(settings_of(id, &addresses, &members));
     MembershipJson { members, settings, next }.show(context)

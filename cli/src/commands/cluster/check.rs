@@ -1,4 +1,4 @@
-//! `quorate cluster check`: one screen that says what is wrong, how bad it is, and what to do.
+//! `quorate cluster check`: prints the cluster's health findings, each with a severity and a remedy.
 
 use clap::Args;
 use quorate_proto::v1;
@@ -10,7 +10,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::human::line;
 use crate::output::style::Style;
 
-/// Say what is wrong with the cluster, how bad it is, and what to do. Exit code 1 if something is.
+/// Check the cluster's health and suggest remedies. Exits with 1 if the cluster is unhealthy.
 #[derive(Args, Debug)]
 pub struct CheckArguments {}
 
@@ -44,7 +44,7 @@ pub async fn run(_arguments: CheckArguments, context: &mut Context) -> Outcome {
     if health.is_healthy { Ok(()) } else { Err(Failure::Silent(1)) }
 }
 
-/// Returns what a finding says, with the member that it concerns.
+/// Returns a finding's description, prefixed with the affected member unless it already names it.
 pub(super) fn describe(finding: &v1::Finding) -> String {
     match finding.member_id {
         Some(id) if !finding.what.contains(&format!("member {id}")) => {
@@ -66,8 +66,9 @@ fn picture(style: &Style, health: &v1::HealthResponse) -> String {
     let mut lines = Vec::new();
     if health.is_healthy {
         let up = health.members.iter().filter(|member| member.responds()).count();
-        let leader = health.leader_id.map_or(String::new(), |leader| format!(", and member {leader} leads"));
-        lines.push(style.good(&format!("healthy: {up} of {} members answer{leader}", health.members.len())));
+        let leader =
+            health.leader_id.map_or(String::new(), |leader| format!(", member {leader} is the leader"));
+        lines.push(style.good(&format!("healthy: {up} of {} members respond{leader}", health.members.len())));
     }
     for finding in &health.findings {
         let (word, paint) = severity(finding);

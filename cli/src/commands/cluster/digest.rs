@@ -13,13 +13,13 @@ use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
-/// How long members may take to compute their digests again.
+/// The timeout for members to recompute their digests.
 const DIGEST_MAX: Duration = Duration::from_secs(130);
 
 /// Check that all members hold the same data, by comparing digests.
 #[derive(Args, Debug)]
 pub struct DigestArguments {
-    /// Let every member compute its digest again from its records, which reads the whole state.
+    /// Make every member recompute its digest from its records. Reads the whole state.
     #[arg(long)]
     verify: bool,
 }
@@ -43,7 +43,7 @@ struct DigestJson {
 }
 
 impl DigestsJson {
-    /// Whether nothing is wrong but that some did not answer.
+    /// Returns whether all members that responded have the same digest.
     fn those_that_answered_agree(&self) -> bool {
         let mut answered = self.digests.iter().filter(|digest| digest.problem.is_none()).peekable();
         let first = answered.peek().and_then(|digest| digest.digest.clone());
@@ -78,9 +78,9 @@ pub async fn run(arguments: DigestArguments, context: &mut Context) -> Outcome {
         return Ok(());
     }
     if document.those_that_answered_agree() {
-        return Err(Failure::unavailable("some members did not answer"));
+        return Err(Failure::unavailable("some members did not respond"));
     }
-    Err(Failure::conflict("the members hold different data")
+    Err(Failure::conflict("digest mismatch: the members hold different data")
         .with_hint("stop the member that differs, keep its data directory for inspection, and replace it: quorate cluster replace"))
 }
 
@@ -93,7 +93,7 @@ fn table(style: &Style, document: &DigestsJson, with_recomputed: bool) -> String
     for digest in &document.digests {
         let first = match (&digest.digest, &digest.problem) {
             (Some(digest), _) => Cell::text(digest),
-            (None, problem) => Cell::text(problem.as_deref().unwrap_or("no answer")).painted(Style::bad),
+            (None, problem) => Cell::text(problem.as_deref().unwrap_or("no response")).painted(Style::bad),
         };
         let mut row = vec![Cell::number(digest.member), first];
         if with_recomputed {
@@ -110,8 +110,8 @@ fn table(style: &Style, document: &DigestsJson, with_recomputed: bool) -> String
     }
     let verdict = match (document.agree, document.those_that_answered_agree()) {
         (true, _) => style.good("all agree"),
-        (false, true) => style.warn("those that answered agree"),
-        (false, false) => style.bad("they do not agree"),
+        (false, true) => style.warn("all responding members agree"),
+        (false, false) => style.bad("digests differ"),
     };
     format!(
         "{}{verdict} at transaction {}, log index {}",
@@ -132,7 +132,7 @@ mod tests {
                 member: 1,
                 digest: digest.map(Into::into),
                 recomputed: recomputed.map(Into::into),
-                problem: digest.is_none().then(|| "no answer".into()),
+                problem: digest.is_none().then(|| "no response".into()),
             });
             DigestsJson { agree: false, applied_index: 1, zxid: 1, digests: digests.into() }
         };
@@ -149,13 +149,13 @@ mod tests {
             recomputed: None,
             problem: problem.map(Into::into),
         };
-        let digests = vec![digest(Some("00ff"), None), digest(None, Some("no answer"))];
+        let digests = vec![digest(Some("00ff"), None), digest(None, Some("no response"))];
         let document = DigestsJson { agree: false, applied_index: 4, zxid: 3, digests };
         assert_eq!(
             serde_json::to_string(&document).expect("serializes"),
             concat!(
                 r#"{"agree":false,"applied_index":4,"zxid":3,"digests":[{"member":1,"digest":"00ff"},"#,
-                r#"{"member":1,"digest":null,"problem":"no answer"}]}"#
+                r#"{"member":1,"digest":null,"problem":"no response"}]}"#
             )
         );
     }

@@ -1,8 +1,9 @@
-//! Gets an evaluation of the cluster, for `cluster check` and `cluster status`.
+//! Collects the health evaluation for `cluster check` and `cluster status`.
 //!
-//! All endpoints are requested at once, and the first response from a current member with a quorum is used. A member
-//! that it has no complete report of is then requested at its client address, and the evaluation is repeated with that
-//! status. This tells a member that is cut off from one that is down, and covers releases without the `Health` RPC.
+//! All endpoints are queried concurrently, and the first response from a current member with a quorum is
+//! used. Members whose reports are missing from it are then queried directly at their client addresses, and
+//! the evaluation is repeated. This distinguishes a partitioned member from one that is down, and supports
+//! releases without the `Health` RPC.
 
 use std::time::Duration;
 
@@ -21,9 +22,9 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::now_ms;
 
-/// A member that runs returns its status within this.
+/// The timeout of a `Status` call to one member.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// It returns an evaluation, or a comparison of digests, within this.
+/// The timeout of a `Health` or `Digest` call.
 const HEALTH_TIMEOUT: Duration = Duration::from_millis(7_500);
 
 /// How thoroughly the cluster is examined.
@@ -38,7 +39,7 @@ pub enum Depth {
 /// Why an address returned no status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NoStatus {
-    /// The member runs, but the caller has no role or no certificate.
+    /// The member is running, but rejected the caller for lack of a role or certificate.
     Rejected,
     TimedOut,
     Failed,
@@ -61,7 +62,7 @@ pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthR
         tokio::join!(best_view(api, &endpoints, depth), statuses);
     let Candidate { mut health, is_evaluated } = match candidate {
         Some(candidate) => candidate,
-        // This retries until the timeout, and fails the way other commands do.
+        // No endpoint responded. This call retries until the timeout and produces the usual error.
         None => {
             let status =
                 context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
@@ -100,7 +101,7 @@ impl Candidate {
         Candidate { health, is_evaluated: false }
     }
 
-    /// Returns a key by which the most trustworthy view is the greatest.
+    /// Returns a sort key that is greatest for the most trustworthy view.
     fn rank(&self) -> (bool, bool, bool, u64) {
         let Some(status) = &self.health.status else { return Default::default() };
         let is_member = !is_removed(&self.health, status);
@@ -158,7 +159,7 @@ async fn add_direct_statuses(
     let members = reporter.members.iter().zip(&mut health.members);
     let incomplete = members.filter(|(_, known)| known.status.is_none() || known.is_partial);
     let requests = incomplete.map(|(member, known)| async move {
-        // An address may lead to another member by now.
+        // The address may have been reassigned to another member.
         let is_it = |status: &v1::StatusResponse| {
             status.member_id == member.id && status.cluster_id == reporter.cluster_id
         };
@@ -196,13 +197,13 @@ async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse)
     }
     evaluate(health);
     if health.digests.is_empty() {
-        let what = "whether writes commit is unknown: a test write did not complete";
+        let what = "a test write did not complete, so writes may not be committing";
         let remedy = "check the leader's disk and log, and the network between the members";
         add_finding(health, Finding::new(Severity::Critical, Cause::Unknown, what, remedy));
     }
 }
 
-/// Returns the links; none if the release has no links, or the caller may not list them.
+/// Returns the cluster links, or an empty list if the release has no links or the caller may not list them.
 async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     let request = v1::ListLinksRequest { credentials: context.api.credentials() };
     let response = context.api.links(Call::Read, async |client| client.list(request.clone()).await).await;
@@ -215,7 +216,7 @@ async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     links.into_iter().map(link).collect()
 }
 
-/// Reports an endpoint at which a client would not be served by this cluster. Only the client can see that.
+/// Returns a finding if this cluster would not serve a client at `endpoint`. Only a client can detect this.
 fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &StatusResult) -> Option<Finding> {
     let reporter = health.status.as_ref()?;
     match status {
@@ -230,7 +231,7 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
         Ok(status) if status.member_id != reporter.member_id && is_removed(health, status) => {
             let id = status.member_id;
             let what = format!(
-                "member {id} was removed from the cluster, but still runs at the endpoint {endpoint}"
+                "member {id} was removed from the cluster, but is still running at the endpoint {endpoint}"
             );
             let remedy = "stop it, delete its data directory, and remove it from the clients' endpoints";
             Some(Finding {
@@ -242,7 +243,8 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
         Err(NoStatus::TimedOut | NoStatus::Failed) => {
             let id = reporter.members.iter().find(|member| member.client_address == endpoint)?.id;
             health.members.iter().find(|member| member.id == id && member.state() == v1::MemberState::Up)?;
-            let what = format!("member {id} does not answer at {endpoint}, although other members reach it");
+            let what =
+                format!("member {id} does not respond at {endpoint}, although other members can reach it");
             let remedy = "check the network and firewalls between clients and that address";
             Some(Finding {
                 member: Some(id),
@@ -252,7 +254,7 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
     }
 }
 
-/// Adds a warning or a critical finding, in place of a note with the same cause and member.
+/// Adds a warning or critical finding, replacing any note with the same cause and member.
 fn add_finding(health: &mut v1::HealthResponse, finding: Finding) {
     let finding = v1::Finding::from(finding);
     health.findings.retain(|known| {

@@ -1,4 +1,4 @@
-//! `quorate cluster`: shows and changes the members. One subcommand a file; this file has what they share.
+//! `quorate cluster`: cluster status and membership. Each subcommand has its own file; shared code is here.
 
 mod add;
 mod check;
@@ -23,7 +23,7 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_address;
 
-/// Show and change the members.
+/// Show cluster status and manage membership.
 #[derive(Args, Debug)]
 pub struct ClusterArguments {
     #[command(subcommand)]
@@ -57,16 +57,16 @@ pub async fn run(arguments: ClusterArguments, context: &mut Context) -> Outcome 
     }
 }
 
-/// How long the cluster may wait for a learner to catch up before it gives it a vote.
+/// How long the cluster may wait for a learner to catch up before promoting it.
 const CATCHING_UP_MAX: Duration = Duration::from_secs(160);
 
-/// Where a new member is reached.
+/// The addresses of a new member.
 #[derive(Args, Debug)]
 struct Addresses {
-    /// The address at which other members reach it.
+    /// Peer address of the new member, used by other members.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     peer: String,
-    /// The address at which clients reach it.
+    /// Client address of the new member.
     #[arg(long, value_name = "HOST:PORT", value_parser = parse_address)]
     client: String,
 }
@@ -90,11 +90,11 @@ impl From<&v1::Member> for MemberJson {
     }
 }
 
-/// The membership after a change, and what is left for people to do.
+/// The membership after a change, and the operator's next steps.
 #[derive(Debug, Serialize)]
 struct MembershipJson {
     members: Vec<MemberJson>,
-    /// Settings for the new member's quorate.toml, if there is one to start.
+    /// The settings for the new member's quorate.toml, if a member must be started.
     #[serde(skip_serializing_if = "Option::is_none")]
     settings: Option<String>,
     next: Vec<String>,
@@ -134,7 +134,7 @@ fn role(member: &v1::Member) -> &'static str {
     }
 }
 
-/// The settings with which a new member finds the running ones.
+/// Returns the quorate.toml settings with which a new member joins the existing ones.
 fn settings_of(id: u64, addresses: &Addresses, members: &[MemberJson]) -> String {
     let running: Vec<String> = members
         .iter()
@@ -143,22 +143,22 @@ fn settings_of(id: u64, addresses: &Addresses, members: &[MemberJson]) -> String
         .collect();
     format!(
         "member_id = {id}\njoin = true\ninitial_cluster = \"{}\"\npeer_listen = \"{}\"\nclient_listen = \"{}\"\n\
-         data_dir = \"/var/lib/quorate\"  # empty",
+         data_dir = \"/var/lib/quorate\"  # must be empty",
         running.join(","),
         addresses.peer,
         addresses.client,
     )
 }
 
-/// What to do on a new member's machine.
+/// Returns the steps that the operator performs on a new member's host.
 fn start_steps() -> Vec<String> {
     vec![
-        "On the new machine, write quorate.toml (the cluster_name must be that of the other members):".into(),
-        "Start it: quorated serve --config quorate.toml".into(),
+        "On the new host, create quorate.toml (cluster_name must match the other members):".into(),
+        "Start the member: quorated serve --config quorate.toml".into(),
     ]
 }
 
-/// Steps as people read them; the settings belong to the first one.
+/// Formats numbered steps, with `settings` printed under the first step.
 fn steps_text(steps: &[String], settings: Option<&str>) -> String {
     let mut text = String::new();
     for (index, step) in steps.iter().enumerate() {

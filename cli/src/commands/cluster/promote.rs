@@ -1,4 +1,4 @@
-//! `quorate cluster promote`: gives a learner a vote.
+//! `quorate cluster promote`: promotes a learner to a voter.
 
 use clap::Args;
 use quorate_proto::v1;
@@ -9,10 +9,10 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
 
-/// Give a vote to a learner that has caught up.
+/// Promote a learner to a voter once it has caught up.
 #[derive(Args, Debug)]
 pub struct PromoteArguments {
-    /// The learner.
+    /// Id of the learner.
     #[arg(value_parser = parse_member_id)]
     id: u64,
 }
@@ -26,10 +26,10 @@ pub async fn run(arguments: PromoteArguments, context: &mut Context) -> Outcome 
     let clients: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
     let mut next = vec![
         format!(
-            "Nothing on the machine of member {}: it keeps join = true, which matters only for its first start.",
+            "No configuration change is needed on member {}: join = true only affects its first start.",
             arguments.id
         ),
-        format!("Tell clients of it: --endpoints {}", clients.join(",")),
+        format!("Update the clients' endpoints: --endpoints {}", clients.join(",")),
     ];
     let voters = members.iter().filter(|member| member.role == "voter").count();
     if voters.is_multiple_of(2) {

@@ -9,10 +9,10 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
 
-/// Remove a member. Its id can never be used again.
+/// Remove a member. Its id cannot be reused.
 #[derive(Args, Debug)]
 pub struct RemoveArguments {
-    /// The member.
+    /// Id of the member.
     #[arg(value_parser = parse_member_id)]
     id: u64,
 }
@@ -26,6 +26,6 @@ pub async fn run(arguments: RemoveArguments, context: &mut Context) -> Outcome {
         .await?
         .into_inner();
     let members: Vec<MemberJson> = answer.members.iter().map(Into::into).collect();
-    let next = vec![format!("Stop quorated on the machine of member {id} and delete its data directory.")];
+    let next = vec![format!("Stop quorated on the host of member {id} and delete its data directory.")];
     MembershipJson { members, settings: None, next }.show(context)
 }

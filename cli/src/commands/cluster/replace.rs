@@ -10,16 +10,17 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome, UNAVAILABLE};
 use crate::values::parse_member_id;
 
-/// Replace a member that has lost its disk. The new member needs a new id, because the old one has voted.
+/// Replace a member that has lost its disk. The replacement needs a new id, because the old id's Raft votes
+/// are lost.
 #[derive(Args, Debug)]
 pub struct ReplaceArguments {
-    /// The member that is lost.
+    /// Id of the member to replace.
     #[arg(value_parser = parse_member_id)]
     old: u64,
-    /// A new id for the new member. Ids are never used again.
+    /// Id of the new member. Ids cannot be reused.
     #[arg(value_parser = parse_member_id)]
     new: u64,
-    /// Replace it even if it answers, which a lost member does not.
+    /// Replace the member even if it is still responding.
     #[arg(long)]
     healthy: bool,
     #[command(flatten)]
@@ -34,7 +35,7 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     // The cluster waits for the new member, so tell the operator to start it first.
     if context.output.format == Format::Table {
         let steps = steps_text(&start_steps(), Some(&settings));
-        context.output.text(&format!("If it does not run yet, start member {new} now:\n{steps}"))?;
+        context.output.text(&format!("Start member {new} now, unless it is already running:\n{steps}"))?;
         context.output.note(&format!("waiting until member {new} has caught up…"));
     }
     context.api.allow(CATCHING_UP_MAX);
@@ -54,13 +55,12 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
         Err(failure) => return Err(explained(context, failure, new).await),
     };
     let members = answer.members.iter().map(Into::into).collect();
-    let next =
-        vec![format!("Never start member {old} again, and delete what is left of its data directory.")];
+    let next = vec![format!("Do not restart member {old}. Delete its data directory if it still exists.")];
     let settings = Some(settings).filter(|_| context.output.format == Format::Json);
     MembershipJson { members, settings, next }.show(context)
 }
 
-/// The members as the cluster knows them.
+/// Fetches the current membership.
 async fn members(context: &mut Context) -> Outcome<Vec<MemberJson>> {
     let request = v1::StatusRequest {};
     let status =
@@ -68,12 +68,12 @@ async fn members(context: &mut Context) -> Outcome<Vec<MemberJson>> {
     Ok(status.members.iter().map(Into::into).collect())
 }
 
-/// A replacement may stop half-way, with the successor as a learner: then says how it goes on.
+/// Adds instructions for resuming if the replacement stopped halfway, with the new member still a learner.
 async fn explained(context: &mut Context, failure: Failure, new: u64) -> Failure {
     let is_added = members(context).await.is_ok_and(|members| members.iter().any(|member| member.id == new));
     if failure.exit_code() != UNAVAILABLE || !is_added {
         return failure;
     }
     Failure::unavailable(format!("member {new} is in the cluster, but has not caught up: {failure}"))
-        .with_hint("start it, and run the same command again: it goes on where it stopped")
+        .with_hint("start the new member, then run the same command again to resume")
 }

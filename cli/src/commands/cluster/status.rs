@@ -1,4 +1,4 @@
-//! `quorate cluster status`: shows the members, as each of them sees itself.
+//! `quorate cluster status`: prints the status that each member reports.
 //!
 //! It needs one member that responds, and no quorum.
 
@@ -18,7 +18,7 @@ use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
-/// Show the members: which run, which one leads, and how far each has applied the log.
+/// Show each member's role, state and applied log index.
 #[derive(Args, Debug)]
 pub struct StatusArguments {}
 
@@ -30,12 +30,12 @@ struct StatusJson {
     term: u64,
     zxid: u64,
     rules_version: u32,
-    /// The newest that all members that answer can follow.
+    /// The highest cluster version that all responding members support.
     rules_version_known: u32,
     has_quorum: bool,
     members: Vec<MemberStatusJson>,
     counts: CountsJson,
-    /// How far backups reach.
+    /// The latest restorable point of each backup.
     backups: Vec<BackupJson>,
 }
 
@@ -49,13 +49,13 @@ struct MemberStatusJson {
     state: &'static str,
     peer: String,
     client: String,
-    /// How far its wall clock is ahead of the cluster's time, where that is known.
+    /// How far the member's wall clock is ahead of the cluster time, if known.
     clock_ahead_ms: Option<i64>,
     #[serde(flatten)]
     own: Option<OwnJson>,
 }
 
-/// What a member says of itself.
+/// The status that a member reports about itself.
 #[derive(Debug, Serialize)]
 struct OwnJson {
     term: u64,
@@ -69,16 +69,16 @@ struct OwnJson {
     uptime_ms: u64,
     connections: u64,
     watches: u64,
-    /// When its certificate ends, in milliseconds since 1970.
+    /// When the member's certificate expires, in milliseconds since the Unix epoch.
     certificate_end_ms: Option<i64>,
-    /// Whether every client may change the cluster.
+    /// Whether any client may administer the cluster without a role.
     administration_is_open: bool,
-    /// What is wrong with it.
+    /// Problems that the member has detected locally.
     problems: Vec<String>,
-    /// Whether a leader with a quorum answers it, if its release tells.
+    /// Whether the member can reach a leader with a quorum. Older releases do not report this.
     #[serde(skip_serializing_if = "Option::is_none")]
     reaches_leader: Option<bool>,
-    /// What it has left of its machine, if its release tells.
+    /// The member's disk space and file descriptor usage. Older releases do not report this.
     #[serde(skip_serializing_if = "Option::is_none")]
     resources: Option<ResourcesJson>,
 }
@@ -142,7 +142,7 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
     };
     let newest = complete().max_by_key(|status| (status.term, status.applied_index)).unwrap_or(&reporter);
     let counts = newest.counts.unwrap_or_default();
-    // A release that says nothing of it knows the first rules only.
+    // A release that reports 0 predates cluster versions and supports only version 1.
     let rules_version_known = complete().map(|status| status.rules_version_known.max(1)).min().unwrap_or(1);
     StatusJson {
         cluster_id: reporter.cluster_id.clone(),
@@ -219,7 +219,7 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
             Cell::text(role).painted(if member.is_leader { Style::bold } else { |_, text| text.into() });
         let state = match member.state {
             "up" => Cell::text("up").painted(Style::good),
-            "unreachable" => Cell::text("no answer").painted(Style::bad),
+            "unreachable" => Cell::text("unreachable").painted(Style::bad),
             state => Cell::text(state).painted(Style::bad),
         };
         let mut row =
@@ -244,14 +244,15 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
             Cell::text(format!("member {leader} leads in term {}", document.term)).painted(Style::good)
         }
         None if up <= voters / 2 => {
-            Cell::text(format!("none: {up} of {voters} voters answer here")).painted(Style::bad)
+            Cell::text(format!("none: {up} of {voters} voters are reachable from this client"))
+                .painted(Style::bad)
         }
         None => Cell::text("no leader: writes and linearizable reads wait for a quorum").painted(Style::bad),
     };
     let (rules, known) = (document.rules_version, document.rules_version_known);
     let rules = match known > rules {
         true => Cell::text(format!(
-            "{rules}; the members that answer can follow {known}: quorate cluster upgrade"
+            "{rules}; all responding members support {known}: run `quorate cluster upgrade`"
         ))
         .painted(Style::warn),
         false => Cell::text(rules.to_string()),
@@ -267,8 +268,10 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
         })
         .collect();
     let clocks = match wrong.is_empty() {
-        true => Cell::text("agree"),
-        false => Cell::text(format!("{}: set the clock there (NTP)", wrong.join(", "))).painted(Style::warn),
+        true => Cell::text("in sync"),
+        false => {
+            Cell::text(format!("{}: synchronize the clock with NTP", wrong.join(", "))).painted(Style::warn)
+        }
     };
     let counts = &document.counts;
     let is_shown = |finding: &&v1::Finding| {
@@ -280,7 +283,7 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
     let mut facts = vec![
         ("cluster", Cell::text(&document.cluster_id)),
         ("quorum", quorum),
-        ("rules", rules),
+        ("cluster version", rules),
         ("clocks", clocks),
         ("transaction", Cell::text(document.zxid.to_string())),
         ("znodes", Cell::text(format!("{} ({} of data)", counts.znodes, size(counts.data_bytes)))),
@@ -292,18 +295,23 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
         |member: &&MemberStatusJson| member.own.as_ref().is_some_and(|own| own.administration_is_open);
     if let Some(open) = document.members.iter().find(is_open) {
         let text = format!(
-            "every client of member {} may change the cluster; admin_access = \"roles\" ends that",
+            "any client of member {} can administer the cluster; set admin_access = \"roles\" to restrict this",
             open.id
         );
         facts.push(("roles", Cell::text(text)));
     }
     facts.extend(document.backups.iter().map(|backup| {
-        let reach =
-            format!("{} reaches to {}, in {}", backup.name, instant(Timestamp(backup.time_ms)), backup.place);
+        let reach = format!(
+            "{} is restorable up to {}, stored in {}",
+            backup.name,
+            instant(Timestamp(backup.time_ms)),
+            backup.place
+        );
         ("backup", Cell::text(reach))
     }));
     if let Some((end, member)) = document.members.iter().filter_map(ends).min() {
-        let first = format!("valid until {}; that of member {member} ends first", instant(Timestamp(end)));
+        let first =
+            format!("valid until {}; member {member}'s certificate expires first", instant(Timestamp(end)));
         facts.push(("certificates", Cell::text(first)));
     }
     facts.extend(problems.map(|problem| ("problem", Cell::text(problem).painted(Style::bad))));
@@ -337,7 +345,7 @@ mod tests {
         }
     }
 
-    /// Returns the evaluation of these statuses, of which the first is the reporter's.
+    /// Evaluates these statuses, treating the first as the reporting member's.
     fn evaluated(statuses: [Option<v1::StatusResponse>; 3]) -> v1::HealthResponse {
         let member = |(id, status): (u64, Option<_>)| v1::MemberHealth {
             id,
@@ -358,7 +366,7 @@ mod tests {
         assert_eq!((document.leader, document.term, document.zxid), (Some(2), 5, 12));
         assert!(document.has_quorum);
         let text = picture(&Style::plain(), &document, &health);
-        assert!(text.contains("no answer") && text.contains("member 2 leads in term 5"), "{text}");
+        assert!(text.contains("unreachable") && text.contains("member 2 leads in term 5"), "{text}");
     }
 
     #[test]
@@ -366,7 +374,7 @@ mod tests {
         let health = evaluated([Some(status(1, Some(1), 4, 10)), None, None]);
         let document = document(&health);
         let text = picture(&Style::plain(), &document, &health);
-        assert!(text.contains("none: 1 of 3 voters answer here") && !text.contains("leader"), "{text}");
+        assert!(text.contains("none: 1 of 3 voters are reachable") && !text.contains("leader"), "{text}");
         let json = serde_json::to_value(&document).expect("serializes");
         assert!(json["has_quorum"] == false && json["members"][0]["is_leader"] == false, "{json}");
         assert_eq!(json["members"][1]["is_up"], false);

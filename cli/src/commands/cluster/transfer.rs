@@ -1,4 +1,4 @@
-//! `quorate cluster transfer`: makes another member the leader.
+//! `quorate cluster transfer`: transfers leadership to another member.
 
 use clap::Args;
 use quorate_proto::v1;
@@ -9,10 +9,10 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
 
-/// Make another member the leader.
+/// Transfer leadership to another member.
 #[derive(Args, Debug)]
 pub struct TransferArguments {
-    /// The new leader. Default: the voter that has the most of the log.
+    /// Id of the new leader. Defaults to the voter with the most up-to-date log.
     #[arg(value_parser = parse_member_id)]
     to: Option<u64>,
 }

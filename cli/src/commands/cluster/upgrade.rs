@@ -1,4 +1,4 @@
-//! `quorate cluster upgrade`: newer rules for the whole cluster, once every member can follow them.
+//! `quorate cluster upgrade`: raises the cluster version once every member supports it.
 
 use clap::Args;
 use quorate_proto::v1;
@@ -10,11 +10,10 @@ use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
-/// Let the cluster follow the newest rules, after every member runs the new release. There is no way back to
-/// an older release afterwards.
+/// Raise the cluster version after all members run the new release. Afterwards, members cannot be downgraded.
 #[derive(Args, Debug)]
 pub struct UpgradeArguments {
-    /// Only show who could follow.
+    /// Only show which cluster version each member supports.
     #[arg(long)]
     dry_run: bool,
 }
@@ -54,18 +53,21 @@ pub async fn run(arguments: UpgradeArguments, context: &mut Context) -> Outcome 
     };
     context.output.show(&document, |style| picture(style, &document, arguments.dry_run))?;
     match document.members.iter().any(|member| !member.problem.is_empty()) {
-        true => Err(Failure::other(format!("the cluster stays at rules {}", document.rules_now))),
+        true => Err(Failure::other(format!(
+            "upgrade not possible: the cluster version remains {}",
+            document.rules_now
+        ))),
         false => Ok(()),
     }
 }
 
 fn picture(style: &Style, document: &UpgradeJson, is_dry_run: bool) -> String {
-    let mut table = Table::new(&["ID", "RELEASE", "CAN FOLLOW"]);
+    let mut table = Table::new(&["ID", "RELEASE", "SUPPORTS"]);
     for member in &document.members {
-        let release = if member.release.is_empty() { "no answer" } else { &member.release };
+        let release = if member.release.is_empty() { "no response" } else { &member.release };
         let newest = match member.rules_newest {
             0 => Cell::text("-"),
-            newest => Cell::text(format!("rules {newest}")),
+            newest => Cell::text(format!("version {newest}")),
         };
         let newest =
             if member.problem.is_empty() { newest.painted(Style::good) } else { newest.painted(Style::bad) };
@@ -78,15 +80,17 @@ fn picture(style: &Style, document: &UpgradeJson, is_dry_run: bool) -> String {
     let UpgradeJson { rules_before, rules_now, rules_newest, .. } = document;
     text.push_str(&match () {
         () if rules_now > rules_before => {
-            format!("The cluster follows rules {rules_now}; before it was {rules_before}.")
+            format!("Cluster version upgraded from {rules_before} to {rules_now}.")
         }
         () if rules_now == rules_newest => {
-            format!("The cluster follows rules {rules_now}, the newest that its members know.")
+            format!("Cluster version is {rules_now}, the latest that the members support.")
         }
         () if is_dry_run => format!(
-            "The cluster follows rules {rules_now}; without --dry-run it would be asked for {rules_newest}."
+            "Cluster version is {rules_now}. Run again without --dry-run to request version {rules_newest}."
         ),
-        () => format!("The cluster follows rules {rules_now}; {rules_newest} need every member."),
+        () => format!(
+            "Cluster version is {rules_now}. Version {rules_newest} requires support from every member."
+        ),
     });
     text
 }
@@ -103,10 +107,10 @@ mod tests {
             rules_newest: 2,
             problem: problem.into(),
         };
-        let members = vec![member(1, ""), member(2, "member 2 does not answer: start it")];
+        let members = vec![member(1, ""), member(2, "member 2 does not respond: start it")];
         let document = UpgradeJson { rules_before: 1, rules_now: 1, rules_newest: 2, members };
         let text = picture(&Style::plain(), &document, false);
-        assert!(text.contains("member 2 does not answer: start it\n"), "{text}");
-        assert!(text.ends_with("follows rules 1; 2 need every member."), "{text}");
+        assert!(text.contains("member 2 does not respond: start it\n"), "{text}");
+        assert!(text.ends_with("is 1. Version 2 requires support from every member."), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! Compares two trees by a digest of every node.
+//! Compares two trees by hashing every node.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,44 +10,45 @@ use super::copy::{child, is_common};
 use super::side::{Node, Side};
 use crate::failure::{Failure, Outcome};
 
-/// Nodes asked for at once.
+/// The maximum number of concurrent node reads.
 const AT_ONCE: usize = 64;
 
-/// The digests of both sides' nodes, by path.
+/// The digest of each node in the source and the target, by path.
 #[derive(Debug)]
 pub(super) struct Comparison {
     source: BTreeMap<String, u128>,
     target: BTreeMap<String, u128>,
 }
 
-/// Reads both trees; ephemerals do not count.
+/// Reads and hashes both trees, ignoring ephemeral nodes.
 pub(super) async fn compare(source: &Side, target: &Side, top: &str) -> Outcome<Comparison> {
     let (source, target) = tokio::try_join!(digests(source, top), digests(target, top))?;
     Ok(Comparison { source, target })
 }
 
 impl Comparison {
-    /// How many nodes the source has.
+    /// Returns the number of nodes in the source.
     pub fn nodes(&self) -> u64 {
         self.source.len() as u64
     }
 
-    /// The source's digest.
+    /// Returns the digest of the source tree.
     pub fn digest_source(&self) -> String {
         digest(self.source.iter())
     }
 
-    /// The target's digest; unless `whole`, of what the source has too.
+    /// Returns the digest of the target tree. Unless `whole` is set, it covers only paths that exist in the
+    /// source.
     pub fn digest_target(&self, whole: bool) -> String {
         digest(self.target.iter().filter(|(path, _)| whole || self.source.contains_key(*path)))
     }
 
-    /// Whether both have the same; unless `whole`, the target may have more.
+    /// Returns whether the trees match. Unless `whole` is set, extra nodes in the target are ignored.
     pub fn is_equal(&self, whole: bool) -> bool {
         self.differing(whole).is_empty()
     }
 
-    /// The paths that differ, parents first.
+    /// Returns the paths that differ, parents first.
     pub fn differing(&self, whole: bool) -> Vec<String> {
         let wrong = self.source.iter().filter(|(path, digest)| self.target.get(*path) != Some(digest));
         let more = self.target.iter().filter(|(path, _)| whole && !self.source.contains_key(*path));
@@ -57,7 +58,7 @@ impl Comparison {
     }
 }
 
-/// Of all nodes, in the order of their paths.
+/// Combines node digests, given in path order, into one hexadecimal digest.
 fn digest<'a>(nodes: impl Iterator<Item = (&'a String, &'a u128)>) -> String {
     let mut all = Xxh3::new();
     for (_, digest) in nodes {
@@ -66,7 +67,7 @@ fn digest<'a>(nodes: impl Iterator<Item = (&'a String, &'a u128)>) -> String {
     format!("{:032x}", all.digest128())
 }
 
-/// The paths that a side has, ephemerals apart.
+/// Returns the paths of all non-ephemeral nodes in the subtree at `top`.
 pub(super) async fn paths_of(side: &Side, top: &str) -> Outcome<BTreeSet<String>> {
     Ok(digests(side, top).await?.into_keys().collect())
 }

@@ -1,5 +1,5 @@
-//! Makes one tree like another, parents first. It writes only what differs, so an interrupted copy can simply
-//! be started again.
+//! Copies a source tree to a target, parents first. Only differences are written, so an interrupted copy can
+//! be restarted.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,14 +12,14 @@ use serde::Serialize;
 use super::side::Side;
 use crate::failure::{Failure, Outcome};
 
-/// Nodes under way at once.
+/// The maximum number of nodes copied concurrently.
 const AT_ONCE: usize = 64;
-/// How often a node is tried whose parents come and go.
+/// The maximum number of attempts to copy a node whose parents are being deleted and recreated.
 const TRIES: usize = 5;
-/// Each side's own.
+/// The system subtree, which is never copied.
 const OWN: &str = "/zookeeper";
 
-/// What was done.
+/// Counts of the nodes that a copy created, changed, deleted or skipped as ephemeral.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(super) struct Copied {
     pub created: u64,
@@ -41,7 +41,7 @@ impl Copied {
     }
 }
 
-/// Whether a node is no side's own.
+/// Returns whether `path` is outside the `/zookeeper` system subtree.
 pub(super) fn is_common(path: &str) -> bool {
     path != OWN && !path.starts_with("/zookeeper/")
 }
@@ -50,7 +50,7 @@ pub(super) fn child(path: &str, name: &str) -> String {
     if path == "/" { format!("/{name}") } else { format!("{path}/{name}") }
 }
 
-/// Copies the nodes above `path`, without what else is below them.
+/// Copies the missing ancestors of `path`, without their other children.
 pub(super) async fn ensure_parents(source: &Side, target: &Side, path: &str) -> Outcome {
     for (index, _) in path.match_indices('/').skip(1) {
         if target.read(&path[..index]).await?.is_none()
@@ -62,7 +62,7 @@ pub(super) async fn ensure_parents(source: &Side, target: &Side, path: &str) -> 
     Ok(())
 }
 
-/// Copies a node and all below it.
+/// Copies a node and its descendants.
 pub(super) async fn tree(
     source: &Side,
     target: &Side,
@@ -92,8 +92,8 @@ pub(super) async fn tree(
     }
 }
 
-/// Copies nodes of one depth that have changed, some at a time. One that was deleted, and is still
-/// missing, is removed with all below it.
+/// Copies changed nodes of one depth concurrently. A deleted node that is still absent from the source is
+/// removed from the target with its descendants.
 pub(super) async fn changed(
     source: &Side,
     target: &Side,
@@ -118,7 +118,7 @@ pub(super) async fn changed(
     Ok(())
 }
 
-/// Copies one node as it is now: it may be gone.
+/// Copies the current state of one node, which may have been deleted.
 pub(super) async fn node(
     source: &Side,
     target: &Side,
@@ -126,19 +126,18 @@ pub(super) async fn node(
     delete: bool,
     copied: &mut Copied,
 ) -> Outcome {
-    // Its parents may go and come back between two reads of them.
+    // Retry, because a parent may be deleted and recreated between two reads.
     for _ in 0..TRIES {
         ensure_parents(source, target, path).await?;
         if one(source, target, path, delete, copied).await?.is_some() {
             return Ok(());
         }
     }
-    Ok(()) // they keep changing: further events tell
+    Ok(()) // the parents keep changing; later events will trigger another copy
 }
 
-/// Makes the target's node like the source's; the names of the source's children, or `None` if the
-/// target's node has no parent that can have children. A node that a session of the target holds is
-/// left alone.
+/// Makes the target node match the source node. Returns the names of the source's children, or `None` if the
+/// target's parent is missing or ephemeral. Ephemeral nodes in the target are left unchanged.
 async fn one(
     source: &Side,
     target: &Side,
@@ -151,7 +150,7 @@ async fn one(
     match (wanted, there) {
         (Some(wanted), there) if wanted.is_ephemeral => {
             copied.ephemerals += 1;
-            // A copy from before it was one would outlive the source's session.
+            // The source node is now ephemeral. An earlier persistent copy would outlive its session.
             if (delete || was_copied) && there.is_some_and(|there| !there.is_ephemeral) {
                 remove(target, path, copied).await?;
             }
@@ -195,9 +194,10 @@ async fn one(
     }
 }
 
-/// Removes a node and all below it, the lowest first. What sessions of the target hold there stays (a
-/// lock's contenders, say: without them it would be granted again), and so do the nodes above it, as
-/// neither side deletes what has children.
+/// Removes a node and its descendants, children first.
+///
+/// Ephemeral nodes in the target are kept, and therefore so are their ancestors. Deleting a lock's
+/// contenders, for example, would let the lock be granted twice.
 pub(super) async fn remove(target: &Side, top: &str, copied: &mut Copied) -> Outcome {
     let mut unread = vec![top.to_owned()];
     let mut doomed = Vec::new();
@@ -284,7 +284,7 @@ mod tests {
         tree.delete("/leader");
         tree.hold(&["/leader"]);
         node(&source, &target, "/leader", false, &mut copied).await.expect("copied");
-        assert!(copy.read("/leader").is_none(), "it would outlive that session");
+        assert!(copy.read("/leader").is_none(), "a persistent copy would outlive the session");
     }
 
     #[tokio::test]
@@ -296,14 +296,14 @@ mod tests {
         let (open, hidden) = (Side::memory(open), Side::memory(hidden));
         let mut copied = Copied::default();
         for target in [&open, &hidden] {
-            node(&hidden, target, "/a", false, &mut copied).await.expect_err("nobody knows what to copy");
-            compare(&hidden, target, "/").await.expect_err("nobody knows whether they are alike");
+            node(&hidden, target, "/a", false, &mut copied).await.expect_err("a masked ACL cannot be copied");
+            compare(&hidden, target, "/").await.expect_err("a masked ACL cannot be compared");
         }
-        compare(&open, &hidden, "/").await.expect_err("nobody knows whether they are alike");
+        compare(&open, &hidden, "/").await.expect_err("a masked ACL cannot be compared");
         assert_eq!(copied.changed, 0);
-        // A mask that an earlier copy has left in the target's place is put right.
-        node(&open, &hidden, "/a", false, &mut copied).await.expect("the source tells");
-        assert!(compare(&open, &hidden, "/").await.expect("both tell").is_equal(true));
+        // A masked ACL that an earlier copy wrote to the target is repaired.
+        node(&open, &hidden, "/a", false, &mut copied).await.expect("the source ACL is readable");
+        assert!(compare(&open, &hidden, "/").await.expect("both ACLs are readable").is_equal(true));
     }
 
     #[tokio::test]

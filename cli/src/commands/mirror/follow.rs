@@ -1,9 +1,9 @@
-//! Copies changes until it is told to stop. ACL changes fire no event, so the comparison at the end finds
-//! them.
+//! Copies changes continuously until stopped. ACL changes trigger no watch event, so only the final
+//! comparison finds them.
 //!
-//! It deletes what the source deletes, even while the connection was lost: after a reconnect and at the end
-//! it looks for every node that it once found there. Nodes that the source never had stay, unless `delete`
-//! asks for an exact copy.
+//! Deletions are replicated even if they happen while disconnected: after a reconnect and at the end, every
+//! node previously seen in the source is checked again. Nodes that never existed in the source are kept,
+//! unless `delete` requests an exact copy.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -22,27 +22,26 @@ use crate::outage::Outage;
 use crate::output::Output;
 use crate::zookeeper::Event;
 
-/// Changes that come within this of each other are copied together.
+/// Events that arrive within this interval of each other are copied as one batch.
 const TOGETHER: Duration = Duration::from_millis(20);
 
-/// No longer than this, nor more of them than that: a source that is never quiet is copied too.
+/// Limits on a batch's duration and size, so that a constantly changing source is still copied.
 const TOGETHER_MAX: Duration = Duration::from_millis(500);
 const TOGETHER_AT_MOST: usize = 10_000;
 
-/// Between two attempts while somebody is away.
+/// The delay between attempts while the source or target is unavailable.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// What is still to be copied.
+/// The changes that remain to be copied.
 #[derive(Default)]
 struct Due {
-    /// The last change of each path: by depth, as parents must be there before their children.
+    /// The last event for each path, grouped by depth so that parents are created before their children.
     levels: BTreeMap<usize, BTreeMap<String, EventKind>>,
-    /// What happened while the connection was away was not told.
+    /// Whether events may have been missed, so that the whole tree must be rescanned.
     is_all_in_doubt: bool,
 }
 
-/// Copies until `stop`, whatever is under way by then: a pass is finished, and one more follows that
-/// looks at all.
+/// Copies changes until `stop` resolves, then finishes the current pass and rescans the whole tree once.
 pub(super) async fn run(
     source: &Side,
     target: &Side,
@@ -61,17 +60,15 @@ pub(super) async fn run(
         let is_due = due.is_all_in_doubt || !due.levels.is_empty();
         tokio::select! {
             biased;
-            // What was gathered is found by the last pass.
+            // The final rescan covers any events dropped here.
             () = &mut stop => break,
             () = gather(&mut changed, is_due, &mut events) => {}
         }
         for event in events {
             match event {
                 Event::Ended(why) => {
-                    return Err(Failure::unavailable(format!(
-                        "the session with ZooKeeper has ended: {why:?}"
-                    ))
-                    .with_hint("run the command again: it continues where it stopped"));
+                    return Err(Failure::unavailable(format!("the ZooKeeper session has ended: {why:?}"))
+                        .with_hint("run the command again to resume"));
                 }
                 Event::Missed => due.is_all_in_doubt = true,
                 Event::Node { kind, path } if is_common(&path) => {
@@ -90,7 +87,7 @@ pub(super) async fn run(
                 done = &mut pass => done,
                 () = &mut stop => {
                     is_stopping = true;
-                    // Broken off, it would forget what it has found to be gone.
+                    // Finish the pass: cancelling it would lose the deletions it has detected.
                     pass.await
                 }
             }
@@ -101,7 +98,7 @@ pub(super) async fn run(
                 bar.suspend(|| outage.end(&output));
                 copied.in_words()
             }
-            // A member has gone, its successor is being found.
+            // A server is unavailable and the client is failing over. Rescan afterwards.
             Err(failure) if failure.is_unavailable() => {
                 due.is_all_in_doubt = true;
                 bar.suspend(|| outage.begin(&output, &failure));
@@ -111,13 +108,12 @@ pub(super) async fn run(
         };
         bar.set_message(message);
     }
-    // Not all changes need have been told: ZooKeeper 3.8.0 may forget such a watch.
+    // Always rescan at the end, because ZooKeeper 3.8.0 can lose a persistent recursive watch.
     due.is_all_in_doubt = true;
     copy_due(source, target, (top, delete), &due, copied, bar).await
 }
 
-/// Waits for a change, and for those that follow close behind. If something is due already, it does
-/// not wait for long.
+/// Collects a batch of events. If work is already pending, waits only briefly for the first event.
 async fn gather(changed: &mut impl AsyncFnMut() -> Event, is_due: bool, events: &mut Vec<Event>) {
     let first = if is_due { timeout(AGAIN, changed()).await.ok() } else { Some(changed().await) };
     events.extend(first);
@@ -162,7 +158,7 @@ mod tests {
     use super::super::memory::Memory;
     use super::*;
 
-    /// Follows `source` until `stop`; fails if that takes a minute.
+    /// Follows `source` until `stop`. Panics if that takes longer than a minute.
     async fn follow(
         (source, target): (&Memory, &Memory),
         changed: impl AsyncFnMut() -> Event,
@@ -172,7 +168,7 @@ mod tests {
         let mut copied = Copied::default();
         let bar = ProgressBar::hidden();
         let following = run(&source, &target, ("/", false), changed, stop, &mut copied, &bar);
-        timeout(Duration::from_secs(60), following).await.expect("it stops").expect("it follows");
+        timeout(Duration::from_secs(60), following).await.expect("stops in time").expect("copy succeeds");
         copied
     }
 
@@ -180,7 +176,7 @@ mod tests {
     async fn a_stop_is_heard_while_the_source_is_never_quiet() {
         let (source, target) = (Memory::new(&[]), Memory::new(&[]));
         let mut number = 0;
-        // Each comes before the pause that would end the gathering.
+        // Each event arrives before the batch window closes.
         let changed = async || {
             tokio::time::sleep(TOGETHER / 2).await;
             number += 1;
@@ -215,7 +211,7 @@ mod tests {
     async fn a_stop_during_a_pass_finishes_it_and_looks_at_all_once_more() {
         let (source_tree, target_tree) = (Memory::new(&["/gone"]), Memory::new(&["/gone", "/not-ours"]));
         let (source, target) = (Side::memory(source_tree.clone()), Side::memory(target_tree.clone()));
-        source.read("/gone").await.expect("it was copied once");
+        source.read("/gone").await.expect("the read marks the node as seen");
         source_tree.delete("/gone");
         let mut told = Some(Event::Missed);
         let changed = async || match told.take() {
@@ -223,17 +219,17 @@ mod tests {
             None => std::future::pending().await,
         };
         let stop = async {
-            // The pass has begun: it knows what is gone.
+            // Wait until the pass has detected the deletion.
             while source.found().contains("/gone") {
                 tokio::task::yield_now().await;
             }
-            assert!(target_tree.read("/gone").is_some(), "it has not ended");
+            assert!(target_tree.read("/gone").is_some(), "the pass should still be running");
             source_tree.put("/untold");
         };
         let mut copied = Copied::default();
         let bar = ProgressBar::hidden();
         let following = run(&source, &target, ("/", false), changed, stop, &mut copied, &bar);
-        timeout(Duration::from_secs(60), following).await.expect("it stops").expect("it follows");
+        timeout(Duration::from_secs(60), following).await.expect("stops in time").expect("copy succeeds");
         assert_eq!(target_tree.paths(), ["/", "/not-ours", "/untold"]);
         assert_eq!((copied.created, copied.deleted), (1, 1), "{copied:?}");
     }

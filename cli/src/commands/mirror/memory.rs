@@ -1,5 +1,5 @@
-//! A tree in memory for tests. Like a real one, it refuses to delete a node with children, and to create
-//! children below an ephemeral node.
+//! An in-memory tree for tests. Like a real server, it rejects deleting a node with children and creating
+//! children under an ephemeral node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,14 +8,14 @@ use quorate::{AclEntry, Permissions};
 
 use super::side::Node;
 
-/// See the file's comment. Clones are the same tree.
+/// An in-memory tree. Clones share the same nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Memory {
     nodes: Arc<Mutex<BTreeMap<String, Node>>>,
 }
 
 impl Memory {
-    /// The root, and empty nodes.
+    /// Creates a tree with the root and an empty node at each path.
     pub fn new(paths: &[&str]) -> Memory {
         let tree = Memory { nodes: Arc::default() };
         for path in ["/"].iter().chain(paths) {
@@ -24,12 +24,12 @@ impl Memory {
         tree
     }
 
-    /// Makes an empty node.
+    /// Creates an empty persistent node.
     pub fn put(&self, path: &str) {
         self.nodes().insert(path.to_owned(), empty(false));
     }
 
-    /// Makes a session's nodes.
+    /// Creates empty ephemeral nodes.
     pub fn hold(&self, paths: &[&str]) {
         self.nodes().extend(paths.iter().map(|path| ((*path).to_owned(), empty(true))));
     }
@@ -56,7 +56,7 @@ impl Memory {
     }
 
     pub fn change(&self, path: &str, change: impl FnOnce(&mut Node)) {
-        change(self.nodes().get_mut(path).expect("it is there"));
+        change(self.nodes().get_mut(path).expect("the node exists"));
     }
 
     pub fn delete(&self, path: &str) -> bool {
@@ -74,7 +74,7 @@ fn empty(is_ephemeral: bool) -> Node {
     Node { data: "".into(), acl, children: Vec::new(), is_ephemeral }
 }
 
-/// The name of `below` if it is a child of `path`.
+/// Returns the name of `below` if it is a direct child of `path`.
 fn name_below(path: &str, below: &str) -> Option<String> {
     let name = below.strip_prefix(path.trim_end_matches('/'))?.strip_prefix('/')?;
     (!name.is_empty() && !name.contains('/')).then(|| name.to_owned())

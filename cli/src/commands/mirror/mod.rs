@@ -1,12 +1,11 @@
-//! `quorate import` and `quorate export`: copy a tree from ZooKeeper or to it, and compare both. `quorate backup restore
-//! --subtree` copies one from the past.
+//! `quorate import` and `quorate export`: copy a tree from or to ZooKeeper and verify the copy. `quorate
+//! backup restore --subtree` uses the same code to copy from a backup.
 //!
-//! - [`side`]: a tree to read and write, of either kind; [`copy`]: makes one like the other;
-//! - [`compare`](mod@compare): compares a digest of every node;
-//! - [`follow`]: keeps copying while the source changes.
+//! - [`side`] abstracts over the source and target trees, and [`copy`] copies one to the other.
+//! - [`compare`](mod@compare) compares the trees by hashing every node.
+//! - [`follow`] keeps copying while the source changes.
 //!
-//! A copy has data and ACLs. Ephemeral nodes, versions and the counters of sequential names are not copied,
-//! and neither is `/zookeeper`.
+//! Data and ACLs are copied. Ephemeral nodes, versions, sequence counters and `/zookeeper` are not.
 
 mod compare;
 mod copy;
@@ -31,10 +30,10 @@ use crate::values::AuthArgument;
 use copy::Copied;
 use side::Side;
 
-/// How often differences are copied again while the source changes.
+/// The maximum number of compare-and-repair rounds while the source keeps changing.
 const ROUNDS: usize = 5;
 
-/// Copy a tree from ZooKeeper.
+/// Import a tree from ZooKeeper.
 #[derive(Args, Debug)]
 pub struct ImportArguments {
     #[command(subcommand)]
@@ -43,11 +42,11 @@ pub struct ImportArguments {
 
 #[derive(Debug, Subcommand)]
 enum ImportFrom {
-    /// From a running ZooKeeper ensemble. After an interruption, run it again: it writes only what differs.
+    /// Import from a running ZooKeeper ensemble. Only differences are written, so rerun it to resume.
     Zookeeper(MirrorArguments),
 }
 
-/// Copy a tree to ZooKeeper.
+/// Export a tree to ZooKeeper.
 #[derive(Args, Debug)]
 pub struct ExportArguments {
     #[command(subcommand)]
@@ -56,16 +55,16 @@ pub struct ExportArguments {
 
 #[derive(Debug, Subcommand)]
 enum ExportTo {
-    /// To a running ZooKeeper ensemble.
+    /// Export to a running ZooKeeper ensemble.
     Zookeeper(MirrorArguments),
 }
 
 #[derive(Args, Debug)]
 struct MirrorArguments {
-    /// ZooKeeper's servers: HOST:PORT, comma-separated.
+    /// ZooKeeper servers, as comma-separated HOST:PORT.
     #[arg(long, visible_alias = "to", value_name = "HOST:PORT")]
     from: String,
-    /// Copy only this node and everything below it.
+    /// Copy only this node and its descendants.
     #[arg(long, default_value = "/")]
     path: String,
     /// Delete nodes that the source does not have, except ephemeral nodes and their parents.
@@ -74,7 +73,7 @@ struct MirrorArguments {
     /// Keep copying changes until Ctrl-C, then compare both trees. Import only.
     #[arg(long)]
     follow: bool,
-    /// Prove an identity to ZooKeeper: SCHEME:CREDENTIAL.
+    /// Authenticate to ZooKeeper with this credential.
     #[arg(long, value_name = "SCHEME:CREDENTIAL")]
     zookeeper_auth: Vec<AuthArgument>,
 }
@@ -92,7 +91,7 @@ struct MirrorJson {
 }
 
 impl ImportArguments {
-    /// Whether it goes on until it is told to stop.
+    /// Returns whether the import runs until it is interrupted (`--follow`).
     pub fn follows(&self) -> bool {
         let ImportFrom::Zookeeper(arguments) = &self.from;
         arguments.follow
@@ -113,7 +112,7 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
 pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcome {
     let ExportTo::Zookeeper(arguments) = arguments.to;
     if arguments.follow {
-        return Err(Failure::usage("--follow works with import only"));
+        return Err(Failure::usage("--follow is only supported for import"));
     }
     let mut signals = Signals::new()?;
     let sides = async {
@@ -124,12 +123,12 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     mirror(context, (&source, &target), &arguments, &mut signals).await
 }
 
-/// Writes a part of a state of the past into the cluster, without ephemeral nodes.
+/// Copies the subtree at `path` from a restored state into the cluster, except ephemeral nodes.
 pub async fn write_subtree(context: &mut Context, state: State, path: String, delete: bool) -> Outcome {
     let mut signals = Signals::new()?;
     let source = Side::past(state);
     if source.read(&path).await?.is_none() {
-        return Err(Failure::not_found(format!("there was no {path} then")));
+        return Err(Failure::not_found(format!("{path} did not exist at the restore point")));
     }
     let target = Side::quorate(context.session().await?);
     let (from, zookeeper_auth) = (String::new(), Vec::new());
@@ -144,8 +143,10 @@ async fn unless_stopped<T>(signals: &mut Signals, work: impl Future<Output = Out
     }
 }
 
-/// Copies, follows if it should, and compares. Who wants us to end ends the following; at any other
-/// time, and the second time, all of it: then what was done until then is said.
+/// Copies the tree, follows changes if requested, and compares the result.
+///
+/// The first signal during following stops only the following. Any other signal aborts the command and
+/// reports its progress.
 async fn mirror(
     context: &Context,
     sides: (&Side, &Side),
@@ -160,11 +161,11 @@ async fn mirror(
             signals.next().await;
             let Some(stop) = following.take() else { return };
             bar.suspend(|| {
-                context
-                    .output
-                    .note("stopping: the copy is completed, then compared; Ctrl-C again ends at once");
+                context.output.note(
+                    "stopping: finishing the copy and comparing the trees; press Ctrl-C again to abort",
+                );
             });
-            // It may have failed just now.
+            // The receiver is gone if following has just failed.
             let _ = stop.send(());
         }
     };
@@ -172,8 +173,8 @@ async fn mirror(
         outcome = copy_and_compare(context, sides, arguments, &mut copied, &bar, &following) => outcome,
         () = ended => {
             bar.finish_and_clear();
-            context.output.note(&format!("stopped, not compared: {}", copied.in_words()));
-            context.output.note("run the command again: it continues where it stopped");
+            context.output.note(&format!("aborted before the comparison: {}", copied.in_words()));
+            context.output.note("run the command again to resume");
             Err(Failure::Silent(130))
         }
     }
@@ -189,14 +190,14 @@ async fn copy_and_compare(
 ) -> Outcome {
     let (path, delete) = (arguments.path.as_str(), arguments.delete);
     quorate_core::path::validate(path).map_err(|error| Failure::usage(format!("--path: {error}")))?;
-    // Watched before it is copied: nothing falls between.
+    // Set the watch before copying, so that no change is missed.
     let changes = if arguments.follow { Some(source.changes(path).await?) } else { None };
     copy::ensure_parents(source, target, path).await?;
     copy::tree(source, target, path, delete, copied, bar).await?;
     if let Some(mut changes) = changes {
         let (stop, stopped) = oneshot::channel();
         following.set(Some(stop));
-        bar.suspend(|| context.output.note("copied; following until Ctrl-C"));
+        bar.suspend(|| context.output.note("initial copy complete; following until Ctrl-C"));
         let changed = async || changes.changed().await;
         let stopped = async { stopped.await.unwrap_or_default() };
         follow::run(source, target, (path, delete), changed, stopped, copied, bar).await?;
@@ -224,7 +225,7 @@ async fn copy_and_compare(
     context.output.show(&document, |style| {
         let verdict = if document.equal { "equal" } else { "NOT EQUAL" };
         format!(
-            "{} nodes: {}, {} ephemerals left out\n{verdict}  {}",
+            "{} nodes: {}, {} ephemeral nodes skipped\n{verdict}  {}",
             document.nodes,
             document.copied.in_words(),
             document.copied.ephemerals,
@@ -236,8 +237,8 @@ async fn copy_and_compare(
     }
     let first = document.differing.first().map(String::as_str).unwrap_or_default();
     let failure = Failure::conflict(format!("the trees still differ, for example at {first}"));
-    let hint = "is the source still written? stop its writers, then run this again";
+    let hint = "stop all writes to the source, then run the command again";
     let kept =
-        if delete { "; nodes that sessions of the target hold stay, and so do their parents" } else { "" };
+        if delete { "; ephemeral nodes in the target and their parents are never deleted" } else { "" };
     Err(failure.with_hint(format!("{hint}{kept}")))
 }

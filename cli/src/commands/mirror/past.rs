@@ -1,4 +1,4 @@
-//! A tree of the past, out of a backup: it can be read only.
+//! A read-only tree restored from a backup.
 
 use quorate::ErrorKind;
 use quorate_core::acl::Identity;
@@ -9,15 +9,15 @@ use quorate_core::state::{Caller, State};
 use super::side::Node;
 use crate::failure::{Failure, Outcome};
 
-/// An answer has a limit, so children are read so many at a time.
+/// The page size for listing children, because a response has a size limit.
 const CHILDREN: u32 = 10_000;
 
-/// See the file's comment.
+/// A restored state, used as the source of a copy.
 #[derive(Debug)]
 pub(super) struct Past(pub State);
 
 impl Past {
-    /// Everything of a node; `None` if it was missing.
+    /// Reads a node's data, ACL and children. Returns `None` if the node does not exist.
     pub fn read(&self, path: &str) -> Outcome<Option<Node>> {
         let data = self.ask(path, ReadRequest::Get { path: path.to_owned(), watch: None })?;
         let acl = self.ask(path, ReadRequest::GetAcl { path: path.to_owned() })?;
@@ -54,7 +54,7 @@ impl Past {
     }
 }
 
-/// What a backup says to whoever would change it.
+/// Returns the error for an attempt to write to a backup.
 pub(super) fn unchangeable<T>() -> Outcome<T> {
-    Err(Failure::usage("the past can only be read"))
+    Err(Failure::usage("a backup is read-only"))
 }

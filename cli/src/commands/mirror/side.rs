@@ -1,4 +1,5 @@
-//! A tree to read and write: that of a ZooKeeper ensemble or of a Quorate cluster. One of the past can be read.
+//! A common interface to the source and target of a copy: a ZooKeeper ensemble, a Quorate cluster or a
+//! read-only backup.
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
@@ -15,11 +16,11 @@ use crate::failure::{Failure, Outcome};
 use crate::values::AuthArgument;
 use crate::zookeeper;
 
-/// See the file's comment.
+/// The source or target of a copy.
 #[derive(Debug)]
 pub(super) struct Side {
     tree: Tree,
-    /// The lasting nodes that were found here.
+    /// The paths of the persistent nodes that have been read from this tree.
     found: Mutex<BTreeSet<String>>,
 }
 
@@ -33,7 +34,7 @@ enum Tree {
     Memory(Memory),
 }
 
-/// One node.
+/// A node's contents, as far as they are copied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Node {
     pub data: Bytes,
@@ -43,25 +44,27 @@ pub(super) struct Node {
 }
 
 impl Side {
-    /// A session with an ensemble.
+    /// Opens a session with a ZooKeeper ensemble.
     pub async fn zookeeper(servers: &str, auth: &[AuthArgument]) -> Outcome<Side> {
         match zookeeper::Client::connect(servers, auth).await {
             Ok(client) => Ok(Side::of(Tree::ZooKeeper(client))),
-            Err(error) => Err(Failure::unavailable(format!("no ZooKeeper at {servers}: {error}"))),
+            Err(error) => {
+                Err(Failure::unavailable(format!("cannot connect to ZooKeeper at {servers}: {error}")))
+            }
         }
     }
 
-    /// A cluster.
+    /// Wraps a session with a Quorate cluster.
     pub fn quorate(client: quorate::Client) -> Side {
         Side::of(Tree::Quorate(Mutex::new(client)))
     }
 
-    /// A state out of a backup.
+    /// Wraps a state restored from a backup.
     pub fn past(state: State) -> Side {
         Side::of(Tree::Past(Box::new(Past(state))))
     }
 
-    /// A tree of a test's own.
+    /// Wraps an in-memory test tree.
     #[cfg(test)]
     pub fn memory(tree: Memory) -> Side {
         Side::of(Tree::Memory(tree))
@@ -81,12 +84,12 @@ impl Side {
         Ok(())
     }
 
-    /// The lasting nodes that were found here and not forgotten since.
+    /// Returns the set of persistent nodes seen in this tree. Callers remove paths that were deleted.
     pub fn found(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.found.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Everything of a node; `None` if it is missing.
+    /// Reads a node's data, ACL and children. Returns `None` if the node does not exist.
     pub async fn read(&self, path: &str) -> Outcome<Option<Node>> {
         let node = self.look(path).await?;
         if node.as_ref().is_some_and(|node| !node.is_ephemeral) {
@@ -134,7 +137,8 @@ impl Side {
             }
             Tree::Quorate(client) => {
                 let client = session(client);
-                // Other copies write on this client meanwhile: nothing hangs on what of it these see.
+                // Other copy tasks write through this client concurrently. These reads do not depend on
+                // seeing those writes.
                 let (node, children) = (client.get(path).into_future(), client.list(path).into_future());
                 let (node, children, acl) = tokio::join!(node, children, client.acl(path).into_future());
                 let is_missing = |kind: Option<ErrorKind>| kind == Some(ErrorKind::NoNode);
@@ -230,7 +234,7 @@ impl Side {
         }
     }
 
-    /// Removes a node; false if it was missing, or has children.
+    /// Deletes a node. Returns false if it does not exist or has children.
     pub async fn delete(&self, path: &str) -> Outcome<bool> {
         match &self.tree {
             Tree::ZooKeeper(client) => match client.delete(path).await {
@@ -249,13 +253,13 @@ impl Side {
         }
     }
 
-    /// All changes of a tree from now on.
+    /// Watches the subtree at `path` for changes. Only ZooKeeper sources support this.
     pub async fn changes(&self, path: &str) -> Outcome<zookeeper::Changes> {
         match &self.tree {
             Tree::ZooKeeper(client) => {
                 client.watch(path).await.map_err(|error| zookeeper_failure(&error, path))
             }
-            _ => Err(Failure::usage("--follow works with import only")),
+            _ => Err(Failure::usage("--follow is only supported for import")),
         }
     }
 }
@@ -264,11 +268,11 @@ fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
     client.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// What to do about a refusal of ZooKeeper's.
+/// The hint for a permission error from ZooKeeper.
 const PROVE: &str =
-    "prove an identity with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
+    "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
 
-/// Whether an entry shows without its digest, which is 28 letters long.
+/// Returns whether the server has replaced the entry's digest (normally 28 characters) with `x`.
 fn is_masked(entry: &AclEntry) -> bool {
     entry.scheme == "digest" && entry.id.ends_with(":x")
 }

@@ -1,4 +1,4 @@
-//! `quorate service demand`: says how many requests wait for a service.
+//! `quorate service demand`: reports how many requests are waiting for a service.
 
 use clap::Args;
 use quorate_core::registry::ServiceName;
@@ -9,16 +9,16 @@ use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Say how many requests wait for a service, so that an autoscaler starts instances.
+/// Report how many requests are waiting for a service, so that an autoscaler can start instances.
 ///
-/// It counts for a minute: say it again within that.
+/// A report expires after one minute, so repeat it more often than that.
 #[derive(Args, Debug)]
 pub struct DemandArguments {
     #[arg(value_parser = parse_service)]
     service: ServiceName,
-    /// The requests that wait.
+    /// Number of waiting requests.
     waiting: u32,
-    /// Who says it. The last words of all callers are added up.
+    /// Name of the reporting caller. The latest reports of all callers are summed.
     #[arg(long)]
     caller: String,
 }
@@ -32,13 +32,13 @@ pub async fn run(arguments: DemandArguments, context: &mut Context) -> Outcome {
         waiting,
         credentials: context.api.credentials(),
     };
-    // Said twice it is the same.
+    // The request is idempotent, so it is safe to retry.
     context
         .api
         .registry(Call::NamedWrite, async |client| client.report_demand(request.clone()).await)
         .await?;
     let document = ChangedJson { service: service.to_string(), id: caller, zxid: 0 };
-    context
-        .output
-        .show(&document, |_| format!("{waiting} requests of {} wait for {}", document.id, document.service))
+    context.output.show(&document, |_| {
+        format!("{waiting} requests from {} are waiting for {}", document.id, document.service)
+    })
 }

@@ -1,8 +1,8 @@
 //! `quorate service`: shows and changes services and their instances.
 //!
-//! - [`register`]: registers an instance, until the command ends or until it is removed;
-//! - [`watch`](mod@watch): prints changes; [`policy`]: how clients call a service;
-//! - [`scale`]: how many instances an autoscaler would run; [`demand`]: how many requests wait.
+//! - [`register`] registers an ephemeral or persistent instance.
+//! - [`watch`](mod@watch) prints changes, and [`policy`] manages the load balancing policy.
+//! - [`scale`] previews autoscaling, and [`demand`] reports waiting requests.
 
 mod demand;
 mod policy;
@@ -24,7 +24,7 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::values::parse_duration;
 
-/// Register, find and follow instances of services.
+/// Register, discover and watch service instances.
 ///
 /// SERVICE is a name, or NAMESPACE/NAME.
 #[derive(Args, Debug)]
@@ -46,33 +46,33 @@ enum ServiceCommand {
     Show {
         #[arg(value_parser = parse_service)]
         service: ServiceName,
-        /// Show only instances that may get new work.
+        /// Show only instances that can receive new requests.
         #[arg(long)]
         usable: bool,
         /// Show only this zone.
         #[arg(long, default_value = "")]
         zone: String,
-        /// Show only instances with this metadata. May be given several times.
+        /// Show only instances with this metadata. Can be repeated.
         #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
         meta: Vec<(String, String)>,
     },
     Watch(watch::WatchArguments),
-    /// Drain an instance: it gets no new work, and is removed after the window.
+    /// Drain an instance: stop sending it new requests, and remove it after the drain window.
     Drain {
         #[arg(value_parser = parse_service)]
         service: ServiceName,
         id: String,
-        /// How long the instance may take to leave. Without it, the instance is not removed.
+        /// Remove the instance after this long. If omitted, the instance is not removed.
         #[arg(long, value_parser = parse_duration)]
         window: Option<Duration>,
     },
-    /// Stop using an instance until `resume`.
+    /// Put an instance into maintenance until `resume`.
     Maintenance {
         #[arg(value_parser = parse_service)]
         service: ServiceName,
         id: String,
     },
-    /// End an instance's drain or maintenance.
+    /// Return a draining instance, or one in maintenance, to service.
     Resume {
         #[arg(value_parser = parse_service)]
         service: ServiceName,
@@ -84,14 +84,14 @@ enum ServiceCommand {
         service: ServiceName,
         id: String,
     },
-    /// Let a linked cluster import a service.
+    /// Export a service to a linked cluster.
     Export {
         #[arg(value_parser = parse_service)]
         service: ServiceName,
-        /// What that cluster calls itself in its link (--as).
+        /// Name of the importing cluster, as given by --as in its link.
         #[arg(long, value_name = "NAME")]
         to: String,
-        /// It may no longer import the service.
+        /// Stop exporting the service.
         #[arg(long)]
         stop: bool,
     },
@@ -100,13 +100,13 @@ enum ServiceCommand {
     Demand(demand::DemandArguments),
 }
 
-/// A service's name on the command line.
+/// Parses a service name, `NAME` or `NAMESPACE/NAME`.
 pub fn parse_service(text: &str) -> Result<ServiceName, String> {
     text.parse().map_err(|error: quorate_core::error::Error| error.detail)
 }
 
 fn parse_pair(text: &str) -> Result<(String, String), String> {
-    let (key, value) = text.split_once('=').ok_or("write KEY=VALUE")?;
+    let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     Ok((key.into(), value.into()))
 }
 
@@ -135,7 +135,7 @@ struct ServiceJson {
     instances: Vec<InstanceJson>,
 }
 
-/// An instance as it is printed.
+/// A service instance in JSON output.
 #[derive(Debug, Serialize)]
 pub struct InstanceJson {
     pub id: String,
@@ -149,10 +149,10 @@ pub struct InstanceJson {
     zone: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     version: String,
-    /// Empty: the one that is asked.
+    /// The instance's cluster. Empty for the local cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     cluster: String,
-    /// Its cluster has been silent for a while.
+    /// Whether the instance's remote cluster has been unreachable for some time.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stale: bool,
     priority: u32,
@@ -168,18 +168,18 @@ pub struct InstanceJson {
 }
 
 impl InstanceJson {
-    /// Where its main port is.
+    /// Returns the address and main port.
     pub fn endpoint(&self) -> &str {
         &self.endpoint
     }
 }
 
-/// An instance from the wire.
+/// Converts a protobuf instance for output.
 pub fn instance(wire: v1::Instance) -> Outcome<InstanceJson> {
     let (registered_zxid, changed_zxid, session) = (wire.registered_zxid, wire.changed_zxid, wire.session_id);
     let stale = wire.stale;
     let instance = Instance::try_from(wire)
-        .map_err(|error| Failure::other(format!("invalid answer from a member: {error}")))?;
+        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
     let (status, endpoint) = (instance.status().name(), instance.endpoint(""));
     Ok(InstanceJson {
         id: instance.id,
@@ -206,7 +206,7 @@ pub fn instance(wire: v1::Instance) -> Outcome<InstanceJson> {
     })
 }
 
-/// The colour of a status.
+/// Returns the style for an instance status.
 pub fn paint_status(status: &str) -> fn(&Style, &str) -> String {
     match status {
         "passing" => Style::good,
@@ -314,7 +314,7 @@ async fn show(context: &mut Context, service: ServiceName, filter: v1::InstanceF
         let mut text = table_of(&document.instances).render(style);
         if document.panicking {
             text += &style
-                .bad("too few are usable: callers use all that are neither draining nor in maintenance\n");
+                .bad("panic mode: too few instances are usable, so clients use all that are not draining or in maintenance\n");
         }
         text
     })
@@ -324,7 +324,7 @@ fn table_of(instances: &[InstanceJson]) -> Table {
     let mut table = Table::new(&["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "VERSION", "SESSION", "NOTE"]);
     for instance in instances {
         let meta = instance.metadata.iter().map(|(key, value)| format!("{key}={value}"));
-        let stale = instance.stale.then(|| format!("{} is silent", instance.cluster));
+        let stale = instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster));
         let reason = (!instance.reason.is_empty()).then(|| instance.reason.clone());
         let note: Vec<String> = stale.into_iter().chain(reason).chain(meta).collect();
         table.row(vec![
@@ -341,7 +341,7 @@ fn table_of(instances: &[InstanceJson]) -> Table {
     table
 }
 
-/// What a change of one instance prints.
+/// The JSON output of a change to one instance.
 #[derive(Debug, Serialize)]
 pub struct ChangedJson {
     pub service: String,
@@ -364,15 +364,15 @@ async fn set_mode(
         drain_window_ms,
         credentials: context.api.credentials(),
     };
-    // Setting a mode again is harmless.
+    // Setting a mode is idempotent, so it is safe to retry.
     let answer =
         context.api.registry(Call::NamedWrite, async |client| client.set_mode(request.clone()).await);
     let zxid = answer.await?.into_inner().zxid;
     context.api.saw(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
     let verb = match mode {
-        v1::Mode::Serving => "serves again",
-        v1::Mode::Draining => "drains",
+        v1::Mode::Serving => "is serving again",
+        v1::Mode::Draining => "is draining",
         v1::Mode::Maintenance => "is in maintenance",
     };
     context.output.show(&document, |_| format!("{} of {} {verb}", document.id, document.service))
@@ -394,5 +394,5 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
     }
     context.api.saw(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
-    context.output.show(&document, |_| format!("{} of {} is gone", document.id, document.service))
+    context.output.show(&document, |_| format!("{} of {} is deregistered", document.id, document.service))
 }

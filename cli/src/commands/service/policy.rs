@@ -1,4 +1,4 @@
-//! `quorate service policy`: shows or changes how clients call a service.
+//! `quorate service policy`: shows or changes a service's load balancing and resilience policy.
 
 use std::time::Duration;
 
@@ -15,63 +15,62 @@ use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 use crate::values::parse_duration;
 
-/// Show or change how clients call a service.
+/// Show or change a service's load balancing and resilience policy.
 ///
-/// Without options, the command shows the policy. Each option changes one part. One transaction replaces
-/// the whole policy, only if no other client has changed it meanwhile.
+/// Without options, print the policy. Each option changes one setting. The update is atomic, and fails if
+/// another client changed the policy concurrently.
 #[derive(Args, Debug)]
 pub struct PolicyArguments {
     #[arg(value_parser = parse_service)]
     service: ServiceName,
-    /// How clients pick an instance: round-robin, weighted-round-robin, random, weighted-random,
-    /// least-request, peak-ewma, least-load, ring-hash or maglev.
+    /// Load balancing algorithm: round-robin, weighted-round-robin, random, weighted-random, least-request,
+    /// peak-ewma, least-load, ring-hash or maglev.
     #[arg(long, value_parser = parse_balancing)]
     balancing: Option<Balancing>,
-    /// Split traffic by release: v1=90,v2=10. Empty ends the split.
+    /// Split traffic by release, for example v1=90,v2=10. An empty value removes the split.
     #[arg(long, value_name = "RELEASE=WEIGHT,…")]
     split: Option<String>,
-    /// How long a request waits for an answer; 0s is no limit.
+    /// Request timeout; 0s disables it.
     #[arg(long = "request-timeout", value_parser = parse_duration)]
     request_timeout: Option<Duration>,
-    /// The name of the port to call. Empty is each instance's main port.
+    /// Name of the port to call. An empty value selects each instance's main port.
     #[arg(long)]
     port: Option<String>,
-    /// Limit the requests of one client, a second and at once. none ends the limit.
+    /// Limit each client's request rate and burst size; `none` removes the limit.
     #[arg(long, value_name = "PER_SECOND:BURST|none", value_parser = parse_rate_limit)]
     rate_limit: Option<Setting<RateLimit>>,
-    /// Limit the requests that one client has under way to one instance, and those that wait. none ends the
-    /// limit.
+    /// Limit each client's in-flight and queued requests per instance; `none` removes the limit.
     #[arg(long, value_name = "REQUESTS:WAITING|none", value_parser = parse_circuit_breaker)]
     circuit_breaker: Option<Setting<CircuitBreaker>>,
-    /// Limit retries: for each thousand requests, a second that are always allowed, and attempts for one
-    /// request.
+    /// Set the retry budget: retries per 1000 requests, retries per second that are always allowed, and
+    /// maximum attempts per request.
     #[arg(long, value_name = "PERMILLE:PER_SECOND:ATTEMPTS", value_parser = parse_retries)]
     retries: Option<RetryBudget>,
-    /// Eject an instance after this many failures in a row; 0 is never.
+    /// Eject an instance after this many consecutive failures; 0 disables ejection.
     #[arg(long, value_name = "FAILURES")]
     eject_after: Option<u32>,
-    /// How long the first ejection lasts. The second lasts twice as long, and so on.
+    /// Duration of the first ejection. The second lasts twice as long, and so on.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     eject_for: Option<Duration>,
-    /// The largest part of all instances that is ejected at once.
+    /// Maximum share of instances that can be ejected at the same time, in thousandths.
     #[arg(long, value_name = "PERMILLE")]
     ejected_max: Option<u32>,
-    /// How long an instance takes to get its full weight back after an ejection.
+    /// Time for an instance to ramp back up to its full weight after an ejection.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     slow_start: Option<Duration>,
     /// Prefer instances in the client's own zone.
     #[arg(long, value_name = "true|false")]
     zone_aware: Option<bool>,
-    /// The zones to use after the client's own, in order. Empty is any order.
+    /// Zones to fail over to, in order of preference. An empty value means any order.
     #[arg(long, value_name = "ZONE,…")]
     failover_zones: Option<String>,
-    /// The clusters to use after the client's own, in order. Empty is any order.
+    /// Clusters to fail over to, in order of preference. An empty value means any order.
     #[arg(long, value_name = "CLUSTER,…")]
     failover_clusters: Option<String>,
-    /// The least and most points of the ring. A least of 0 lets them follow from the instances.
-    #[arg(long, value_name = "LEAST:MOST", value_parser = parse_ring_points)]
+    /// Minimum and maximum number of points on the hash ring. A minimum of 0 sizes the ring automatically.
+    #[arg(long, value_name = "MIN:MAX", value_parser = parse_ring_points)]
     ring_points: Option<(u64, u64)>,
-    /// Use all instances if fewer than this part of them are usable.
+    /// Use all instances when the share of usable ones falls below this threshold, in thousandths.
     #[arg(long, value_name = "PERMILLE")]
     panic: Option<u32>,
     /// Remove the policy, so that the default applies again.
@@ -79,16 +78,14 @@ pub struct PolicyArguments {
     remove: bool,
 }
 
-/// What is set, or ended.
+/// An optional policy setting. `None` removes it.
 #[derive(Clone, Copy, Debug)]
 struct Setting<T>(Option<T>);
 
-/// Whole numbers with colons between.
+/// Parses `N` colon-separated integers. `form` describes the syntax for the error message.
 fn parse_numbers<const N: usize>(text: &str, form: &str) -> Result<[u64; N], String> {
     let numbers: Option<Vec<u64>> = text.split(':').map(|part| part.parse().ok()).collect();
-    numbers
-        .and_then(|numbers| numbers.try_into().ok())
-        .ok_or_else(|| format!("write {form}, in whole numbers"))
+    numbers.and_then(|numbers| numbers.try_into().ok()).ok_or_else(|| format!("expected {form} (integers)"))
 }
 
 fn parse_small<const N: usize>(text: &str, form: &str) -> Result<[u32; N], String> {
@@ -122,7 +119,7 @@ fn parse_retries(text: &str) -> Result<RetryBudget, String> {
 }
 
 fn parse_ring_points(text: &str) -> Result<(u64, u64), String> {
-    let [least, most] = parse_numbers(text, "LEAST:MOST")?;
+    let [least, most] = parse_numbers(text, "MIN:MAX")?;
     Ok((least, most))
 }
 
@@ -146,7 +143,7 @@ fn parse_split(text: &str) -> Outcome<Vec<Split>> {
     };
     let parts = text.split(',').filter(|text| !text.is_empty());
     let parts: Option<Vec<Split>> = parts.map(part).collect();
-    parts.ok_or_else(|| Failure::usage(format!("--split {text}: write RELEASE=WEIGHT,…")))
+    parts.ok_or_else(|| Failure::usage(format!("invalid --split {text}: expected RELEASE=WEIGHT,…")))
 }
 
 #[derive(Debug, Serialize)]
@@ -188,7 +185,7 @@ struct CircuitBreakerJson {
 }
 
 impl PolicyArguments {
-    /// Changes what the options name.
+    /// Applies the given options to `policy`, leaving other settings unchanged.
     fn apply(&self, policy: &mut Policy) -> Outcome {
         if let Some(balancing) = self.balancing {
             policy.balancing = balancing;
@@ -276,7 +273,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         let facts = [
             (
                 "version",
-                document.version.map_or("none set: the default".into(), |version| version.to_string()),
+                document.version.map_or("none (default policy)".into(), |version| version.to_string()),
             ),
             ("balancing", document.balancing.to_string()),
             ("split", if split.is_empty() { "none".into() } else { split.join(",") }),
@@ -284,32 +281,32 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
                 "timeout",
                 if document.timeout_ms == 0 { "none".into() } else { format!("{} ms", document.timeout_ms) },
             ),
-            ("port", or_word(&document.port, "the main one")),
+            ("port", or_word(&document.port, "main port")),
             (
                 "rate limit",
                 document.rate_limit.as_ref().map_or("none".into(), |limit| {
-                    format!("{} a second, {} at once, a client", limit.per_second, limit.burst)
+                    format!("{} per second, burst {}, per client", limit.per_second, limit.burst)
                 }),
             ),
             (
                 "circuit breaker",
                 document.circuit_breaker.as_ref().map_or("none".into(), |breaker| {
-                    format!("{} under way to an instance, {} wait", breaker.requests, breaker.waiting)
+                    format!("{} in flight per instance, {} queued", breaker.requests, breaker.waiting)
                 }),
             ),
             ("zone-aware", document.zone_aware.to_string()),
             ("failover zones", or_word(&document.failover_zones.join(","), "any order")),
             ("failover clusters", or_word(&document.failover_clusters.join(","), "any order")),
-            ("panic below", format!("{} ‰ usable", document.panic_permille)),
+            ("panic threshold", format!("{} ‰ usable", document.panic_permille)),
             (
                 "retries",
                 format!(
-                    "{} ‰, {} a second in any case, {} attempts",
+                    "{} ‰, at least {} per second, at most {} attempts",
                     document.retries_permille, document.retries_per_second_min, document.attempts_max
                 ),
             ),
             (
-                "ejected",
+                "ejection",
                 format!(
                     "after {} failures for {} ms, at most {} ‰; back at full weight after {} ms",
                     document.ejected_after_failures,
@@ -321,7 +318,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
             (
                 "ring points",
                 match document.ring_points_min {
-                    0 => format!("by the instances, at most {}", document.ring_points_max),
+                    0 => format!("automatic, at most {}", document.ring_points_max),
                     least => format!("{least} to {}", document.ring_points_max),
                 },
             ),
@@ -334,7 +331,7 @@ fn or_word(text: &str, word: &str) -> String {
     if text.is_empty() { word.into() } else { text.into() }
 }
 
-/// The policy in force, its version if one is set, and the transaction that set it.
+/// Reads the effective policy, its version (`None` for the default policy) and the zxid that set it.
 async fn read(context: &mut Context, service: &ServiceName) -> Outcome<(Policy, Option<i32>, u64)> {
     let request = v1::GetPolicyRequest {
         namespace: service.namespace().into(),
@@ -347,7 +344,7 @@ async fn read(context: &mut Context, service: &ServiceName) -> Outcome<(Policy, 
         Ok(answer) => {
             let answer = answer.into_inner();
             let policy = Policy::try_from(answer.policy.unwrap_or_default())
-                .map_err(|error| Failure::other(format!("invalid answer from a member: {error}")))?;
+                .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
             Ok((policy, Some(answer.version), answer.changed_zxid))
         }
         Err(Failure::Told { kind: "no_node", .. }) => Ok((Policy::default(), None, 0)),

@@ -1,4 +1,4 @@
-//! `quorate service register`: registers an instance, until the command ends or until it is removed.
+//! `quorate service register`: registers an ephemeral or persistent service instance.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,18 +21,19 @@ use crate::failure::{Failure, Outcome};
 use crate::outage::Outage;
 use crate::values::parse_duration;
 
-/// How long the registration of a killed process can last: the longest time to live, and a little more.
+/// How long a killed process's registration can linger: the maximum TTL plus a margin.
 const REMAINS_MAX: Duration = Duration::from_secs(45);
-/// Between two looks whether it has ended.
+/// The delay between attempts to register while an earlier registration still exists.
 const REMAINS_LOOK: Duration = Duration::from_millis(500);
-/// How long Ctrl-C waits for the removal. After that the instance expires by its time to live.
+/// How long Ctrl-C waits for deregistration. After that, the instance expires through its TTL.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Register an instance, and keep it until Ctrl-C.
+/// Register an instance and keep it registered until Ctrl-C.
 ///
-/// The instance is removed when the command ends, or after --ttl if the command is killed; started again before that,
-/// it waits for its own remains to go. After an outage or a pause the command registers the instance again, unless
-/// it was deregistered or replaced. With --lasting it stays until it is removed, and the cluster can check its health.
+/// The instance is removed when the command exits, or after --ttl if the command is killed. A restarted
+/// command waits for its previous registration to expire. After an outage or a pause, the command registers
+/// the instance again unless it was deregistered or replaced. With --persistent, the instance stays until it
+/// is deregistered, and the cluster can check its health.
 #[derive(Args, Debug)]
 pub struct RegisterArguments {
     #[arg(value_parser = parse_service)]
@@ -42,74 +43,74 @@ pub struct RegisterArguments {
     /// The instance's IP address or host name.
     #[arg(long, default_value = "127.0.0.1")]
     address: String,
-    /// A port: a number, which gets the name main, or NAME=NUMBER. May be given several times.
+    /// Port as NAME=NUMBER, or a number for the port named main. Can be repeated.
     #[arg(long, value_name = "[NAME=]PORT", required = true, value_parser = parse_port)]
     port: Vec<(String, u16)>,
-    /// Its share of the work, relative to the other instances.
+    /// Load balancing weight, relative to the other instances.
     #[arg(long, default_value = "1", value_parser = parse_weight)]
     weight: u32,
-    /// The protocol: grpc, http, …
+    /// Protocol of the instance, such as grpc or http.
     #[arg(long, default_value = "")]
     protocol: String,
-    /// The region where it runs.
+    /// Region of the instance.
     #[arg(long, default_value = "")]
     region: String,
-    /// The zone within the region.
+    /// Zone within the region.
     #[arg(long, default_value = "")]
     zone: String,
-    /// The part of the zone.
+    /// Sub-zone within the zone.
     #[arg(long, default_value = "")]
     sub_zone: String,
-    /// The cluster that it belongs to. Empty is this one.
+    /// Cluster of the instance. Empty means the local cluster.
     #[arg(long, default_value = "")]
     cluster: String,
-    /// Its priority. Instances with a lower number are used first.
+    /// Failover priority. Instances with a lower number are used first.
     #[arg(long, default_value = "0")]
     priority: u32,
-    /// The release that it runs.
+    /// Software release that the instance runs, for traffic splitting.
     #[arg(long, default_value = "")]
     release: String,
-    /// Metadata for filters and people. May be given several times.
+    /// Metadata to attach to the instance. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     meta: Vec<(String, String)>,
-    /// The generation. A registration replaces one of the same id with a lower generation.
+    /// Generation number. A registration replaces one with the same id and a lower generation.
     #[arg(long, default_value = "0")]
     generation: u64,
     /// How long the instance stays if the command is killed. The cluster clamps it, by default to 4s to
     /// 40s.
     #[arg(long, default_value = "10s", value_parser = parse_duration, conflicts_with = "lasting")]
     ttl: Duration,
-    /// Keep the instance until it is removed.
+    /// Register a persistent instance, which stays until it is deregistered.
     #[arg(long)]
     lasting: bool,
-    /// Let the cluster check its health: tcp, http:/PATH or grpc[:SERVICE].
+    /// Have the cluster run a health check: tcp, http:/PATH or grpc[:SERVICE].
     #[arg(long, value_parser = parse_check)]
     check: Option<CheckKind>,
-    /// The time between two checks.
+    /// Interval between health checks.
     #[arg(long, default_value = "10s", value_parser = parse_duration, requires = "check")]
     check_interval: Duration,
-    /// How long a check waits for an answer.
+    /// Timeout of one health check.
     #[arg(long, value_parser = parse_duration, requires = "check")]
     check_timeout: Option<Duration>,
-    /// How many good checks in a row make it passing.
+    /// Number of consecutive successful checks after which the instance is passing.
     #[arg(long, requires = "check")]
     check_rise: Option<u32>,
-    /// How many bad checks in a row make it critical.
+    /// Number of consecutive failed checks after which the instance is critical.
     #[arg(long, requires = "check")]
     check_fall: Option<u32>,
-    /// Remove the instance when it was critical for this long.
+    /// Remove the instance once it has been critical for this long.
     #[arg(long, value_parser = parse_duration, requires = "check")]
     remove_after: Option<Duration>,
 }
 
 fn parse_port(text: &str) -> Result<(String, u16), String> {
     let (name, port) = text.split_once('=').unwrap_or(("main", text));
-    let port: u16 = port.parse().map_err(|_| "a port is a number between 1 and 65535".to_string())?;
+    let port: u16 = port.parse().map_err(|_| "the port must be a number between 1 and 65535".to_string())?;
     Ok((name.into(), port))
 }
 
 fn parse_weight(text: &str) -> Result<u32, String> {
-    let weight: u64 = text.parse().map_err(|_| "a weight is a whole number".to_string())?;
+    let weight: u64 = text.parse().map_err(|_| "the weight must be a positive integer".to_string())?;
     check_range("weight", weight, 1, WEIGHT_MAX.into()).map_err(|error| error.detail)?;
     Ok(weight as u32)
 }
@@ -119,7 +120,7 @@ fn parse_check(text: &str) -> Result<CheckKind, String> {
         ("tcp", "") => Ok(CheckKind::Tcp),
         ("http", path) => Ok(CheckKind::Http { path: if path.is_empty() { "/" } else { path }.into() }),
         ("grpc", service) => Ok(CheckKind::Grpc { service: service.into() }),
-        _ => Err("write tcp, http:/PATH or grpc[:SERVICE]".into()),
+        _ => Err("expected tcp, http:/PATH or grpc[:SERVICE]".into()),
     }
 }
 
@@ -158,7 +159,7 @@ impl RegisterArguments {
             check,
             ..Instance::new(&self.id, &self.address, 1)
         };
-        // What the cluster would refuse is said before anything is sent.
+        // Validate locally to report errors before sending anything.
         instance.validate().map_err(|error| Failure::refused(&error, ""))?;
         Ok(instance)
     }
@@ -192,7 +193,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
     let (client, registration) = child::unless_stopped(registering).await??;
     let outcome = child::unless_stopped(async {
         show(context, registration.registered().0)?;
-        context.output.note("kept until Ctrl-C");
+        context.output.note("keeping the registration until Ctrl-C");
         report(context, &registration, &format!("{id} of {service}")).await
     });
     let outcome = outcome.await;
@@ -214,8 +215,8 @@ async fn register_persistent(context: &mut Context, mut request: v1::RegisterReq
 
 /// Fails if the cluster's `check_targets` forbid the instance's check, which would otherwise stay critical.
 ///
-/// Only the Register RPC validates that. It does so before it looks up the lease, so with a lease that does not exist
-/// it validates and writes nothing.
+/// Only the `Register` RPC validates check targets. It does so before looking up the lease, so a request with
+/// a nonexistent lease is validated without writing anything.
 async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome {
     request.lease =
         Some(v1::Lease { session_id: u64::MAX, password: vec![0; 16].into(), ..Default::default() });
@@ -225,8 +226,11 @@ async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest)
     }
 }
 
-/// Registers the instance. One that was killed finds its own earlier registration, which ends by itself soon; one that is
-/// still there after that is another's.
+/// Registers the instance, waiting up to [`REMAINS_MAX`] for an existing registration with the same id to
+/// expire.
+///
+/// A registration left by a killed process expires within that time. One that lasts longer belongs to a live
+/// process.
 async fn register(
     context: &mut Context,
     service: &ServiceName,
@@ -263,7 +267,9 @@ async fn report(context: &Context, registration: &KeptRegistration, name: &str) 
     loop {
         let state = states.borrow_and_update().clone();
         match &state {
-            RegistrationState::Disconnected => outage.begin(output, &"no member serves the session"),
+            RegistrationState::Disconnected => {
+                outage.begin(output, &"the session is not connected to any member")
+            }
             RegistrationState::Failed(error) => return Err(Failure::from_client(error, "")),
             _ => outage.end(output),
         }

@@ -1,4 +1,4 @@
-//! `quorate service scale`: what an autoscaler would make of a service now. It asks as KEDA does.
+//! `quorate service scale`: previews an autoscaler's decision, using the same RPCs as KEDA.
 
 use std::collections::HashMap;
 
@@ -17,19 +17,19 @@ use crate::output::table::{Cell, Table};
 pub struct ScaleArguments {
     #[arg(value_parser = parse_service)]
     service: ServiceName,
-    /// Change nothing. Only an autoscaler starts and ends instances.
+    /// Only preview the result. Required, because only an autoscaler starts and stops instances.
     #[arg(long, required = true)]
     dry_run: bool,
-    /// The load that is right for one instance; 1 is its capacity.
+    /// Target load per instance; 1 is its full capacity.
     #[arg(long)]
     target_load: Option<f64>,
-    /// How many waiting requests are right for one instance.
+    /// Target number of waiting requests per instance.
     #[arg(long)]
     target_waiting: Option<f64>,
-    /// The fewest instances.
+    /// Minimum number of instances.
     #[arg(long, default_value_t = 0)]
     min: u64,
-    /// The most instances.
+    /// Maximum number of instances.
     #[arg(long, default_value_t = 100)]
     max: u64,
 }
@@ -78,11 +78,11 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
         });
     }
     let wanted = metrics.iter().map(|metric| metric.instances).max().unwrap_or(0);
-    // From none to the first one it is the activity that counts, not the metrics.
+    // As in KEDA, scaling from zero depends on `IsActive` rather than on the metrics.
     let instances = if active { wanted.max(1).clamp(min, max.max(min)) } else { min };
     let document = ScaleJson { service: service.to_string(), active, instances, metrics };
     context.output.show(&document, |style| {
-        let mut table = Table::new(&["METRIC", "NOW", "PER INSTANCE", "INSTANCES"]);
+        let mut table = Table::new(&["METRIC", "CURRENT", "TARGET", "INSTANCES"]);
         for metric in &document.metrics {
             table.row(vec![
                 Cell::text(&metric.metric),

@@ -1,4 +1,4 @@
-//! `quorate service watch`: prints instances as they come, change and go, one a line.
+//! `quorate service watch`: prints one line for each instance that is added, changed or removed.
 
 use std::collections::BTreeMap;
 
@@ -13,9 +13,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::outage::Outage;
 
-/// Print a service's instances as they come, change and go, until Ctrl-C.
+/// Watch a service's instances and print changes until Ctrl-C.
 ///
-/// The watch continues over outages of any length, and prints what has changed meanwhile.
+/// The watch resumes after an outage of any length and prints the changes that it missed.
 #[derive(Args, Debug)]
 pub struct WatchArguments {
     #[arg(value_parser = parse_service)]
@@ -25,7 +25,7 @@ pub struct WatchArguments {
     count: Option<u64>,
 }
 
-/// One line.
+/// One event in JSON output.
 #[derive(Debug, Serialize)]
 struct NewsJson {
     /// `present` (when the watch began), `put`, `removed`, or `policy`.
@@ -41,7 +41,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     let subject = service.to_string();
     let mut left = count.unwrap_or(u64::MAX);
     let mut version = None;
-    // What has been told: after a snapshot only what differs is.
+    // The last printed zxid of each instance, so that a new snapshot prints only differences.
     let mut known: BTreeMap<String, u64> = BTreeMap::new();
     let mut has_policy = false;
     let mut outage = Outage::default();
@@ -63,12 +63,12 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             Err(failure) => return Err(failure),
         };
         if version.is_none() {
-            context.output.note(&format!("watching {subject} (Ctrl-C ends it)"));
+            context.output.note(&format!("watching {subject} (press Ctrl-C to stop)"));
         }
         let failure = loop {
             let news = match stream.message().await {
                 Ok(Some(news)) => news,
-                Ok(None) => break Failure::unavailable("the member has ended the stream"),
+                Ok(None) => break Failure::unavailable("the member closed the stream"),
                 Err(status) => break stream_failure(&status, ""),
             };
             outage.end(&context.output);

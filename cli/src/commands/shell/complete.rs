@@ -1,4 +1,4 @@
-//! Completes a line of the shell: commands, subcommands, options, and paths, which are read from the cluster.
+//! Tab completion for the shell: commands, subcommands, options, and node paths read from the cluster.
 
 use clap::CommandFactory;
 
@@ -7,7 +7,7 @@ use super::reader::Candidates;
 use crate::commands::ls;
 use crate::context::Context;
 
-/// What the last word of `line` can become.
+/// Returns the completions for the last word of `line`.
 pub async fn candidates(context: &mut Context, line: &str) -> Candidates {
     let start = line.rfind(char::is_whitespace).map_or(0, |at| at + 1);
     let (before, word) = line.split_at(start);
@@ -20,7 +20,7 @@ pub async fn candidates(context: &mut Context, line: &str) -> Candidates {
 
 async fn paths(context: &mut Context, parent: &str, name: &str) -> Vec<String> {
     let path = if parent.is_empty() { "/" } else { parent };
-    // Where nothing can be read there is nothing to offer.
+    // Offer no completions if the parent cannot be listed.
     let Ok((children, _)) = ls::children(context, path, false).await else { return Vec::new() };
     let fitting = children.iter().filter(|child| child.name.starts_with(name));
     fitting.map(|child| ls::join(parent, &child.name)).collect()
@@ -29,7 +29,7 @@ async fn paths(context: &mut Context, parent: &str, name: &str) -> Vec<String> {
 fn words_of_commands(before: &str, word: &str) -> Vec<String> {
     let mut command = Line::command();
     for name in before.split_whitespace() {
-        // What is no subcommand is an argument: the command stays.
+        // Words that are not subcommands are arguments and do not change the current command.
         if let Some(below) = command.find_subcommand(name) {
             command = below.clone();
         }

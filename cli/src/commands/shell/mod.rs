@@ -1,7 +1,8 @@
-//! `quorate shell`: the same commands, line by line, with history and completion.
+//! `quorate shell`: an interactive prompt for the same commands, with history and tab completion.
 //!
-//! Reading the terminal blocks, so a thread of its own does it ([`reader`]) and asks this side to complete
-//! paths ([`complete`]). If the input is not a terminal, the first failure ends the shell.
+//! Reading the terminal blocks, so it runs on its own thread ([`reader`]), which sends lines and completion
+//! requests ([`complete`]) to the async task. If the input is not a terminal, the shell exits on the first
+//! failure.
 
 mod complete;
 mod reader;
@@ -20,15 +21,15 @@ use crate::job::Signals;
 use crate::words;
 use reader::Asked;
 
-/// Type commands without the word quorate. Tab completes commands and paths.
+/// Start an interactive shell with history and tab completion.
 #[derive(Args, Debug)]
 pub struct ShellArguments {}
 
-/// Commands as on the command line, without the word quorate; exit or Ctrl-D ends the shell.
+/// Enter commands without the leading `quorate`. Use exit or Ctrl-D to leave the shell.
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_version_flag = true, max_term_width = 100)]
 pub(super) struct Line {
-    /// What this line prints; what the shell was started with if absent.
+    /// Output format for this command. Defaults to the shell's format.
     #[arg(long, short = 'o', global = true, value_enum)]
     output: Option<Format>,
     #[command(subcommand)]
@@ -40,15 +41,17 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
     context.is_shell = true;
     if is_interactive {
         context.api.reach().await?;
-        context.output.note("Commands are those of `quorate help`; Tab completes, exit or Ctrl-D ends.");
+        context
+            .output
+            .note("Type `help` to list the commands. Use Tab to complete, and exit or Ctrl-D to leave.");
     }
     let (asked_sender, mut asked) = mpsc::channel(1);
-    // The thread ends with the process: nothing can wake it from reading.
+    // A blocking read cannot be cancelled, so the thread may run until the process exits.
     let reader = std::thread::Builder::new()
         .name("reader".into())
         .spawn(move || reader::run(is_interactive, &asked_sender))
-        .map_err(|error| Failure::other(format!("cannot start: {error}")))?;
-    // A script hears of a stop whenever it comes, also between its lines.
+        .map_err(|error| Failure::other(format!("cannot start the input thread: {error}")))?;
+    // For scripts, listen for signals throughout, so that one arriving between two lines is not lost.
     let mut signals = if is_interactive { None } else { Some(Signals::new()?) };
     loop {
         let asked = tokio::select! {
@@ -59,7 +62,7 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
         let Some(asked) = asked else { break };
         match asked {
             Asked::Complete { line, answer } => {
-                // The reader may have given up waiting.
+                // The reader may have timed out.
                 let _ = answer.send(complete::candidates(context, &line).await);
             }
             Asked::Run { line, done } => {
@@ -74,7 +77,7 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
                         failure.report(format);
                     }
                 }
-                // The reader waits for this.
+                // Let the reader thread read the next line.
                 let _ = done.send(());
             }
         }
@@ -87,10 +90,10 @@ enum Next {
     End,
 }
 
-/// Waits for a signal that asks a script to end.
+/// Waits for a termination signal. Never returns in an interactive shell.
 ///
 /// # Cancel safety
-/// None is missed.
+/// Cancel safe: no signal is lost.
 async fn heard(signals: &mut Option<Signals>) {
     match signals {
         Some(signals) => drop(signals.next().await),
@@ -111,7 +114,7 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
     let line = match Line::try_parse_from(with_theirs(words.into_iter().map(Into::into))) {
         Ok(line) => line,
         Err(error) if !error.use_stderr() => {
-            // Help, asked for.
+            // The "error" is help output that the user requested.
             context.output.text(&error.render().to_string())?;
             return Ok(Next::Continue);
         }
@@ -128,7 +131,8 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
 }
 
 async fn run_command(context: &mut Context, command: Command, signals: &mut Option<Signals>) -> Outcome {
-    // Those that run a command pass Ctrl-C on to it; an import that follows ends its following.
+    // These commands handle Ctrl-C themselves: `lock` and `elect` forward it, and `import --follow` stops
+    // following.
     let hears_by_itself = match &command {
         Command::Lock(_) | Command::Elect(_) => true,
         Command::Import(import) => import.follows(),
@@ -137,7 +141,7 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
     if hears_by_itself {
         let outcome = commands::run_one(command, context).await;
         if let Some(signals) = signals {
-            // What the line heard was for it.
+            // Discard signals that the command has already handled.
             *signals = Signals::new()?;
         }
         return outcome;
@@ -146,7 +150,7 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
         outcome = Box::pin(commands::run_one(command, context)) => outcome,
         interrupted = tokio::signal::ctrl_c() => {
             interrupted?;
-            // Who types only wants this command to end. A script must not go on without it.
+            // Interactively, Ctrl-C cancels only this command. A script must abort instead of skipping it.
             if signals.is_none() { Ok(()) } else { Err(Failure::Silent(130)) }
         }
     }

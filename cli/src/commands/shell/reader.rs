@@ -1,4 +1,4 @@
-//! The shell's terminal: editing, history and completion.
+//! Reads the shell's input: line editing, history and tab completion.
 
 use std::io::BufRead;
 use std::path::PathBuf;
@@ -13,26 +13,26 @@ use tokio::sync::mpsc;
 
 use crate::failure::{Failure, Outcome};
 
-/// A completion that takes longer would be in the way.
+/// How long the prompt waits for completions before offering none.
 const COMPLETION_MAX: Duration = Duration::from_secs(2);
 
-/// What the reader asks of the other side.
+/// A request from the reader thread to the async task.
 #[derive(Debug)]
 pub enum Asked {
-    /// Run this line, then say so.
+    /// Runs `line` and signals `done` afterwards.
     Run { line: String, done: std::sync::mpsc::Sender<()> },
-    /// How may this line go on?
+    /// Computes the completions for `line`.
     Complete { line: String, answer: std::sync::mpsc::Sender<Candidates> },
 }
 
-/// How a line may go on: what the last word, which begins at `start`, can become.
+/// The completions for the last word of a line, which starts at byte offset `start`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Candidates {
     pub start: usize,
     pub words: Vec<String>,
 }
 
-/// Reads lines until the end of the input, or until nobody wants more.
+/// Reads lines until the input ends or the shell exits.
 pub fn run(is_interactive: bool, asked: &mpsc::Sender<Asked>) -> Outcome {
     if !is_interactive {
         return run_script(std::io::stdin().lock(), |line| ask(asked, line));
@@ -43,14 +43,14 @@ pub fn run(is_interactive: bool, asked: &mpsc::Sender<Asked>) -> Outcome {
     editor.set_helper(Some(Completions { asked: asked.clone() }));
     let history = history_file();
     if let Some(file) = &history {
-        // Without a history of earlier shells this one works too.
+        // A missing or unreadable history file is not an error.
         let _ = editor.load_history(file);
     }
     loop {
         match editor.readline("quorate> ") {
             Ok(line) => {
                 if is_worth_keeping(&line) {
-                    // Only comfort is lost if it cannot be kept.
+                    // Saving history is best effort.
                     let _ = editor.add_history_entry(&line);
                     let _ = history.as_ref().map(|file| editor.append_history(file));
                 }
@@ -65,7 +65,7 @@ pub fn run(is_interactive: bool, asked: &mpsc::Sender<Asked>) -> Outcome {
     }
 }
 
-/// Hands the lines of a script on as they come, until `run` wants no more.
+/// Passes each line of a script to `run` as it is read, until `run` returns false.
 fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> Outcome {
     let mut bytes = Vec::new();
     for number in 1.. {
@@ -75,7 +75,7 @@ fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> 
         }
         let is_utf16 = matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, ..]);
         if number == 1 && is_utf16 {
-            // Its lines end with two bytes.
+            // UTF-16 cannot be split at a single newline byte, so read the whole script.
             script.read_to_end(&mut bytes)?;
         }
         let wrong = |error: TextError| match error {
@@ -90,20 +90,20 @@ fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> 
     Ok(())
 }
 
-/// Asks for a line to be run and waits. False: nobody is there any more.
+/// Sends a line to the shell and waits until it has run. Returns false if the shell has exited.
 fn ask(asked: &mpsc::Sender<Asked>, line: String) -> bool {
     let (done, is_done) = std::sync::mpsc::channel();
     asked.blocking_send(Asked::Run { line, done }).is_ok() && is_done.recv().is_ok()
 }
 
-/// Secrets do not belong on the disk.
+/// Returns whether to save a line in the history. Lines with credentials must not be written to disk.
 fn is_worth_keeping(line: &str) -> bool {
     let line = line.trim();
     let has_secret = ["--auth", "--zookeeper-auth"].iter().any(|option| line.contains(option));
     !line.is_empty() && !has_secret && line.split_whitespace().all(|word| word != "auth")
 }
 
-/// Where history is kept; its folder is made if need be.
+/// Returns the path of the history file, creating its directory if necessary.
 fn history_file() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/state"));

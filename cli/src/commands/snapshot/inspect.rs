@@ -1,4 +1,4 @@
-//! `quorate snapshot inspect`: checks a snapshot file and shows what it holds.
+//! `quorate snapshot inspect`: verifies a snapshot file and prints a summary.
 
 use std::path::PathBuf;
 
@@ -13,10 +13,10 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 use crate::snapshot_file;
 
-/// Check a snapshot file and show what it holds. Needs no cluster.
+/// Verify a snapshot file and print a summary. Does not need a running cluster.
 #[derive(Args, Debug)]
 pub struct InspectArguments {
-    /// The file.
+    /// Path of the snapshot file.
     file: PathBuf,
 }
 
@@ -54,7 +54,7 @@ pub fn run(arguments: InspectArguments, context: &mut Context) -> Outcome {
     context.output.show(&document, |style| {
         let volume =
             format!("{} ({} records, {} chunks)", size(document.bytes), document.records, document.chunks);
-        let verdict = Cell::text("whole: every checksum and the digest match").painted(Style::good);
+        let verdict = Cell::text("valid: all checksums and the digest match").painted(Style::good);
         let mut facts = vec![("file", Cell::text(&document.file).painted(Style::bold)), ("state", verdict)];
         let plain = [
             ("size", volume),

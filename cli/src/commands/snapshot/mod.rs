@@ -1,4 +1,4 @@
-//! `quorate snapshot`: the whole state as a file. One subcommand a file.
+//! `quorate snapshot`: manages snapshot files of the whole state. Each subcommand has its own file.
 
 mod inspect;
 pub mod restore;
@@ -9,7 +9,7 @@ use clap::{Args, Subcommand};
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Save the whole state to a file, check a file, or restore one.
+/// Save, inspect or restore snapshot files.
 #[derive(Args, Debug)]
 pub struct SnapshotArguments {
     #[command(subcommand)]

@@ -11,15 +11,15 @@ use crate::failure::{Failure, Outcome};
 
 /// Create the first member of a new cluster from a snapshot file (runs quorated restore).
 ///
-/// Needs no running cluster. The new cluster has another id, no sessions and no ephemeral nodes.
+/// Does not need a running cluster. The new cluster has a new id, no sessions and no ephemeral nodes.
 #[derive(Args, Debug)]
 pub struct RestoreArguments {
-    /// The file.
+    /// Path of the snapshot file.
     file: PathBuf,
-    /// The new member's data directory; it must be empty or absent.
+    /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Further options of quorated restore, such as --member-id 1 --config quorate.toml.
+    /// Additional options for `quorated restore`, such as --member-id 1 --config quorate.toml.
     #[arg(last = true)]
     options: Vec<String>,
 }
@@ -31,7 +31,7 @@ pub fn run(arguments: RestoreArguments, context: &Context) -> Outcome {
     run_server(&file, &data_dir, &options, context)
 }
 
-/// Lets `quorated` make the data directory.
+/// Runs `quorated restore` to create the data directory from `file`.
 pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Context) -> Outcome {
     let program = server_program();
     let mut command = Command::new(&program);
@@ -43,7 +43,7 @@ pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Co
     };
     let ended = ended.map_err(|error| {
         Failure::other(format!("cannot run {}: {error}", program.display())).with_hint(format!(
-            "run it where the server is installed: quorated restore --snapshot {} --data-dir {}",
+            "run this on a host where the server is installed: quorated restore --snapshot {} --data-dir {}",
             file.display(),
             data_dir.display()
         ))
@@ -53,13 +53,13 @@ pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Co
     }
     let said = String::from_utf8_lossy(&ended.stderr);
     match said.trim() {
-        // It has said why by itself.
+        // `quorated` has already printed the error to the inherited stderr.
         "" => Err(Failure::Silent(ended.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
         why => Err(Failure::other(why.trim_start_matches("quorated: "))),
     }
 }
 
-/// `quorated` beside ourselves, or else wherever the system finds it.
+/// Returns the path of `quorated`: next to this executable if it exists there, otherwise looked up in `PATH`.
 fn server_program() -> PathBuf {
     let name = format!("quorated{}", std::env::consts::EXE_SUFFIX);
     let beside =

@@ -21,25 +21,25 @@ use crate::output::json::hex;
 use crate::partial_file::Partial;
 use crate::snapshot_file;
 
-/// How long a member may take before it sends the first part: it stores what has changed since its last checkpoint.
+/// The timeout for the first part of a snapshot. The member must write a checkpoint before it can send one.
 const PREPARING: Duration = Duration::from_secs(600);
-/// The least time that members get to confirm a quorum, whatever --timeout says.
+/// The minimum timeout for confirming a quorum, regardless of `--timeout`.
 const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Save a consistent snapshot of the whole state.
 ///
-/// The snapshot comes from a member that has a quorum. If none has within --timeout, it comes from the member with
-/// the newest data, and the command warns that it may be stale and says how old it is.
+/// The snapshot comes from a member that has a quorum. If no member confirms a quorum within --timeout, it
+/// comes from the member with the newest data, with a warning that it may be stale and its age.
 #[derive(Args, Debug)]
 pub struct SaveArguments {
-    /// The file to write.
+    /// Path of the snapshot file to write.
     file: PathBuf,
     /// Replace the file if it exists.
     #[arg(short, long)]
     force: bool,
 }
 
-/// What was saved.
+/// The JSON summary of a saved snapshot.
 #[derive(Debug, Default, Serialize)]
 pub struct SavedJson {
     file: String,
@@ -52,7 +52,7 @@ pub struct SavedJson {
     /// The time of the last transaction, if the snapshot may be stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     time_ms: Option<i64>,
-    /// How long ago that was, by this machine's clock.
+    /// The age of the last transaction according to the local clock, if the snapshot may be stale.
     #[serde(skip_serializing_if = "Option::is_none")]
     age_ms: Option<i64>,
 }
@@ -60,7 +60,10 @@ pub struct SavedJson {
 pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     let SaveArguments { file, force } = arguments;
     if !force && file.exists() {
-        return Err(Failure::conflict(format!("{} exists; --force replaces it", file.display())));
+        return Err(Failure::conflict(format!(
+            "{} already exists; use --force to overwrite it",
+            file.display()
+        )));
     }
     let mut partial = Partial::create(&file)?;
     let bar = context.output.progress("{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
@@ -95,11 +98,11 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     })
 }
 
-/// Why there is no current snapshot.
+/// Why an up-to-date snapshot could not be downloaded.
 pub enum DownloadError {
     /// No member confirmed a quorum.
     NoQuorum(Failure),
-    /// The transfer or the file failed.
+    /// The transfer or the write to the file failed.
     Failed(Failure),
 }
 
@@ -110,8 +113,8 @@ impl From<DownloadError> for Failure {
     }
 }
 
-/// Receives a snapshot from a current member into a file, checked but without its name yet. If the member fails, it
-/// starts again on another.
+/// Downloads a snapshot from a current member into the temporary file `partial`, verifying checksums. If the
+/// member fails, the download restarts from another member.
 pub async fn download(
     context: &mut Context,
     partial: &mut Partial,
@@ -141,7 +144,7 @@ pub async fn download(
     }
 }
 
-/// Returns the responding member that has applied the most.
+/// Returns the responding member with the highest applied index.
 async fn newest_member(context: &Context) -> Option<Connection> {
     let members = context.api.all_members().await.into_iter().map(async |member| {
         let mut client = context.api.operators(&member);
@@ -158,7 +161,7 @@ async fn receive(
     partial: &mut Partial,
     bar: &ProgressBar,
 ) -> Outcome<SavedJson> {
-    let stalled = || Failure::unavailable("the member has stopped sending; nothing was saved");
+    let stalled = || Failure::unavailable("the snapshot download stalled; nothing was saved");
     let failed = |status| stream_failure(&status, "");
     partial.file.set_len(0).and_then(|()| partial.file.rewind()).map_err(|error| partial.failed(&error))?;
     let mut client = context.api.operators(member);
@@ -170,7 +173,7 @@ async fn receive(
         let part = member.unless_stalled(context.timeout(), parts.message()).await;
         let Some(part) = part.ok_or_else(stalled)?.map_err(failed)? else { break };
         if crc32fast::hash(&part.data) != part.crc32 {
-            return Err(Failure::other("a part was damaged on its way; nothing was saved"));
+            return Err(Failure::other("checksum mismatch in the snapshot stream; nothing was saved"));
         }
         partial.file.write_all(&part.data).map_err(|error| partial.failed(&error))?;
         document.bytes += part.data.len() as u64;

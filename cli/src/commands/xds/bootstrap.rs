@@ -1,7 +1,8 @@
-//! `quorate xds bootstrap`: prints the file that a client needs to begin.
+//! `quorate xds bootstrap`: prints an xDS bootstrap file for gRPC or Envoy.
 //!
-//! gRPC goes to the next server of a list only for what it does not know yet, so one name for all members is better. It can
-//! also write several addresses as one server, `ipv4:a:1,b:2`, but then sends them as a host's name, which no member takes.
+//! gRPC falls back to the next server in a list only for resources that it has not cached, so one DNS name
+//! for all members works better. gRPC also accepts several addresses as one target (`ipv4:a:1,b:2`), but then
+//! sends that list as the authority, which members reject.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -15,29 +16,30 @@ use crate::arguments::TlsArguments;
 use crate::context::Context;
 use crate::failure::{DENIED, Failure, Outcome};
 
-/// Print a bootstrap file for gRPC's own clients, or for Envoy.
+/// Print an xDS bootstrap file for proxyless gRPC clients or Envoy.
 ///
-/// gRPC reads it from the file that GRPC_XDS_BOOTSTRAP names; then `xds:///billing` calls the service billing. With the
-/// --tls options, it names these files.
+/// Point GRPC_XDS_BOOTSTRAP at the file; the gRPC target `xds:///billing` then resolves to the service
+/// billing. Files given with the --tls options are referenced in the output.
 #[derive(Args, Debug)]
 pub struct BootstrapArguments {
-    /// Print a whole configuration for Envoy instead: envoy -c FILE. It sends each request to the service that its host names.
+    /// Print a complete Envoy configuration instead (envoy -c FILE). Envoy routes each request to the service
+    /// named by its host.
     #[arg(long)]
     envoy: bool,
-    /// Where Envoy listens for requests.
+    /// Address on which Envoy listens for requests.
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:8080", requires = "envoy")]
     listen: SocketAddr,
-    /// The namespaces whose services Envoy gets.
+    /// Namespaces whose services are sent to Envoy.
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "default", requires = "envoy")]
     namespaces: Vec<String>,
-    /// The client's name in `quorate xds clients`. Default: this machine's.
+    /// Node id of the client, as shown by `quorate xds clients`. Defaults to the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
-    /// The client's zone, for services that prefer their own.
+    /// Zone of the client, for zone-aware routing.
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
-    /// Where clients find the members: a DNS name with all their addresses. With it, a client that loses its member goes on
-    /// with another at once. Default: the members' own addresses.
+    /// DNS name that resolves to all members, which lets a client fail over immediately. Defaults to the
+    /// members' individual addresses.
     #[arg(long, value_name = "HOST:PORT")]
     server: Option<String>,
 }
@@ -52,7 +54,8 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
                 Ok(status) => {
                     status.into_inner().members.into_iter().map(|member| member.client_address).collect()
                 }
-                // Who only calls services has no role, and knows the members that were named.
+                // A plain client has no role to read the membership, so fall back to the configured
+                // endpoints.
                 Err(failure) if failure.exit_code() == DENIED => {
                     let names = context.api.names().into_iter();
                     names.map(|name| name.trim_start_matches("https://").to_owned()).collect()
@@ -82,7 +85,7 @@ struct Node {
 }
 
 fn file(path: &Path) -> String {
-    // The client may start elsewhere.
+    // Use an absolute path, because the client may run in another working directory.
     std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
 }
 

@@ -1,4 +1,4 @@
-//! `quorate xds clients`: asks every member who follows services there.
+//! `quorate xds clients`: lists the xDS clients connected to each member.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::output::table::{Cell, Table};
 #[derive(Debug, Serialize)]
 struct ClientsJson {
     clients: Vec<ClientJson>,
-    /// Members that did not answer.
+    /// Ids of the members that did not respond.
     silent: Vec<u64>,
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
         }));
     }
     context.output.show(&document, |style| {
-        let mut table = Table::new(&["NODE", "PROGRAM", "FROM", "MEMBER", "SINCE", "ACCEPTED"]);
+        let mut table = Table::new(&["NODE", "PROGRAM", "ADDRESS", "MEMBER", "CONNECTED", "LAST ACK"]);
         let mut further = String::new();
         for client in &document.clients {
             let moment = |at: Option<i64>| Cell::text(at.map_or("never".into(), |at| instant(Timestamp(at))));
@@ -80,17 +80,17 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
                 moment(client.accepted_ms),
             ]);
             for (kind, why) in &client.refusals {
-                further += &style.bad(&format!("{} refuses its {kind}: {why}\n", client.node));
+                further += &style.bad(&format!("{} rejected (NACK) its {kind}: {why}\n", client.node));
             }
             for (service, count) in &client.left_out {
                 further += &style.warn(&format!(
-                    "{} misses {count} instances of {service}: they have host names, and it takes only IP addresses\n",
+                    "{} does not receive {count} instances of {service}: they have host names, but the client accepts only IP addresses\n",
                     client.node
                 ));
             }
         }
         for member in &document.silent {
-            further += &style.warn(&format!("member {member} does not answer\n"));
+            further += &style.warn(&format!("member {member} does not respond\n"));
         }
         format!("{}{further}", table.render(style))
     })

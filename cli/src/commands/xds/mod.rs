@@ -1,4 +1,4 @@
-//! `quorate xds`: services for gRPC's own clients and for Envoy.
+//! `quorate xds`: xDS service discovery for proxyless gRPC clients and Envoy.
 
 mod bootstrap;
 mod clients;
@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use crate::context::Context;
 use crate::failure::Outcome;
 
-/// Let gRPC's own clients and Envoy follow services, without a line of Quorate in them.
+/// Set up and inspect xDS service discovery for gRPC clients and Envoy.
 #[derive(Args, Debug)]
 pub struct XdsArguments {
     #[command(subcommand)]
@@ -18,7 +18,7 @@ pub struct XdsArguments {
 #[derive(Debug, Subcommand)]
 enum XdsCommand {
     Bootstrap(bootstrap::BootstrapArguments),
-    /// Print who follows services over xDS, and what they refuse.
+    /// List the connected xDS clients and the resources that they rejected.
     Clients,
 }
 

@@ -1,7 +1,7 @@
-//! A backup in a bucket of S3, or of a service that speaks its protocol: `s3://BUCKET/PREFIX`.
+//! Stores a backup in an S3 or S3-compatible bucket: `s3://BUCKET/PREFIX`.
 //!
-//! Credentials, region and endpoint come from the variables that Amazon's tools read (AWS_ACCESS_KEY_ID, AWS_REGION,
-//! AWS_ENDPOINT …), or from the machine's role.
+//! Credentials, region and endpoint come from the standard AWS environment variables (AWS_ACCESS_KEY_ID,
+//! AWS_REGION, AWS_ENDPOINT …) or from the instance's IAM role.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -16,14 +16,14 @@ use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, Retr
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::Partial;
 
-/// Parts of a large file; the protocol allows 10,000 of them.
+/// The part size of multipart uploads, in bytes. S3 allows at most 10,000 parts.
 const PART: usize = 16 << 20;
-/// Parts under way at once.
+/// The maximum number of parts uploaded concurrently.
 const AT_ONCE: usize = 4;
-/// How long a request is repeated while the service has trouble.
+/// How long a failing S3 request is retried.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// See the file's comment.
+/// A backup store under one prefix of a bucket.
 #[derive(Debug)]
 pub struct Bucket {
     store: AmazonS3,
@@ -32,10 +32,11 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// `path` is what follows `s3://` in `place`. Nothing is asked yet.
+    /// Creates the client without sending a request. `path` is the part of the URL after `s3://`.
     pub fn new(place: &str, path: &str) -> Outcome<Bucket> {
         let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
-        // The client leaves the choice to its program. Somebody else's choice is as good.
+        // rustls requires the application to install a crypto provider. One that is already installed is
+        // fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry = RetryConfig { max_retries: 5, retry_timeout: PATIENCE, ..RetryConfig::default() };
         let store = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry).build();
@@ -51,7 +52,7 @@ impl Bucket {
         let found = match self.store.get(&self.key(name)).await {
             Ok(found) => found.bytes().await,
             Err(Error::NotFound { .. }) => {
-                // A missing bucket says the same of each file.
+                // A missing bucket also yields `NotFound`, so list the bucket to detect that case.
                 self.names().await?;
                 return Ok(None);
             }
@@ -79,7 +80,7 @@ impl Bucket {
         }
     }
 
-    /// Copies a file into the bucket, in parts.
+    /// Uploads a local file with a multipart upload.
     pub async fn upload(&self, name: &str, path: &Path) -> Outcome {
         let failed = |error: &dyn std::fmt::Display| {
             Failure::other(format!("cannot read {}: {error}", path.display()))
@@ -100,7 +101,7 @@ impl Bucket {
         upload.finish().await.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
-    /// Copies a file out of the bucket.
+    /// Downloads an object into `copy`.
     pub async fn download(&self, name: &str, copy: &mut Partial) -> Outcome {
         let found = self.store.get(&self.key(name)).await.map_err(|error| self.failed("read", &error))?;
         let mut parts = found.into_stream();
@@ -126,25 +127,26 @@ impl Bucket {
         match error {
             Error::Unauthenticated { .. } | Error::PermissionDenied { .. } => {
                 let failure = Failure::other(format!(
-                    "cannot {what} {place}: wrong credentials, or none for this bucket"
+                    "cannot {what} {place}: credentials are missing, invalid or not authorized for this bucket"
                 ));
-                failure
-                    .with_hint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or give the machine a role")
+                failure.with_hint(
+                    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an IAM role to the instance",
+                )
             }
             Error::NotFound { .. } => {
-                Failure::other(format!("cannot {what} {place}: there is no such bucket"))
+                Failure::other(format!("cannot {what} {place}: the bucket does not exist"))
             }
             error => {
-                // The innermost cause says what happened; those above it repeat the request.
+                // Report the root cause. The outer errors only repeat the request.
                 let mut cause: &dyn std::error::Error = error;
                 while let Some(inner) = cause.source() {
                     cause = inner;
                 }
                 let said = cause.to_string();
                 if said.contains("NoSuchBucket") {
-                    return Failure::other(format!("cannot {what} {place}: there is no such bucket"));
+                    return Failure::other(format!("cannot {what} {place}: the bucket does not exist"));
                 }
-                // A service may answer with a whole page.
+                // Keep only the first line: the response may be a whole HTML page.
                 let said = said.lines().next().unwrap_or_default();
                 Failure::unavailable(format!("cannot {what} {place}: {said}"))
             }

@@ -1,4 +1,4 @@
-//! A backup in a directory of its own.
+//! Stores a backup in a dedicated local directory.
 
 use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
@@ -8,11 +8,11 @@ use crate::commands::backup::objects::Archive;
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::Partial;
 
-/// See the file's comment.
+/// A backup store in a local directory.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
-    /// Whoever writes holds a lock on `archive.json` for as long as it lives.
+    /// The writer's file lock on `archive.json`, held until the store is dropped.
     lock: Option<File>,
 }
 
@@ -22,17 +22,18 @@ impl Directory {
     }
 
     pub fn make(&self) -> Outcome {
-        std::fs::create_dir_all(&self.path).map_err(|error| self.failed("make", &error))
+        std::fs::create_dir_all(&self.path).map_err(|error| self.failed("create", &error))
     }
 
-    /// Keeps other writers out.
+    /// Takes an exclusive lock to keep out other writers.
     pub fn lock(&mut self) -> Outcome {
         let file = File::open(self.path(Archive::NAME)).map_err(|error| self.failed("read", &error))?;
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            let what = format!("another `quorate backup run` writes to {} already", self.path.display());
+            let what = format!("another `quorate backup run` is already writing to {}", self.path.display());
             return Err(Failure::conflict(what));
         }
-        // Not every file system has locks. Two writers would store the same entries twice, and nothing wrong.
+        // Ignore file systems without locks. Two writers would only store duplicate entries, which is
+        // harmless.
         self.lock = Some(file);
         Ok(())
     }
@@ -41,7 +42,7 @@ impl Directory {
         self.path.join(name)
     }
 
-    /// A file's content; `None` if it is missing.
+    /// Reads a file. Returns `None` if it does not exist.
     pub fn read(&self, name: &str) -> Outcome<Option<Vec<u8>>> {
         match std::fs::read(self.path(name)) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -54,7 +55,7 @@ impl Directory {
         let entries = std::fs::read_dir(&self.path).map_err(|error| self.failed("read", &error))?;
         let named = entries.filter_map(|entry| {
             let entry = entry.ok()?;
-            // It may have been removed just now.
+            // Skip files that were removed concurrently.
             Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len()))
         });
         Ok(named.filter(|(name, _)| !name.ends_with(".partial")).collect())

@@ -1,4 +1,4 @@
-//! Where a backup is kept: a [`directory`] or a [`bucket`]. Files are only ever added and deleted, never changed.
+//! Backup storage in a [`directory`] or a [`bucket`]. Files are immutable: they are only added and deleted.
 
 #[cfg(feature = "s3")]
 mod bucket;
@@ -13,7 +13,7 @@ use super::objects::{Archive, Object};
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::Partial;
 
-/// See the file's comment.
+/// The storage location of one cluster's backup.
 #[derive(Debug)]
 pub struct Store {
     place: Place,
@@ -26,37 +26,38 @@ enum Place {
     Bucket(Box<Bucket>),
 }
 
-/// A file that is there.
+/// A backup file in the store, with its size.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stored {
     pub object: Object,
     pub bytes: u64,
 }
 
-/// A file of the backup on this machine.
+/// A backup file that is readable on the local file system.
 pub struct Local {
     pub path: PathBuf,
-    /// It goes when it has been read.
+    /// The temporary download, if any. It is deleted on drop.
     _copy: Option<Partial>,
 }
 
 impl Store {
-    /// An existing backup.
+    /// Opens an existing backup.
     ///
     /// # Errors
-    /// Exit code 2 if there is none.
+    /// Returns exit code 2 if the location contains no backup.
     pub async fn open(place: &str) -> Outcome<(Store, Archive)> {
         let store = Store::at(place)?;
         match store.archive().await? {
             Some(archive) => Ok((store, archive)),
-            None => Err(Failure::usage(format!("{place} holds no backup: it has no {}", Archive::NAME))),
+            None => Err(Failure::usage(format!("no backup found in {place}: {} is missing", Archive::NAME))),
         }
     }
 
-    /// A place for this cluster's backup, made if it is missing.
+    /// Opens the location for writing this cluster's backup, and initialises it if necessary.
     ///
     /// # Errors
-    /// Exit code 4 if it holds another cluster's backup, or anything else, or if somebody else writes there.
+    /// Returns exit code 4 if the location contains another cluster's backup or unrelated files, or if
+    /// another process is writing to it.
     pub async fn prepare(place: &str, cluster_id: &str) -> Outcome<Store> {
         let mut store = Store::at(place)?;
         match &store.place {
@@ -69,9 +70,9 @@ impl Store {
             Some(archive) => {
                 let held = archive.cluster_id;
                 return Err(Failure::conflict(format!(
-                    "{place} holds the backup of cluster {held}, and this is cluster {cluster_id}"
+                    "{place} contains a backup of cluster {held}, but this is cluster {cluster_id}"
                 ))
-                .with_hint("a restored cluster is a new one: give it a place of its own"));
+                .with_hint("a restored cluster has a new id; back it up to a new location"));
             }
             None if store.names().await?.is_empty() => {
                 let archive = Archive { format: Archive::FORMAT, cluster_id: cluster_id.to_owned() };
@@ -79,13 +80,13 @@ impl Store {
                 store.put(Archive::NAME, text).await?;
             }
             None => {
-                let what = format!("{place} holds other files; a backup needs a place of its own");
+                let what = format!("{place} contains unrelated files; use an empty location for the backup");
                 return Err(Failure::conflict(what));
             }
         }
         match &mut store.place {
             Place::Directory(directory) => directory.lock()?,
-            // Two writers would store the same entries twice, and nothing wrong.
+            // Buckets are not locked. Two writers would only store duplicate entries, which is harmless.
             #[cfg(feature = "s3")]
             Place::Bucket(_) => {}
         }
@@ -98,9 +99,9 @@ impl Store {
             Some(path) => Place::Bucket(Box::new(Bucket::new(place, path)?)),
             #[cfg(not(feature = "s3"))]
             Some(_) => {
-                let failure = Failure::usage(format!("{place}: this build knows directories only"));
+                let failure = Failure::usage(format!("{place}: this build has no S3 support"));
                 return Err(failure.with_hint(
-                    "the packages know S3; or build with: cargo build --features quorate-cli/s3",
+                    "install a release package, or build with: cargo build --features quorate-cli/s3",
                 ));
             }
             None => Place::Directory(Directory::new(place)),
@@ -120,13 +121,18 @@ impl Store {
             .map_err(|error| Failure::other(format!("{} in {place} is damaged: {error}", Archive::NAME)))?;
         if archive.format > Archive::FORMAT {
             let known = Archive::FORMAT;
-            let what = format!("{place} has format {}, and this release knows {known}", archive.format);
-            return Err(Failure::other(what).with_hint("install the release that made it, or a later one"));
+            let what = format!(
+                "{place} has unsupported format version {}; this release supports {known}",
+                archive.format
+            );
+            return Err(
+                Failure::other(what).with_hint("install the release that wrote the backup, or a newer one")
+            );
         }
         Ok(Some(archive))
     }
 
-    /// All names, with their sizes.
+    /// Lists all file names with their sizes in bytes.
     async fn names(&self) -> Outcome<Vec<(String, u64)>> {
         match &self.place {
             Place::Directory(directory) => directory.names(),
@@ -135,7 +141,7 @@ impl Store {
         }
     }
 
-    /// All files of the backup, sorted.
+    /// Lists the backup's snapshots and log segments in sorted order.
     pub async fn list(&self) -> Outcome<Vec<Stored>> {
         let names = self.names().await?.into_iter();
         let mut stored: Vec<Stored> =
@@ -144,7 +150,7 @@ impl Store {
         Ok(stored)
     }
 
-    /// Adds a small file. What is there already under this name stays.
+    /// Writes a small file. An existing file with the same name is kept.
     pub async fn put(&self, name: &str, bytes: Vec<u8>) -> Outcome {
         match &self.place {
             Place::Directory(directory) => directory.put(name, &bytes),
@@ -153,7 +159,7 @@ impl Store {
         }
     }
 
-    /// Where a large file is written before it has its name.
+    /// Creates a temporary file for a snapshot download.
     pub fn begin(&self) -> Outcome<Partial> {
         match &self.place {
             Place::Directory(directory) => Partial::create(&directory.path("snapshot")),
@@ -162,7 +168,7 @@ impl Store {
         }
     }
 
-    /// Gives it its name.
+    /// Moves a completed temporary file into the store as `object`.
     pub async fn finish(&self, partial: Partial, object: &Object) -> Outcome {
         match &self.place {
             Place::Directory(directory) => partial.finish_new(&directory.path(&object.name())).map(drop),
@@ -171,7 +177,7 @@ impl Store {
         }
     }
 
-    /// Makes a file readable here.
+    /// Returns a local path for `object`, downloading it first if necessary.
     pub async fn fetch(&self, object: &Object) -> Outcome<Local> {
         match &self.place {
             Place::Directory(directory) => Ok(Local { path: directory.path(&object.name()), _copy: None }),
@@ -192,7 +198,7 @@ impl Store {
         }
     }
 
-    /// For people.
+    /// Returns the location for display.
     pub fn place(&self) -> String {
         match &self.place {
             Place::Directory(directory) => directory.place(),
