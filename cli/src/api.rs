@@ -49,7 +49,7 @@ pub struct Api {
     timeouts: Timeouts,
     credentials: Vec<v1::Credential>,
     consistency: ConsistencyArgument,
-    wire: Wire,
+    wire: WireOptions,
     /// The highest zxid seen in any response.
     seen: Zxid,
     /// The cluster time in Unix milliseconds, and the local instant at which it was fetched.
@@ -57,7 +57,7 @@ pub struct Api {
 }
 
 /// A client for the `Cluster` administration service.
-pub type Operators = ClusterClient<InterceptedService<Channel, Authorization>>;
+pub type AdminClient = ClusterClient<InterceptedService<Channel, Authorization>>;
 
 /// An interceptor that adds credentials to each call as `authorization` headers.
 #[derive(Clone)]
@@ -74,14 +74,14 @@ impl Interceptor for Authorization {
 
 /// Transport options shared by all gRPC clients.
 #[derive(Clone, Copy, Debug)]
-struct Wire {
+struct WireOptions {
     compression: Option<CompressionEncoding>,
 }
 
-impl Wire {
-    fn of(global: &GlobalArguments) -> Wire {
+impl WireOptions {
+    fn of(global: &GlobalArguments) -> WireOptions {
         let gzip = global.gzip.then_some(CompressionEncoding::Gzip);
-        Wire { compression: global.zstd.then_some(CompressionEncoding::Zstd).or(gzip) }
+        WireOptions { compression: global.zstd.then_some(CompressionEncoding::Zstd).or(gzip) }
     }
 
     /// Applies the message size limit and the selected compression to `client`.
@@ -122,7 +122,7 @@ impl Api {
             timeouts: Timeouts::new(global.timeout),
             credentials: global.auth.iter().map(credential).collect(),
             consistency: global.consistency,
-            wire: Wire::of(global),
+            wire: WireOptions::of(global),
             seen: Zxid(0),
             time: None,
         })
@@ -144,14 +144,14 @@ impl Api {
     }
 
     /// Raises the timeout of later calls to at least `timeout`, for operations that block on the server.
-    pub fn allow(&mut self, timeout: Duration) {
+    pub fn extend_timeout(&mut self, timeout: Duration) {
         if timeout > self.timeouts.total {
             self.timeouts = Timeouts { total: timeout, attempt: timeout / 2 };
         }
     }
 
     /// Fails if no member can be reached within the timeout.
-    pub async fn reach(&mut self) -> Outcome {
+    pub async fn check_reachable(&mut self) -> Outcome {
         let connection = self.failover.connection(self.timeouts.total).await;
         connection.map(drop).map_err(|error| self.unreachable(error))
     }
@@ -172,7 +172,7 @@ impl Api {
     }
 
     /// Returns an administration client for one member.
-    pub fn operators(&self, member: &Connection) -> Operators {
+    pub fn admin_client(&self, member: &Connection) -> AdminClient {
         self.wire.client(ClusterClient::with_interceptor(member.channel(), self.authorization()))
     }
 
@@ -223,7 +223,7 @@ impl Api {
     }
 
     /// Records a zxid seen in a response.
-    pub fn saw(&mut self, zxid: u64) {
+    pub fn observe_zxid(&mut self, zxid: u64) {
         self.seen = self.seen.max(Zxid(zxid));
     }
 
@@ -242,16 +242,16 @@ impl Api {
     /// relies on client clocks, so the local clock is the fallback.
     pub async fn time_ms(&mut self) -> Outcome<i64> {
         if self.time.is_none() {
-            let asked =
+            let fetched =
                 self.cluster(Call::Read, async |client| match client.time(v1::TimeRequest {}).await {
-                    Ok(answer) => Ok(answer.into_inner().time_ms),
+                    Ok(response) => Ok(response.into_inner().time_ms),
                     Err(status) if status.code() == tonic::Code::Unimplemented => Ok(now_ms()),
                     Err(status) => Err(status),
                 });
-            self.time = Some((asked.await?, Instant::now()));
+            self.time = Some((fetched.await?, Instant::now()));
         }
-        let (time_ms, asked) = self.time.unwrap_or((now_ms(), Instant::now()));
-        Ok(time_ms + i64::try_from(asked.elapsed().as_millis()).unwrap_or(i64::MAX / 2))
+        let (time_ms, fetched) = self.time.unwrap_or((now_ms(), Instant::now()));
+        Ok(time_ms + i64::try_from(fetched.elapsed().as_millis()).unwrap_or(i64::MAX / 2))
     }
 
     /// Calls the `Znodes` service. `subject` is the path to name in error messages.
@@ -259,10 +259,10 @@ impl Api {
         &mut self,
         call: Call,
         subject: &str,
-        ask: impl AsyncFnMut(&mut ZnodesClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut ZnodesClient<Channel>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let (mut ask, wire) = (ask, self.wire);
-        self.call(call, subject, async |channel| ask(&mut wire.client(ZnodesClient::new(channel))).await)
+        let (mut send, wire) = (send, self.wire);
+        self.call(call, subject, async |channel| send(&mut wire.client(ZnodesClient::new(channel))).await)
             .await
     }
 
@@ -282,13 +282,13 @@ impl Api {
     pub async fn cluster<T>(
         &mut self,
         call: Call,
-        ask: impl AsyncFnMut(&mut Operators) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut AdminClient) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let (mut ask, wire) = (ask, self.wire);
+        let (mut send, wire) = (send, self.wire);
         let authorization = self.authorization();
         self.call(call, "", async |channel| {
             let client = ClusterClient::with_interceptor(channel, authorization.clone());
-            ask(&mut wire.client(client)).await
+            send(&mut wire.client(client)).await
         })
         .await
     }
@@ -297,30 +297,30 @@ impl Api {
     pub async fn registry<T>(
         &mut self,
         call: Call,
-        ask: impl AsyncFnMut(&mut RegistryClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut RegistryClient<Channel>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let (mut ask, wire) = (ask, self.wire);
-        self.call(call, "", async |channel| ask(&mut wire.client(RegistryClient::new(channel))).await).await
+        let (mut send, wire) = (send, self.wire);
+        self.call(call, "", async |channel| send(&mut wire.client(RegistryClient::new(channel))).await).await
     }
 
     /// Calls the `Links` service.
     pub async fn links<T>(
         &mut self,
         call: Call,
-        ask: impl AsyncFnMut(&mut LinksClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut LinksClient<Channel>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let (mut ask, wire) = (ask, self.wire);
-        self.call(call, "", async |channel| ask(&mut wire.client(LinksClient::new(channel))).await).await
+        let (mut send, wire) = (send, self.wire);
+        self.call(call, "", async |channel| send(&mut wire.client(LinksClient::new(channel))).await).await
     }
 
     /// Calls the KEDA `ExternalScaler` service.
     pub async fn scaler<T>(
         &mut self,
-        ask: impl AsyncFnMut(&mut ExternalScalerClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut ExternalScalerClient<Channel>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let (mut ask, wire) = (ask, self.wire);
+        let (mut send, wire) = (send, self.wire);
         self.call(Call::Read, "", async |channel| {
-            ask(&mut wire.client(ExternalScalerClient::new(channel))).await
+            send(&mut wire.client(ExternalScalerClient::new(channel))).await
         })
         .await
     }
@@ -328,10 +328,11 @@ impl Api {
     /// Calls the `Ring` service.
     pub async fn ring<T>(
         &mut self,
-        ask: impl AsyncFnMut(&mut RingClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut RingClient<Channel>) -> Result<T, Status>,
     ) -> Outcome<T> {
-        let (mut ask, wire) = (ask, self.wire);
-        self.call(Call::Read, "", async |channel| ask(&mut wire.client(RingClient::new(channel))).await).await
+        let (mut send, wire) = (send, self.wire);
+        self.call(Call::Read, "", async |channel| send(&mut wire.client(RingClient::new(channel))).await)
+            .await
     }
 
     async fn call<T>(
@@ -351,19 +352,19 @@ impl Api {
     ) -> Outcome<T> {
         self.failover.call(call, self.timeouts, send).await.map_err(|error| match error {
             CallError::Unreachable(error) => self.unreachable(error),
-            CallError::Failed(error) => Failure::refused(&error, subject),
+            CallError::Failed(error) => Failure::from_cluster(&error, subject),
         })
     }
 
     fn unreachable(&self, error: Unreachable) -> Failure {
         match error.tls {
-            Some(reason) => self.nobody_answers().with_hint(reason),
-            None => self.nobody_answers(),
+            Some(reason) => self.unreachable_failure().with_hint(reason),
+            None => self.unreachable_failure(),
         }
     }
 
     /// Returns the error to report when no endpoint is reachable.
-    pub fn nobody_answers(&self) -> Failure {
+    pub fn unreachable_failure(&self) -> Failure {
         let names = self.names.join(",");
         let failure = Failure::unavailable(format!("cannot reach any member at {names}"));
         if names == DEFAULT_ENDPOINTS {
@@ -385,7 +386,7 @@ pub fn stream_failure(status: &Status, subject: &str) -> Failure {
     if error.kind == quorate::ErrorKind::OutcomeUnknown {
         error.kind = quorate::ErrorKind::Unavailable;
     }
-    Failure::refused(&error, subject)
+    Failure::from_cluster(&error, subject)
 }
 
 fn builder(names: &[String], tls: Option<&TlsFiles>) -> ClientBuilder {
@@ -412,10 +413,10 @@ fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
     if endpoint.uri().scheme_str() == Some("https") {
         let loaded = tls.cloned().unwrap_or_default().load();
         let config = loaded.map_err(|error| Failure::from_client(&error, ""))?;
-        let told = |error: tonic::transport::Error| {
+        let to_failure = |error: tonic::transport::Error| {
             Failure::usage(explain(&error).unwrap_or_else(|| error.to_string()))
         };
-        endpoint = endpoint.tls_config(config).map_err(told)?;
+        endpoint = endpoint.tls_config(config).map_err(to_failure)?;
     }
     Ok(endpoint.tcp_nodelay(true))
 }

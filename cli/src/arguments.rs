@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn global_options_stand_before_and_behind_the_command() {
+    fn global_options_may_precede_or_follow_the_command() {
         for line in ["quorate --output json get /a", "quorate get /a --output json", "quorate get -o json /a"]
         {
             assert_eq!(parse(line).expect("parses").global.output, Format::Json, "{line}");
@@ -241,9 +241,21 @@ mod tests {
     }
 
     #[test]
-    fn a_configuration_is_set_by_the_same_word_as_a_node() {
+    fn config_set_is_an_alias_of_config_put() {
         parse("quorate set /a 1").expect("parses");
         parse("quorate config set a 1").expect("parses");
+    }
+
+    #[test]
+    fn released_flag_names_are_still_accepted() {
+        for line in [
+            "quorate service register a b --port 1 --lasting",
+            "quorate service policy a --panic 500",
+            "quorate cluster replace 1 4 --peer a:1 --client a:2 --healthy",
+            "quorate link create a --as b --their-endpoints a:1 --their-tls-ca c --their-tls-server-name d",
+        ] {
+            parse(line).expect(line);
+        }
     }
 
     #[test]
@@ -253,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn without_endpoints_all_members_of_the_development_cluster_are_tried() {
+    fn endpoints_default_to_the_dev_cluster() {
         // The default applies only if the environment does not override it.
         if std::env::var_os("QUORATE_ENDPOINTS").is_none() {
             assert_eq!(parse("quorate sync /").expect("parses").global.endpoints.len(), 3);
@@ -261,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_behind_two_dashes_belongs_to_the_command_run() {
+    fn arguments_after_double_dash_go_to_the_child() {
         let arguments = parse("quorate lock /l -- run --output json").expect("parses");
         assert_eq!(arguments.global.output, Format::Table);
         let Command::Lock(lock) = arguments.command else { panic!("expected the lock command") };
@@ -269,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_a_usage_error() {
+    fn invalid_arguments_are_usage_errors() {
         for line in [
             "quorate",
             "quorate get",
@@ -296,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_may_be_any() {
+    fn version_minus_one_is_accepted() {
         let arguments = parse("quorate set /a x --version -1").expect("parses");
         let Command::Set(set) = arguments.command else { panic!("expected the set command") };
         assert_eq!(set.version, Some(-1));

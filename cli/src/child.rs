@@ -19,7 +19,7 @@ use crate::output::Output;
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to poll whether the command's process group is empty.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs `command` with `environment` until it exits, `lost` resolves with a reason to stop, or `fence` is
 /// due.
@@ -44,7 +44,7 @@ pub async fn run(
     starting.envs(environment.iter().map(|(name, value)| (name, value)));
     #[cfg(unix)]
     starting.process_group(0);
-    let mut signals = Signals::of_a_job()?;
+    let mut signals = Signals::for_job()?;
     let mut child = match starting.spawn() {
         Ok(child) => child,
         Err(error) => {
@@ -57,7 +57,7 @@ pub async fn run(
         fence.attach(group);
     }
     let mut job = Job::of(&child).ok_or_else(|| Failure::other(format!("{program} has no process id")))?;
-    let mut was_asked_to_end = false;
+    let mut got_termination_signal = false;
     tokio::pin!(lost);
     let why = loop {
         tokio::select! {
@@ -69,8 +69,8 @@ pub async fn run(
                 let status = status?;
                 job.ended(status);
                 // An interrupted script may leave its current step running, which must not outlast the lock.
-                if (was_asked_to_end || status.code().is_none()) && !job.is_gone() {
-                    end(&mut child, &job, &mut fence).await?;
+                if (got_termination_signal || status.code().is_none()) && !job.is_gone() {
+                    terminate_group(&mut child, &job, &mut fence).await?;
                 }
                 if let Some(fence) = fence {
                     fence.release();
@@ -78,8 +78,8 @@ pub async fn run(
                 return outcome(status);
             }
             signal = signals.next() => {
-                was_asked_to_end |= signal.is_termination();
-                job.hear(signal);
+                got_termination_signal |= signal.is_termination();
+                job.handle_signal(signal);
             }
         }
     };
@@ -88,7 +88,7 @@ pub async fn run(
     if output.format == Format::Table {
         output.warn(&format!("{why}; terminating {program}"));
     }
-    end(&mut child, &job, &mut fence).await?;
+    terminate_group(&mut child, &job, &mut fence).await?;
     if let Some(fence) = fence {
         fence.release();
     }
@@ -106,7 +106,7 @@ async fn due(fence: &mut Option<Fence>) {
 }
 
 /// Terminates the command's process group: SIGTERM first, then SIGKILL after the grace period.
-async fn end(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome {
+async fn terminate_group(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome {
     job.terminate();
     let grace = fence.as_mut().map_or(GRACE, Fence::terminated);
     if let Ok(ended) = tokio::time::timeout(grace, wait_for_group(child, job)).await {
@@ -129,7 +129,7 @@ async fn end(child: &mut Child, job: &Job, fence: &mut Option<Fence>) -> Outcome
 async fn wait_for_group(child: &mut Child, job: &Job) -> Outcome {
     child.wait().await?;
     while !job.is_gone() {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_of_the_command_is_ours() {
+    async fn the_child_exit_code_is_propagated() {
         assert!(run_shell("exit 0", &[]).await.is_ok());
         let code = async |script: &str| run_shell(script, &[]).await.expect_err(script).exit_code();
         assert_eq!(code("exit 7").await, 7);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_lost_ends_the_command_and_what_it_started() {
+    async fn losing_the_lock_terminates_the_process_group() {
         let directory = tempfile::tempdir().expect("a directory");
         let mark = directory.path().join("mark");
         let script = format!("trap 'touch {}; exit 0' TERM; sleep 600 & wait", mark.display());
@@ -211,7 +211,7 @@ mod tests {
 
     /// Returns whether the process whose pid is stored in `file` is running. A zombie does not count.
     #[cfg(target_os = "linux")]
-    fn runs(file: &Path) -> bool {
+    fn is_running(file: &Path) -> bool {
         let id = std::fs::read_to_string(file).expect("the process has written its pid");
         let stat = std::fs::read_to_string(format!("/proc/{}/stat", id.trim())).unwrap_or_default();
         // The state field follows the process name, which may contain any character.
@@ -229,7 +229,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn what_outlives_the_command_is_ended_too() {
+    async fn descendants_that_ignore_sigterm_are_killed() {
         let directory = tempfile::tempdir().expect("a directory");
         let id = directory.path().join("id");
         let worker = format!("trap '' TERM; echo $$ > {}; while :; do sleep 1; done", id.display());
@@ -242,24 +242,24 @@ mod tests {
         assert!(begun.elapsed() >= GRACE, "SIGKILL should wait for the grace period");
         // Give the kernel time to deliver SIGKILL.
         tokio::time::sleep(Duration::from_millis(200)).await;
-        assert!(!runs(&id), "no process should outlive the lock");
+        assert!(!is_running(&id), "no process should outlive the lock");
     }
 
     /// Re-executes the test binary with SIGHUP ignored. The inner run performs the check.
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn what_ignores_hangups_is_not_ended_by_one() {
-        const AGAIN: &str = "QUORATE_TEST_IGNORES_HANGUPS";
-        if std::env::var_os(AGAIN).is_some() {
+    async fn an_ignored_sighup_is_not_forwarded() {
+        const INNER_RUN: &str = "QUORATE_TEST_IGNORES_HANGUPS";
+        if std::env::var_os(INNER_RUN).is_some() {
             // The command sends SIGHUP to this process, which would normally forward it.
             return run_shell("kill -HUP $PPID; sleep 0.5", &[])
                 .await
                 .expect("the command runs to completion");
         }
-        let name = "child::tests::what_ignores_hangups_is_not_ended_by_one";
-        let itself = std::env::current_exe().expect("the test binary has a path");
-        let script = format!("trap '' HUP; exec '{}' --exact {name}", itself.display());
-        let output = std::process::Command::new("sh").args(["-c", &script]).env(AGAIN, "1").output();
+        let name = "child::tests::an_ignored_sighup_is_not_forwarded";
+        let test_binary = std::env::current_exe().expect("the test binary has a path");
+        let script = format!("trap '' HUP; exec '{}' --exact {name}", test_binary.display());
+        let output = std::process::Command::new("sh").args(["-c", &script]).env(INNER_RUN, "1").output();
         let output = output.expect("sh runs");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
@@ -267,16 +267,16 @@ mod tests {
     /// Re-executes the test binary in a pseudo-terminal. The inner run performs the checks.
     #[cfg(target_os = "linux")]
     #[tokio::test]
-    async fn on_a_terminal_the_command_has_the_keys_and_ends_with_what_it_started() {
+    async fn foreground_child_reads_the_terminal_and_is_terminated() {
         const DIRECTORY: &str = "QUORATE_TEST_DIRECTORY";
-        let name = "child::tests::on_a_terminal_the_command_has_the_keys_and_ends_with_what_it_started";
+        let name = "child::tests::foreground_child_reads_the_terminal_and_is_terminated";
         if let Some(directory) = std::env::var_os(DIRECTORY) {
             return on_a_terminal(Path::new(&directory)).await;
         }
         let directory = tempfile::tempdir().expect("a directory");
-        let itself = std::env::current_exe().expect("the test binary has a path");
+        let test_binary = std::env::current_exe().expect("the test binary has a path");
         let mut script = std::process::Command::new("script")
-            .args(["-qec", &format!("{} --exact {name} --nocapture", itself.display()), "/dev/null"])
+            .args(["-qec", &format!("{} --exact {name} --nocapture", test_binary.display()), "/dev/null"])
             .env(DIRECTORY, directory.path())
             .stdin(std::process::Stdio::piped())
             .stdout(std::process::Stdio::piped())
@@ -309,7 +309,7 @@ mod tests {
         let failure =
             run(&Output::new(Format::Table), &shell(script), &[], lost, None).await.expect_err("lost");
         assert_eq!(failure.exit_code(), 5);
-        assert!(!runs(Path::new("id")), "the running step should be terminated");
+        assert!(!is_running(Path::new("id")), "the running step should be terminated");
         assert!(!Path::new("went-on").exists(), "no later step should run");
         assert_eq!(tcgetpgrp(std::io::stdin()), Ok(getpgrp()), "the terminal should be reclaimed");
         std::fs::write("done", "").expect("written");

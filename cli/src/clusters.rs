@@ -48,12 +48,12 @@ struct Cluster {
 }
 
 /// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
-pub fn complete(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
+pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
     // Explicit endpoints take precedence over `current`, but an explicit `--cluster` must always be resolved.
     if global.cluster.is_none() && is_given(given, "endpoints") {
         return Ok(());
     }
-    let Some(path) = place() else {
+    let Some(path) = config_path() else {
         return match &global.cluster {
             Some(name) => {
                 Err(Failure::usage(format!("--cluster {name}: neither HOME nor XDG_CONFIG_HOME is set")))
@@ -84,9 +84,10 @@ fn is_given(given: &ArgMatches, name: &str) -> bool {
     matches!(given.value_source(name), Some(ValueSource::CommandLine | ValueSource::EnvVariable))
 }
 
-fn place() -> Option<PathBuf> {
-    let folder = |name| std::env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
-    let config = folder("XDG_CONFIG_HOME").or_else(|| Some(folder("HOME")?.join(".config")))?;
+fn config_path() -> Option<PathBuf> {
+    let directory =
+        |name| std::env::var_os(name).map(PathBuf::from).filter(|directory| directory.is_absolute());
+    let config = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
     Some(config.join("quorate/config.toml"))
 }
 
@@ -104,7 +105,7 @@ fn find(text: &str, name: Option<&str>) -> Result<Option<Cluster>, String> {
     }
 }
 
-fn fill(global: &mut GlobalArguments, cluster: Cluster, folder: &Path, is_given: impl Fn(&str) -> bool) {
+fn fill(global: &mut GlobalArguments, cluster: Cluster, directory: &Path, is_given: impl Fn(&str) -> bool) {
     if !is_given("endpoints") {
         global.endpoints = cluster.endpoints;
     }
@@ -112,7 +113,7 @@ fn fill(global: &mut GlobalArguments, cluster: Cluster, folder: &Path, is_given:
         (global.gzip, global.zstd) = (cluster.gzip, cluster.zstd);
     }
     let tls = &mut global.tls;
-    let file = |path: Option<PathBuf>| path.map(|path| folder.join(path));
+    let file = |path: Option<PathBuf>| path.map(|path| directory.join(path));
     tls.tls_ca = tls.tls_ca.take().or(file(cluster.tls_ca));
     // Take the certificate and its key from the same source.
     if tls.tls_cert.is_none() {
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_in_the_file_is_named() {
+    fn config_file_errors_name_the_problem() {
         let error = |text: &str, name| find(text, name).expect_err(text);
         assert!(error(FILE, Some("prdo")).contains("unknown cluster \"prdo\"; defined clusters: prod, test"));
         assert!(error("[clusters.a]\nendpoint = [\"x:1\"]", None).contains("endpoint"));

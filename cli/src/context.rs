@@ -34,7 +34,7 @@ impl Context {
     }
 
     /// Returns a context with the same options and separate connections, for concurrent work.
-    pub fn another(&self) -> Outcome<Context> {
+    pub fn duplicate(&self) -> Outcome<Context> {
         Context::new(&self.global)
     }
 
@@ -52,8 +52,8 @@ impl Context {
     pub async fn add_credential(&mut self, auth: AuthArgument) -> Outcome {
         // Authenticate first, so that a rejected credential is not sent with every later call.
         if let Some(client) = &self.session {
-            let proved = client.auth(&auth.scheme, auth.credential.clone()).await;
-            proved.map_err(|error| Failure::from_client(&error, &auth.scheme))?;
+            let authenticated = client.auth(&auth.scheme, auth.credential.clone()).await;
+            authenticated.map_err(|error| Failure::from_client(&error, &auth.scheme))?;
         }
         self.api.add_credential(&auth);
         self.global.auth.push(auth);
@@ -78,7 +78,7 @@ impl Context {
     ) -> Outcome<Client> {
         // Check reachability first, because that gives a better error message when no member responds.
         let started = Instant::now();
-        self.another()?.api.reach().await?;
+        self.duplicate()?.api.check_reachable().await?;
         let time_left = self.global.timeout.saturating_sub(started.elapsed()).max(self.global.timeout / 4);
         let mut builder = configure(self.api.builder().connect_timeout(time_left));
         if self.global.zstd {

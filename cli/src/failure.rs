@@ -26,7 +26,7 @@ const USAGE: u8 = 2;
 #[derive(Debug)]
 pub enum Failure {
     /// Prints a message and exits with `code`.
-    Told {
+    Message {
         /// The error kind in JSON output.
         kind: &'static str,
         code: u8,
@@ -44,49 +44,49 @@ pub enum Failure {
 pub type Outcome<T = ()> = Result<T, Failure>;
 
 impl Failure {
-    fn told(kind: &'static str, code: u8, message: impl Into<String>) -> Failure {
-        Failure::Told { kind, code, message: message.into(), hint: None }
+    fn new(kind: &'static str, code: u8, message: impl Into<String>) -> Failure {
+        Failure::Message { kind, code, message: message.into(), hint: None }
     }
 
     /// Creates a usage error (exit code 2).
     pub fn usage(message: impl Into<String>) -> Failure {
-        Failure::told("usage", USAGE, message)
+        Failure::new("usage", USAGE, message)
     }
 
     /// Creates an error for a cluster that is unreachable or cannot serve the request (exit code 5).
     pub fn unavailable(message: impl Into<String>) -> Failure {
-        Failure::told(name_of(ErrorKind::Unavailable), UNAVAILABLE, message)
+        Failure::new(name_of(ErrorKind::Unavailable), UNAVAILABLE, message)
     }
 
     /// Returns whether this error has the given kind.
-    pub fn is(&self, wanted: ErrorKind) -> bool {
-        matches!(self, Failure::Told { kind, .. } if *kind == name_of(wanted))
+    pub fn is(&self, expected: ErrorKind) -> bool {
+        matches!(self, Failure::Message { kind, .. } if *kind == name_of(expected))
     }
 
     /// Returns whether the error is transient, so that a retry may succeed.
     pub fn is_unavailable(&self) -> bool {
-        matches!(self, Failure::Told { code: UNAVAILABLE, .. })
+        matches!(self, Failure::Message { code: UNAVAILABLE, .. })
     }
 
     /// Creates a not-found error (exit code 3).
     pub fn not_found(message: impl Into<String>) -> Failure {
-        Failure::told(name_of(ErrorKind::NoNode), NOT_FOUND, message)
+        Failure::new(name_of(ErrorKind::NoNode), NOT_FOUND, message)
     }
 
     /// Creates a conflict error (exit code 4).
     pub fn conflict(message: impl Into<String>) -> Failure {
-        Failure::told("conflict", CONFLICT, message)
+        Failure::new("conflict", CONFLICT, message)
     }
 
     /// Creates a general error (exit code 1).
     pub fn other(message: impl Into<String>) -> Failure {
-        Failure::told("other", OTHER, message)
+        Failure::new("other", OTHER, message)
     }
 
     /// Converts an error returned by the cluster. `subject`, usually a path, is named if the error has no
     /// detail.
-    pub fn refused(error: &quorate_core::error::Error, subject: &str) -> Failure {
-        let mut message = phrase_of(error.kind).to_string();
+    pub fn from_cluster(error: &quorate_core::error::Error, subject: &str) -> Failure {
+        let mut message = message_of(error.kind).to_string();
         let about = if error.detail.is_empty() { subject } else { &error.detail };
         if !about.is_empty() {
             message = format!("{message}: {about}");
@@ -97,7 +97,7 @@ impl Failure {
         // `NoAuth` without a path means a missing role. The message names the role, so the ACL hint does not
         // apply.
         let is_about_node = error.kind != ErrorKind::NoAuth || !subject.is_empty();
-        Failure::Told {
+        Failure::Message {
             kind: name_of(error.kind),
             code: exit_code_of(error.kind),
             message,
@@ -110,12 +110,12 @@ impl Failure {
     /// Converts an SDK error about `subject`.
     pub fn from_client(error: &quorate::Error, subject: &str) -> Failure {
         match error {
-            quorate::Error::Refused { error, .. } => Failure::refused(error, subject),
+            quorate::Error::Refused { error, .. } => Failure::from_cluster(error, subject),
             quorate::Error::BadArguments(message) => Failure::usage(message.clone()),
             other => {
                 let mut failure =
-                    Failure::told(name_of(other.kind()), exit_code_of(other.kind()), other.to_string());
-                if let (Failure::Told { hint, .. }, Some(known)) = (&mut failure, hint_of(other.kind())) {
+                    Failure::new(name_of(other.kind()), exit_code_of(other.kind()), other.to_string());
+                if let (Failure::Message { hint, .. }, Some(known)) = (&mut failure, hint_of(other.kind())) {
                     *hint = Some(known.into());
                 }
                 failure
@@ -125,7 +125,7 @@ impl Failure {
 
     /// Attaches a suggested remedy to the error.
     pub fn with_hint(mut self, text: impl Into<String>) -> Failure {
-        if let Failure::Told { hint, .. } = &mut self {
+        if let Failure::Message { hint, .. } = &mut self {
             *hint = Some(text.into());
         }
         self
@@ -134,14 +134,14 @@ impl Failure {
     /// Returns the process exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::Told { code, .. } | Failure::Silent(code) => *code,
+            Failure::Message { code, .. } | Failure::Silent(code) => *code,
             Failure::ClosedPipe => 0,
         }
     }
 
     /// Prints the error to standard error and returns the exit code.
     pub fn report(&self, format: Format) -> ExitCode {
-        if let Failure::Told { kind, code, message, hint } = self {
+        if let Failure::Message { kind, code, message, hint } = self {
             let text = match format {
                 Format::Table => {
                     let style = Style::of_stderr();
@@ -167,7 +167,7 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Told { message, .. } => f.write_str(message),
+            Failure::Message { message, .. } => f.write_str(message),
             Failure::Silent(code) => write!(f, "exit code {code}"),
             Failure::ClosedPipe => f.write_str("the output pipe was closed"),
         }
@@ -201,7 +201,7 @@ pub fn exit_code_of(kind: ErrorKind) -> u8 {
 }
 
 /// Returns the message for an error kind.
-fn phrase_of(kind: ErrorKind) -> &'static str {
+fn message_of(kind: ErrorKind) -> &'static str {
     use ErrorKind::*;
     match kind {
         NoNode => "no such node",
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_have_the_promised_exit_codes() {
+    fn error_kinds_have_the_documented_exit_codes() {
         use ErrorKind::*;
         for (kind, code) in [
             (NoNode, 3),
@@ -323,25 +323,25 @@ mod tests {
             (Internal, 1),
             (TooLarge, 1),
         ] {
-            assert_eq!(Failure::refused(&Error::from(kind), "/a").exit_code(), code, "{kind:?}");
+            assert_eq!(Failure::from_cluster(&Error::from(kind), "/a").exit_code(), code, "{kind:?}");
         }
     }
 
     #[test]
-    fn a_refusal_names_what_it_is_about() {
-        let failure = Failure::refused(&Error::from(ErrorKind::NoNode), "/a");
+    fn an_error_message_names_its_subject() {
+        let failure = Failure::from_cluster(&Error::from(ErrorKind::NoNode), "/a");
         assert_eq!(failure.to_string(), "no such node: /a");
-        let failure = Failure::refused(&Error::new(ErrorKind::NoNode, "/b"), "/a");
+        let failure = Failure::from_cluster(&Error::new(ErrorKind::NoNode, "/b"), "/a");
         assert_eq!(failure.to_string(), "no such node: /b");
-        let failure = Failure::refused(&Error::new(ErrorKind::BadVersion, "/b").at_operation(1), "");
+        let failure = Failure::from_cluster(&Error::new(ErrorKind::BadVersion, "/b").at_operation(1), "");
         assert_eq!(failure.to_string(), "operation 2 of the transaction: version mismatch: /b");
     }
 
     #[test]
-    fn a_path_that_cannot_be_is_explained() {
+    fn a_malformed_path_gets_a_hint() {
         for (path, explained) in [("a", true), ("/a/", true), ("/a", false), ("/", false), ("", false)] {
-            let failure = Failure::refused(&Error::from(ErrorKind::NoNode), path);
-            assert_eq!(matches!(failure, Failure::Told { hint: Some(_), .. }), explained, "{path}");
+            let failure = Failure::from_cluster(&Error::from(ErrorKind::NoNode), path);
+            assert_eq!(matches!(failure, Failure::Message { hint: Some(_), .. }), explained, "{path}");
         }
     }
 

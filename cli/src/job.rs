@@ -7,10 +7,10 @@
 //!
 //! Processes that leave the group, such as daemons, are not tracked.
 
-pub use of_this_system::{Job, Signals};
+pub use platform::{Job, Signals};
 
 #[cfg(unix)]
-mod of_this_system {
+mod platform {
     use std::io::IsTerminal;
     use std::os::unix::process::ExitStatusExt;
     use std::process::ExitStatus;
@@ -69,7 +69,7 @@ mod of_this_system {
         }
 
         /// Listens for the termination signals and the job control signals.
-        pub fn of_a_job() -> Outcome<Signals> {
+        pub fn for_job() -> Outcome<Signals> {
             let listen = |kind: Kind| unix::signal(SignalKind::from_raw(kind.as_raw()));
             let mut signals = Signals::new()?;
             signals.resume = Some(listen(Kind::CONT)?);
@@ -77,7 +77,7 @@ mod of_this_system {
             // While this process keeps the foreground, Ctrl-Z reaches only it and must be forwarded to the
             // command. A pager reading from the background must not stop this process either: registering a
             // SIGTTIN handler once prevents that.
-            if !is_lent_at_once() {
+            if !lends_terminal_immediately() {
                 signals.suspend = Some(listen(Kind::TSTP)?);
                 drop(listen(Kind::TTIN)?);
             }
@@ -90,17 +90,17 @@ mod of_this_system {
         /// Cancel safe: no signal is lost, but signals of the same kind may be coalesced.
         pub async fn next(&mut self) -> Signal {
             tokio::select! {
-                () = heard(&mut self.hangup) => Signal::Hangup,
+                () = recv_optional(&mut self.hangup) => Signal::Hangup,
                 _ = self.interrupt.recv() => Signal::Interrupt,
                 _ = self.terminate.recv() => Signal::Terminate,
-                () = heard(&mut self.suspend) => Signal::Suspend,
-                () = heard(&mut self.resume) => Signal::Resume,
-                () = heard(&mut self.child) => Signal::Child,
+                () = recv_optional(&mut self.suspend) => Signal::Suspend,
+                () = recv_optional(&mut self.resume) => Signal::Resume,
+                () = recv_optional(&mut self.child) => Signal::Child,
             }
         }
     }
 
-    async fn heard(signal: &mut Option<unix::Signal>) {
+    async fn recv_optional(signal: &mut Option<unix::Signal>) {
         match signal {
             Some(signal) => {
                 signal.recv().await;
@@ -131,14 +131,14 @@ mod of_this_system {
         pub fn of(child: &Child) -> Option<Job> {
             let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
             let mut job = Job { group, terminal: Terminal::of_stdin() };
-            if is_lent_at_once() {
+            if lends_terminal_immediately() {
                 job.lend_terminal();
             }
             Some(job)
         }
 
         /// Forwards a termination signal to the job, or handles a job control signal as a shell would.
-        pub fn hear(&mut self, signal: Signal) {
+        pub fn handle_signal(&mut self, signal: Signal) {
             match signal {
                 Signal::Hangup => self.send(Kind::HUP),
                 Signal::Interrupt => self.send(Kind::INT),
@@ -152,7 +152,7 @@ mod of_this_system {
                     self.resume();
                 }
                 Signal::Resume => self.resume(),
-                Signal::Child => self.follow(),
+                Signal::Child => self.handle_child_stop(),
             }
         }
 
@@ -203,7 +203,7 @@ mod of_this_system {
             if let Some(terminal) = &mut self.terminal {
                 terminal.is_lent = terminal.foreground() == Some(self.group);
             }
-            if is_lent_at_once() {
+            if lends_terminal_immediately() {
                 self.lend_terminal();
             }
             self.send(Kind::CONT);
@@ -211,18 +211,18 @@ mod of_this_system {
 
         /// Handles SIGCHLD. If the terminal stopped the command, this process stops too so that the parent
         /// shell notices, and both continue together.
-        fn follow(&mut self) {
+        fn handle_child_stop(&mut self) {
             if self.terminal.is_none() {
                 return;
             }
             let Some(why) = self.stopped_by() else { return };
-            let asks_for_terminal = why == Kind::TTIN.as_raw() || why == Kind::TTOU.as_raw();
-            if asks_for_terminal && self.lend_terminal() {
+            let needs_terminal = why == Kind::TTIN.as_raw() || why == Kind::TTOU.as_raw();
+            if needs_terminal && self.lend_terminal() {
                 self.send(Kind::CONT);
                 return;
             }
             if has_no_shell() {
-                if !asks_for_terminal {
+                if !needs_terminal {
                     self.send(Kind::CONT);
                 }
                 return;
@@ -250,7 +250,7 @@ mod of_this_system {
 
     /// Returns whether the command gets the terminal immediately, because no other process in a pipeline can
     /// need it.
-    fn is_lent_at_once() -> bool {
+    fn lends_terminal_immediately() -> bool {
         std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
     }
 
@@ -308,7 +308,7 @@ mod of_this_system {
 }
 
 #[cfg(not(unix))]
-mod of_this_system {
+mod platform {
     //! Fallback for platforms without Unix signals. Ctrl-C reaches the command directly.
 
     use tokio::process::Child;
@@ -333,7 +333,7 @@ mod of_this_system {
             Ok(Signals)
         }
 
-        pub fn of_a_job() -> Outcome<Signals> {
+        pub fn for_job() -> Outcome<Signals> {
             Ok(Signals)
         }
 
@@ -353,7 +353,7 @@ mod of_this_system {
             Some(Job)
         }
 
-        pub fn hear(&mut self, _signal: Signal) {}
+        pub fn handle_signal(&mut self, _signal: Signal) {}
 
         pub fn ended(&mut self, _status: std::process::ExitStatus) {}
 

@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, FromArgMatches};
 
 use arguments::{Arguments, Format};
-use commands::link::with_theirs;
+use commands::link::rewrite_remote_options;
 use context::Context;
 use failure::Failure;
 
@@ -39,11 +39,12 @@ pub fn run() -> ExitCode {
         supervisor::run();
         return ExitCode::SUCCESS;
     }
-    let given = Arguments::command().try_get_matches_from(with_theirs(std::env::args_os()));
-    let given = given.unwrap_or_else(|error| refuse(&error));
-    let mut arguments = Arguments::from_arg_matches(&given).unwrap_or_else(|error| refuse(&error));
+    let given = Arguments::command().try_get_matches_from(rewrite_remote_options(std::env::args_os()));
+    let given = given.unwrap_or_else(|error| exit_with_clap_error(&error));
+    let mut arguments =
+        Arguments::from_arg_matches(&given).unwrap_or_else(|error| exit_with_clap_error(&error));
     let format = arguments.global.output;
-    if let Err(failure) = clusters::complete(&mut arguments.global, &given) {
+    if let Err(failure) = clusters::apply_config_file(&mut arguments.global, &given) {
         return failure.report(format);
     }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
@@ -68,7 +69,7 @@ pub fn run() -> ExitCode {
 }
 
 /// Prints clap's help or usage error and exits. Errors are printed as JSON if JSON output was requested.
-fn refuse(error: &clap::Error) -> ! {
+fn exit_with_clap_error(error: &clap::Error) -> ! {
     let mut words = std::env::args().skip(1).take_while(|word| word != "--").peekable();
     let mut wants_json = std::env::var("QUORATE_OUTPUT").is_ok_and(|output| output == "json");
     while let Some(word) = words.next() {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::commands::backup::moment::Moment;
+use crate::commands::backup::moment::RestorePoint;
 use crate::commands::backup::objects::{Entries, Object};
 use crate::transaction_file;
 
@@ -13,7 +13,7 @@ pub fn is_transaction(text: &str) -> bool {
 
 /// Returns whether `text` is a valid restore point.
 pub fn is_moment(text: &str) -> bool {
-    text.parse::<Moment>().is_ok()
+    text.parse::<RestorePoint>().is_ok()
 }
 
 /// Returns whether `name` is a valid name for a backup file.

@@ -9,15 +9,15 @@ use std::path::{Path, PathBuf};
 use crate::failure::{Failure, Outcome};
 
 /// A temporary file that is removed on drop unless it was finished.
-pub struct Partial {
+pub struct PartialFile {
     pub file: File,
     path: PathBuf,
     is_done: bool,
 }
 
-impl Partial {
+impl PartialFile {
     /// Creates a temporary file next to `target`, which need not exist.
-    pub fn create(target: &Path) -> Outcome<Partial> {
+    pub fn create(target: &Path) -> Outcome<PartialFile> {
         let name =
             target.file_name().ok_or_else(|| Failure::usage("the path must name a file, not a directory"))?;
         let mut partial = name.to_os_string();
@@ -31,7 +31,7 @@ impl Partial {
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         match options.open(&path) {
-            Ok(file) => Ok(Partial { file, path, is_done: false }),
+            Ok(file) => Ok(PartialFile { file, path, is_done: false }),
             Err(error) => Err(Failure::usage(format!("cannot write {}: {error}", path.display()))),
         }
     }
@@ -47,7 +47,7 @@ impl Partial {
         let synced = self.file.sync_all().and_then(|()| std::fs::rename(&self.path, target));
         synced.map_err(|error| self.failed(&error))?;
         self.is_done = true;
-        sync_folder(target);
+        sync_parent_directory(target);
         Ok(())
     }
 
@@ -56,7 +56,7 @@ impl Partial {
         let linked = self.file.sync_all().and_then(|()| std::fs::hard_link(&self.path, target));
         match linked {
             Ok(()) => {
-                sync_folder(target);
+                sync_parent_directory(target);
                 Ok(true)
             }
             Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => Ok(false),
@@ -72,7 +72,7 @@ impl Partial {
     }
 }
 
-impl Drop for Partial {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.is_done {
             // Best effort: a leftover file is recognisable by its `.partial` suffix.
@@ -81,10 +81,11 @@ impl Drop for Partial {
     }
 }
 
-fn sync_folder(file: &Path) {
-    let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+fn sync_parent_directory(file: &Path) {
+    let directory =
+        file.parent().filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Ignore errors: file systems that cannot sync a directory persist its entries themselves.
-    let _ = File::open(folder).and_then(|folder| folder.sync_all());
+    let _ = File::open(directory).and_then(|directory| directory.sync_all());
 }
 
 #[cfg(test)]
@@ -94,23 +95,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_finished_leaves_nothing() {
+    fn an_unfinished_file_is_removed() {
         let directory = tempfile::tempdir().expect("a directory");
         let target = directory.path().join("snapshot");
-        drop(Partial::create(&target).expect("created"));
+        drop(PartialFile::create(&target).expect("created"));
         let count = || std::fs::read_dir(directory.path()).expect("readable").count();
         assert_eq!(count(), 0);
-        Partial::create(&target).expect("created").finish(&target).expect("finished");
+        PartialFile::create(&target).expect("created").finish(&target).expect("finished");
         assert!(target.exists());
         assert_eq!(count(), 1);
         assert!(
-            !Partial::create(&target)
+            !PartialFile::create(&target)
                 .expect("created")
                 .finish_new(&target)
                 .expect("an existing target is not an error")
         );
         assert!(
-            Partial::create(&target)
+            PartialFile::create(&target)
                 .expect("created")
                 .finish_new(&target.with_extension("new"))
                 .expect("new")
@@ -120,7 +121,7 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn nobody_but_its_owner_may_read_a_snapshot() {
+    fn only_the_owner_can_read_a_snapshot() {
         use std::os::unix::fs::PermissionsExt;
 
         let directory = tempfile::tempdir().expect("a directory");
@@ -134,7 +135,7 @@ mod tests {
             std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o666))
                 .expect("the test owns the file");
         }
-        let mut partial = Partial::create(&target).expect("created");
+        let mut partial = PartialFile::create(&target).expect("created");
         assert_eq!(mode(&partial.path), 0o600);
         partial.file.write_all(b"saved").expect("written");
         partial.finish(&target).expect("finished");
@@ -143,9 +144,9 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_place_is_a_usage_error() {
+    fn an_invalid_target_is_a_usage_error() {
         for target in ["/no/such/folder/snapshot", "/"] {
-            assert_eq!(Partial::create(Path::new(target)).err().expect(target).exit_code(), 2);
+            assert_eq!(PartialFile::create(Path::new(target)).err().expect(target).exit_code(), 2);
         }
     }
 }

@@ -15,7 +15,7 @@ use quorate_core::rules;
 use quorate_core::state::{Digest, State, StateLoader};
 
 use crate::failure::{Failure, Outcome};
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 
 /// A verified snapshot file.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub fn read(path: &Path) -> Outcome<Snapshot> {
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn write(state: &State, partial: &mut Partial) -> Outcome {
+pub fn write(state: &State, partial: &mut PartialFile) -> Outcome {
     let meta = meta_of(state);
     let mut output = BufWriter::with_capacity(1 << 20, &partial.file);
     let mut written = output.write_all(&record_file::encode_header(Kind::Snapshot, &meta));
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_file_gives_its_state() {
+    fn a_valid_file_loads_its_state() {
         let bytes = file();
         let snapshot = check(&bytes).ok().expect("the file is valid");
         assert_eq!(snapshot.bytes, bytes.len() as u64);
@@ -210,16 +210,16 @@ mod tests {
 
     #[test]
     fn a_written_state_reads_back() {
-        let folder = tempfile::tempdir().expect("a directory");
-        let path = folder.path().join("snapshot");
-        let mut partial = Partial::create(&path).expect("created");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("snapshot");
+        let mut partial = PartialFile::create(&path).expect("created");
         write(&State::new(), &mut partial).expect("written");
         partial.finish(&path).expect("finished");
         assert_eq!(read(&path).expect("the file is valid").state.digest(), State::new().digest());
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         let whole = file();
         for bit in 0..whole.len() * 8 {
             let mut bad = whole.clone();

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_has_a_line() {
+    fn every_operation_is_parsed() {
         let create = |path: &str, data: Option<&'static [u8]>, mode| {
             let data = data.map(Bytes::from_static);
             MultiOperation::Create(Create { path: path.into(), data, acl: AclEntry::open(), mode })
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_empty_lines_are_nothing() {
+    fn comments_and_empty_lines_are_ignored() {
         let operations = parse("# a comment\n\n  check /a  # another\nguard absent /b\n").expect("parses");
         let names: Vec<&str> = operations.iter().map(|operation| operation.name.as_str()).collect();
         assert_eq!(names, ["check /a", "guard absent /b"]);

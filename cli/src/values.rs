@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn acl_entries_come_back_as_they_went() {
+    fn acl_entries_round_trip() {
         for text in
             ["world:anyone:cdrwa", "digest:alice:aGFzaA==:rw", "ip:10.0.0.0/8:r", "auth::ca", "ip:::1:r"]
         {
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn session_ids_are_taken_as_they_are_shown() {
+    fn session_ids_parse_as_hex_or_decimal() {
         for id in [0x1f, u64::MAX] {
             assert_eq!(parse_session_id(&SessionId(id).to_string()), Ok(SessionId(id)));
             assert_eq!(parse_session_id(&id.to_string()), Ok(SessionId(id)));

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_open_at_the_end_is_an_error() {
+    fn unterminated_quotes_and_escapes_are_errors() {
         for line in ["set /a 'x", "set /a \"x", "set /a x\\"] {
             assert!(split(line).is_err(), "{line}");
         }

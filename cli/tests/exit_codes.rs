@@ -11,14 +11,14 @@ fn quorate(arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn a_word_that_is_no_command_is_a_usage_error() {
+fn an_unknown_command_is_a_usage_error() {
     let output = quorate(&["frobnicate"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");
 }
 
 #[test]
-fn no_member_at_the_endpoint_is_unavailable_and_says_where() {
+fn an_unreachable_endpoint_exits_with_5_and_is_named() {
     // Nothing listens on loopback port 1, so the connection is refused immediately.
     let output = quorate(&["--endpoints", "127.0.0.1:1", "--timeout", "2s", "get", "/a"]);
     assert_eq!(output.status.code(), Some(5), "{output:?}");

@@ -28,14 +28,14 @@ fn interrupt(shell: &Child) {
 }
 
 #[test]
-fn an_interrupted_script_ends_with_130_and_does_not_go_on() {
+fn an_interrupted_script_exits_with_130_and_stops() {
     // This listener accepts connections but never responds, which keeps the first command in flight.
-    let silent = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let endpoint = silent.local_addr().expect("bound").to_string();
+    let unresponsive = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let endpoint = unresponsive.local_addr().expect("bound").to_string();
     let (shell, mut script) = shell(&["--endpoints", &endpoint, "--timeout", "20s"]);
     script.write_all(b"get /a\nhelp\n").expect("the shell's stdin is open");
     drop(script);
-    let connection = silent.accept().expect("the first command connects");
+    let connection = unresponsive.accept().expect("the first command connects");
     std::thread::sleep(Duration::from_millis(300));
     let begun = Instant::now();
     interrupt(&shell);
@@ -47,7 +47,7 @@ fn an_interrupted_script_ends_with_130_and_does_not_go_on() {
 }
 
 #[test]
-fn a_script_that_is_interrupted_between_two_lines_ends_with_130() {
+fn a_script_interrupted_between_lines_exits_with_130() {
     let (mut shell, mut script) = shell(&[]);
     script.write_all(b"help\n").expect("the shell's stdin is open");
     // Once the first command has printed output, the shell waits for the next line.

@@ -64,20 +64,20 @@ async fn get(context: &mut Context, path: String) -> Outcome {
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::Read, &path, async |client| client.get_acl(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    let stat = answer.stat.map(Stat::from).unwrap_or_default();
-    let entries: Vec<AclEntry> = answer
+    context.api.observe_zxid(response.zxid);
+    let stat = response.stat.map(Stat::from).unwrap_or_default();
+    let entries: Vec<AclEntry> = response
         .acl
         .unwrap_or_default()
         .try_into()
         .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
     let acl: Vec<AclEntryJson> = entries.iter().map(Into::into).collect();
-    let document = AclJson { path, zxid: answer.zxid, version: stat.aversion, acl: Some(acl) };
+    let document = AclJson { path, zxid: response.zxid, version: stat.aversion, acl: Some(acl) };
     context.output.show(&document, |style| {
         let mut table = Table::new(&["SCHEME", "ID", "PERMISSIONS"]);
         for entry in document.acl.iter().flatten() {
@@ -95,14 +95,14 @@ async fn set(context: &mut Context, path: String, entries: Vec<AclEntry>, versio
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::NamedWrite, &path, async |client| client.set_acl(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    let stat = answer.stat.map(Stat::from).unwrap_or_default();
-    let document = AclJson { path, zxid: answer.zxid, version: stat.aversion, acl: None };
+    context.api.observe_zxid(response.zxid);
+    let stat = response.stat.map(Stat::from).unwrap_or_default();
+    let document = AclJson { path, zxid: response.zxid, version: stat.aversion, acl: None };
     context
         .output
         .show(&document, |_| format!("the ACL of {} is now at version {}", document.path, document.version))

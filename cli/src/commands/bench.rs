@@ -23,9 +23,9 @@ const TIME_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of nodes that a workload cycles through.
 const NODES_MAX: usize = 64;
 /// The target p99 latency of serial writes. OpenShift's documentation sets the same target for etcd's fsyncs.
-const LONE_WRITE_US_MAX: u64 = 10_000;
+const SERIAL_WRITE_P99_US_MAX: u64 = 10_000;
 /// The width of the longest histogram bar, in characters.
-const BAR: usize = 12;
+const BAR_WIDTH: usize = 12;
 
 /// Measure the cluster's latency and throughput.
 ///
@@ -58,7 +58,8 @@ struct BenchJson {
 #[derive(Debug, Serialize)]
 struct LoadJson {
     what: &'static str,
-    under_way: u16,
+    #[serde(rename = "under_way")]
+    in_flight: u16,
     operations: u64,
     per_second: u64,
     median_us: u64,
@@ -97,7 +98,7 @@ pub async fn run(arguments: BenchArguments, context: &mut Context) -> Outcome {
     }
     let loads = loads?;
     let disks_us = loads[0].median_us.saturating_sub(loads[1].median_us);
-    let is_fast_enough = loads[0].p99_us <= LONE_WRITE_US_MAX;
+    let is_fast_enough = loads[0].p99_us <= SERIAL_WRITE_P99_US_MAX;
     let document = BenchJson { loads, disks_us, is_fast_enough };
     context.output.show(&document, |style| draw(&document, style))
 }
@@ -118,16 +119,16 @@ async fn measure_all(
         async move { call.await.map(drop) }
     };
     let mut loads = Vec::new();
-    for under_way in [1, arguments.depth] {
+    for in_flight in [1, arguments.depth] {
         for what in ["write", "read"] {
-            bar.set_message(title(what, under_way));
+            bar.set_message(title(what, in_flight));
             bar.enable_steady_tick(Duration::from_millis(100));
             let times = match what {
-                "write" => measure(write, under_way, arguments.time).await,
-                _ => measure(read, under_way, arguments.time).await,
+                "write" => measure(write, in_flight, arguments.time).await,
+                _ => measure(read, in_flight, arguments.time).await,
             };
             let (times, took) = times.map_err(|error| Failure::from_client(&error, &names[0]))?;
-            loads.push(LoadJson::new(what, under_way, &times, took));
+            loads.push(LoadJson::new(what, in_flight, &times, took));
         }
     }
     Ok(loads)
@@ -137,7 +138,7 @@ async fn measure_all(
 /// elapsed time.
 async fn measure<F: Future<Output = quorate::Result<()>>>(
     call: impl Fn(usize) -> F,
-    under_way: u16,
+    in_flight: u16,
     time: Duration,
 ) -> quorate::Result<(Histogram<u64>, Duration)> {
     let mut times = histogram();
@@ -146,7 +147,7 @@ async fn measure<F: Future<Output = quorate::Result<()>>>(
         async move { call.await.map(|()| began.elapsed()) }
     };
     let began = Instant::now();
-    let mut started = usize::from(under_way);
+    let mut started = usize::from(in_flight);
     let mut calls: FuturesUnordered<_> = (0..started).map(timed).collect();
     while let Some(took) = calls.next().await {
         times.saturating_record(u64::try_from(took?.as_micros()).unwrap_or(u64::MAX).max(1));
@@ -164,7 +165,7 @@ fn histogram() -> Histogram<u64> {
 }
 
 impl LoadJson {
-    fn new(what: &'static str, under_way: u16, times: &Histogram<u64>, took: Duration) -> LoadJson {
+    fn new(what: &'static str, in_flight: u16, times: &Histogram<u64>, took: Duration) -> LoadJson {
         let mut steps = vec![StepJson { up_to_us: 1, operations: 0 }];
         for recorded in times.iter_recorded() {
             let time = times.lowest_equivalent(recorded.value_iterated_to());
@@ -179,7 +180,7 @@ impl LoadJson {
         }
         LoadJson {
             what,
-            under_way,
+            in_flight,
             operations: times.len(),
             per_second: (times.len() as f64 / took.as_secs_f64()) as u64,
             median_us: times.value_at_quantile(0.5),
@@ -190,15 +191,15 @@ impl LoadJson {
     }
 }
 
-fn title(what: &str, under_way: u16) -> String {
-    match under_way {
+fn title(what: &str, in_flight: u16) -> String {
+    match in_flight {
         1 => format!("{what}, serial"),
-        _ => format!("{what}, {under_way} in flight"),
+        _ => format!("{what}, {in_flight} in flight"),
     }
 }
 
 /// Formats a latency, for example as 950 µs, 1.5 ms or 12 ms.
-fn period(microseconds: u64) -> String {
+fn latency(microseconds: u64) -> String {
     match microseconds {
         0..1_000 => format!("{microseconds} µs"),
         1_000..10_000 => format!("{:.1} ms", microseconds as f64 / 1_000.0),
@@ -211,24 +212,24 @@ fn draw(document: &BenchJson, style: &Style) -> String {
     let mut table = Table::new(&["WORKLOAD", "OPS/S", "MEDIAN", "P99", "MAX"]);
     for load in &document.loads {
         table.row(vec![
-            Cell::text(title(load.what, load.under_way)),
+            Cell::text(title(load.what, load.in_flight)),
             Cell::number(load.per_second),
-            Cell::number(period(load.median_us)),
-            Cell::number(period(load.p99_us)),
-            Cell::number(period(load.slowest_us)),
+            Cell::number(latency(load.median_us)),
+            Cell::number(latency(load.p99_us)),
+            Cell::number(latency(load.slowest_us)),
         ]);
     }
     let mut text = table.render(style) + "\n" + &chart(&document.loads).render(style) + "\n";
     let write = &document.loads[0];
     let disks = format!(
         "disks account for about {} of the median write latency of {}",
-        period(document.disks_us),
-        period(write.median_us)
+        latency(document.disks_us),
+        latency(write.median_us)
     );
     text += &match document.is_fast_enough {
         true => style.good(&format!("Fast enough: {disks}.\n")),
         false => {
-            let slow = period(write.p99_us);
+            let slow = latency(write.p99_us);
             let cause = match document.disks_us * 2 > write.median_us {
                 true => "Check for slow disks: each write waits for an fsync on a majority of the members",
                 false => "Check the network between the members and the load on their hosts",
@@ -250,7 +251,7 @@ fn chart(loads: &[LoadJson]) -> Table {
     let steps = longest.map(|load| load.steps.as_slice()).unwrap_or_default();
     let is_empty = |step: &usize| loads.iter().all(|load| share(load, *step) == 0.0);
     for step in (0..steps.len()).skip_while(is_empty) {
-        let mut row = vec![Cell::number(period(steps[step].up_to_us))];
+        let mut row = vec![Cell::number(latency(steps[step].up_to_us))];
         row.extend(loads.iter().map(|load| Cell::text(bar(share(load, step)))));
         table.row(row);
     }
@@ -259,7 +260,7 @@ fn chart(loads: &[LoadJson]) -> Table {
 
 /// Draws a bar for a fraction from 0 to 1, with a resolution of one eighth of a character.
 fn bar(share: f64) -> String {
-    let eighths = (share * (BAR * 8) as f64).ceil() as usize;
+    let eighths = (share * (BAR_WIDTH * 8) as f64).ceil() as usize;
     let rest = ["", "▏", "▎", "▍", "▌", "▋", "▊", "▉"][eighths % 8];
     "█".repeat(eighths / 8) + rest
 }
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_operation_stands_in_one_step() {
+    fn every_operation_falls_into_one_bucket() {
         let mut times = histogram();
         for microseconds in [1, 2, 3, 900, 1_000, 1_001, 70_000] {
             times.saturating_record(microseconds);
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_shows_even_one_of_a_million() {
-        assert_eq!([bar(0.0), bar(1e-6), bar(1.0)], [String::new(), "▏".into(), "█".repeat(BAR)]);
+    fn a_tiny_share_still_draws_a_bar() {
+        assert_eq!([bar(0.0), bar(1e-6), bar(1.0)], [String::new(), "▏".into(), "█".repeat(BAR_WIDTH)]);
     }
 }

@@ -17,7 +17,7 @@ use crate::output::table::{Cell, Table};
 use crate::values::DataArgument;
 
 /// The maximum number of attempts for a put that conflicts with concurrent writers.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// Manage versioned configuration values.
 ///
@@ -122,7 +122,7 @@ pub async fn run(arguments: ConfigArguments, context: &mut Context) -> Outcome {
             super::link::export(context, request).await
         }
         ConfigCommand::Rollback { name, to } => {
-            let (value, _, _) = read(context, &configuration::revision_path(&name, to).map_err(bad)?)
+            let (value, _, _) = read(context, &configuration::revision_path(&name, to).map_err(to_failure)?)
                 .await?
                 .ok_or_else(|| Failure::not_found(format!("{name} has no revision {to}")))?;
             put(context, &name, value, None).await
@@ -130,12 +130,12 @@ pub async fn run(arguments: ConfigArguments, context: &mut Context) -> Outcome {
     }
 }
 
-fn bad(error: Error) -> Failure {
-    Failure::refused(&error, "")
+fn to_failure(error: Error) -> Failure {
+    Failure::from_cluster(&error, "")
 }
 
 fn path(name: &str) -> Outcome<String> {
-    configuration::path(name).map_err(bad)
+    configuration::path(name).map_err(to_failure)
 }
 
 /// Reads a node's data and `Stat`, with the zxid of the read. Returns `None` if the node does not exist.
@@ -145,14 +145,14 @@ pub(super) async fn read(context: &mut Context, path: &str) -> Outcome<Option<(B
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let answer = context.api.znodes(Call::Read, path, async |client| client.get(request.clone()).await);
-    match answer.await {
-        Ok(answer) => {
-            let answer = answer.into_inner();
-            context.api.saw(answer.zxid);
-            Ok(Some((answer.data.unwrap_or_default(), answer.stat.unwrap_or_default(), answer.zxid)))
+    let response = context.api.znodes(Call::Read, path, async |client| client.get(request.clone()).await);
+    match response.await {
+        Ok(response) => {
+            let response = response.into_inner();
+            context.api.observe_zxid(response.zxid);
+            Ok(Some((response.data.unwrap_or_default(), response.stat.unwrap_or_default(), response.zxid)))
         }
-        Err(Failure::Told { kind: "no_node", .. }) => Ok(None),
+        Err(Failure::Message { kind: "no_node", .. }) => Ok(None),
         Err(failure) => Err(failure),
     }
 }
@@ -176,44 +176,47 @@ async fn children(context: &mut Context, path: &str) -> Outcome<Vec<v1::Child>> 
         Ok(found)
     });
     match listed.await {
-        Err(Failure::Told { kind: "no_node", .. }) => Ok(Vec::new()),
+        Err(Failure::Message { kind: "no_node", .. }) => Ok(Vec::new()),
         listed => listed,
     }
 }
 
 async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u32>) -> Outcome {
     let path = path(name)?;
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         let current = read(context, &path).await?.map(|(_, stat, _)| stat.version);
-        let standing = current.map_or(0, |version| version as u32 + 1);
+        let current_revision = current.map_or(0, |version| version as u32 + 1);
         if let Some(expected) = expected
-            && expected != standing
+            && expected != current_revision
         {
-            return Err(Failure::conflict(format!("{name} is at revision {standing}, not {expected}")));
+            return Err(Failure::conflict(format!(
+                "{name} is at revision {current_revision}, not {expected}"
+            )));
         }
-        let kept: Vec<u32> =
+        let revisions_kept: Vec<u32> =
             children(context, &path).await?.iter().filter_map(|child| child.name.parse().ok()).collect();
-        let (revision, operations) = configuration::put(name, value.clone(), current, &kept).map_err(bad)?;
+        let (revision, operations) =
+            configuration::put(name, value.clone(), current, &revisions_kept).map_err(to_failure)?;
         let request = v1::MultiRequest {
             operations: operations.into_iter().map(Into::into).collect(),
             request_id: context.api.request_id().await?,
             credentials: context.api.credentials(),
         };
-        let answer =
+        let response =
             context.api.znodes(Call::NamedWrite, &path, async |client| client.multi(request.clone()).await);
-        match answer.await {
-            Ok(answer) => {
-                let zxid = answer.into_inner().zxid;
-                context.api.saw(zxid);
+        match response.await {
+            Ok(response) => {
+                let zxid = response.into_inner().zxid;
+                context.api.observe_zxid(zxid);
                 let document = PutJson { name: name.into(), revision, zxid };
                 return context.output.show(&document, |_| format!("{name} is at revision {revision}"));
             }
             // The configuration root does not exist before the first value is set.
-            Err(Failure::Told { kind: "no_node", .. }) if current.is_none() => {
+            Err(Failure::Message { kind: "no_node", .. }) if current.is_none() => {
                 create_parents(context, &path).await?;
             }
             // Another client has changed the value meanwhile.
-            Err(Failure::Told { kind: "bad_version" | "node_exists" | "no_node", .. }) => {}
+            Err(Failure::Message { kind: "bad_version" | "node_exists" | "no_node", .. }) => {}
             Err(failure) => return Err(failure),
         }
     }
@@ -223,7 +226,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
 async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool) -> Outcome {
     let path = match revision {
         None => path(name)?,
-        Some(revision) => configuration::revision_path(name, revision).map_err(bad)?,
+        Some(revision) => configuration::revision_path(name, revision).map_err(to_failure)?,
     };
     let Some((data, stat, zxid)) = read(context, &path).await? else {
         return Err(Failure::not_found(match revision {
@@ -262,13 +265,13 @@ async fn list(context: &mut Context) -> Outcome {
 }
 
 async fn history(context: &mut Context, name: &str) -> Outcome {
-    let kept = children(context, &path(name)?).await?;
-    if kept.is_empty() {
+    let revisions_kept = children(context, &path(name)?).await?;
+    if revisions_kept.is_empty() {
         return Err(Failure::not_found(format!("no such configuration value: {name}")));
     }
     let mut revisions = Vec::new();
     let mut before: Option<Bytes> = None;
-    for child in kept {
+    for child in revisions_kept {
         let Ok(revision) = child.name.parse::<u32>() else { continue };
         let (data, stat) = (child.data.unwrap_or_default(), child.stat.unwrap_or_default());
         revisions.push(RevisionJson {
@@ -292,7 +295,7 @@ async fn history(context: &mut Context, name: &str) -> Outcome {
                 let line = excerpt(line.as_bytes(), 100);
                 text += &match line.starts_with('+') {
                     true => style.good(&line),
-                    false => style.bad(&line),
+                    false => style.to_failure(&line),
                 };
                 text.push('\n');
             }
@@ -308,9 +311,9 @@ fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
     let head = old.iter().zip(&new).take_while(|(old, new)| old == new).count();
     let (old, new) = (&old[head..], &new[head..]);
     let tail = old.iter().rev().zip(new.iter().rev()).take_while(|(old, new)| old == new).count();
-    let went = old[..old.len() - tail].iter().map(|line| format!("-{line}"));
-    let came = new[..new.len() - tail].iter().map(|line| format!("+{line}"));
-    went.chain(came).collect()
+    let removed = old[..old.len() - tail].iter().map(|line| format!("-{line}"));
+    let added = new[..new.len() - tail].iter().map(|line| format!("+{line}"));
+    removed.chain(added).collect()
 }
 
 #[cfg(test)]
@@ -318,7 +321,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_differs_is_shown() {
+    fn diff_contains_only_changed_lines() {
         assert_eq!(changes(b"a\nb\nc", b"a\nx\nc"), ["-b", "+x"]);
         assert_eq!(changes(b"", b"a"), ["+a"]);
         assert_eq!(changes(b"a\na", b"a"), ["-a"]);

@@ -76,7 +76,7 @@ pub async fn run(arguments: CreateArguments, context: &mut Context) -> Outcome {
         created = create(context, &path, data.clone(), mode, acl).await;
     }
     let (path, stat, zxid) = created.map_err(|failure| match failure {
-        Failure::Told { kind: "no_node", hint: None, .. } => {
+        Failure::Message { kind: "no_node", hint: None, .. } => {
             failure.with_hint("the parent does not exist; use `create -p` to create missing parents")
         }
         failure => failure,
@@ -102,14 +102,14 @@ pub(super) async fn create(
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::NamedWrite, path, async |client| client.create(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    let stat = answer.stat.map(Stat::from).unwrap_or_default();
-    Ok((answer.path, stat, answer.zxid))
+    context.api.observe_zxid(response.zxid);
+    let stat = response.stat.map(Stat::from).unwrap_or_default();
+    Ok((response.path, stat, response.zxid))
 }
 
 /// Creates the missing ancestors of `path`.
@@ -118,18 +118,20 @@ pub(super) async fn create_parents(context: &mut Context, path: &str) -> Outcome
     let mut forbidden = None;
     for parent in ends.map(|end| &path[..end]) {
         match create(context, parent, None, CreateMode::Persistent, AclEntry::open()).await {
-            Ok(_) | Err(Failure::Told { kind: "node_exists", .. }) => forbidden = None,
+            Ok(_) | Err(Failure::Message { kind: "node_exists", .. }) => forbidden = None,
             // `no_auth` is also returned for an existing node under a read-only parent, so it may be
             // harmless.
-            Err(failure @ Failure::Told { kind: "no_auth", .. }) => forbidden = Some((parent, failure)),
-            Err(failure @ Failure::Told { kind: "no_node", .. }) => {
+            Err(failure @ Failure::Message { kind: "no_auth", .. }) => forbidden = Some((parent, failure)),
+            Err(failure @ Failure::Message { kind: "no_node", .. }) => {
                 return Err(forbidden.map_or(failure, |(_, forbidden)| forbidden));
             }
             Err(failure) => return Err(failure),
         }
     }
     match forbidden {
-        Some((parent, failure)) if matches!(stat::look(context, parent).await, Ok((None, _))) => Err(failure),
+        Some((parent, failure)) if matches!(stat::read_stat(context, parent).await, Ok((None, _))) => {
+            Err(failure)
+        }
         _ => Ok(()),
     }
 }
@@ -153,7 +155,7 @@ async fn create_ephemeral(
     let call = call.mode(mode).acl(acl);
     let created = call.await.map_err(|error| Failure::from_client(&error, &path))?;
     let zxid = created.stat.czxid.0;
-    context.api.saw(zxid);
+    context.api.observe_zxid(zxid);
     show(context, created.path.clone(), &created.stat, zxid)?;
     if context.is_shell {
         context.output.note("The ephemeral node exists until this shell exits.");
@@ -180,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_name_all_kinds() {
+    fn flags_select_every_create_mode() {
         let ttl = Some(Duration::from_secs(30));
         assert_eq!(mode(false, false, false, None), CreateMode::Persistent);
         assert_eq!(mode(false, true, false, None), CreateMode::PersistentSequential);

@@ -14,11 +14,11 @@ use crate::failure::Outcome;
 use crate::output::json::DoneJson;
 
 /// The maximum number of nodes that one transaction deletes.
-const WHOLE_MAX: u32 = 100_000;
+const ATOMIC_NODES_MAX: u32 = 100_000;
 /// The number of nodes per batch. Small batches let other clients' writes interleave.
-const PART: usize = 1_000;
+const BATCH_NODES: usize = 1_000;
 /// The maximum number of passes over a subtree in which other clients keep creating nodes.
-const ROUNDS: u32 = 10;
+const PASSES_MAX: u32 = 10;
 
 /// Delete a node.
 #[derive(Args, Debug)]
@@ -43,15 +43,15 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
         path: path.clone(),
         version,
         recursive,
-        limit: if limit == 0 { WHOLE_MAX } else { limit },
+        limit: if limit == 0 { ATOMIC_NODES_MAX } else { limit },
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let may_be_parts = recursive && limit == 0 && version.is_none_or(|version| version == -1);
+    let may_batch = recursive && limit == 0 && version.is_none_or(|version| version == -1);
     let (count, zxid) = match delete(context, request).await {
-        Err(failure) if may_be_parts && failure.is(ErrorKind::TooLarge) => {
+        Err(failure) if may_batch && failure.is(ErrorKind::TooLarge) => {
             let bar = "{spinner} deleting in batches  {human_pos} nodes  {per_sec}  {elapsed}";
-            let mut parts = Parts { bar: context.output.progress(bar), count: 0, zxid: 0 };
+            let mut parts = BatchDelete { bar: context.output.progress(bar), count: 0, zxid: 0 };
             let deleted = parts.subtree(context, &path).await;
             parts.bar.finish_and_clear();
             if parts.count > 0 && deleted.is_err() {
@@ -60,7 +60,7 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
             deleted?;
             (parts.count, parts.zxid)
         }
-        answer => answer?,
+        response => response?,
     };
     let document = DoneJson { path, zxid, count: Some(count) };
     context.output.show(&document, |_| match count {
@@ -71,25 +71,25 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
 
 async fn delete(context: &mut Context, request: v1::DeleteRequest) -> Outcome<(u32, u64)> {
     let path = request.path.clone();
-    let answer = context
+    let response = context
         .api
         .znodes(Call::NamedWrite, &path, async |client| client.delete(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    Ok((answer.count, answer.zxid))
+    context.api.observe_zxid(response.zxid);
+    Ok((response.count, response.zxid))
 }
 
 /// Deletes a subtree in multiple transactions, children before parents.
-struct Parts {
+struct BatchDelete {
     bar: ProgressBar,
     count: u32,
     zxid: u64,
 }
 
-impl Parts {
+impl BatchDelete {
     async fn subtree(&mut self, context: &mut Context, top: &str) -> Outcome {
-        for _ in 1..ROUNDS {
+        for _ in 1..PASSES_MAX {
             match self.round(context, top).await {
                 // Another client created a node in a part that was already listed.
                 Err(failure) if failure.is(ErrorKind::NotEmpty) => {}
@@ -101,7 +101,7 @@ impl Parts {
 
     async fn round(&mut self, context: &mut Context, top: &str) -> Outcome {
         let mut waiting = vec![(top.to_owned(), true)];
-        let mut doomed = Vec::new();
+        let mut to_delete = Vec::new();
         while let Some((path, has_children)) = waiting.pop() {
             if has_children {
                 let children = below(context, &path, false).await?;
@@ -113,13 +113,13 @@ impl Parts {
                 }));
                 continue;
             }
-            doomed.push(path);
-            if doomed.len() == PART {
-                self.delete(context, &doomed).await?;
-                doomed.clear();
+            to_delete.push(path);
+            if to_delete.len() == BATCH_NODES {
+                self.delete(context, &to_delete).await?;
+                to_delete.clear();
             }
         }
-        self.delete(context, &doomed).await
+        self.delete(context, &to_delete).await
     }
 
     async fn delete(&mut self, context: &mut Context, paths: &[String]) -> Outcome {
@@ -132,14 +132,14 @@ impl Parts {
             request_id: context.api.request_id().await?,
             credentials: context.api.credentials(),
         };
-        let answer = context
+        let response = context
             .api
             .znodes(Call::NamedWrite, "", async |client| client.multi(request.clone()).await)
             .await;
-        match answer {
-            Ok(answer) => {
-                self.zxid = answer.into_inner().zxid;
-                context.api.saw(self.zxid);
+        match response {
+            Ok(response) => {
+                self.zxid = response.into_inner().zxid;
+                context.api.observe_zxid(self.zxid);
                 self.count += u32::try_from(paths.len()).unwrap_or(u32::MAX);
                 self.bar.set_position(self.count.into());
                 Ok(())

@@ -37,24 +37,24 @@ pub async fn run(arguments: GetArguments, context: &mut Context) -> Outcome {
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::Read, &path, async |client| client.get(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    let data = answer.data.as_deref();
+    context.api.observe_zxid(response.zxid);
+    let data = response.data.as_deref();
     let is_for_program = context.output.format == Format::Table && !with_stat && !context.is_shell;
     if raw || is_for_program && !std::io::stdout().is_terminal() {
         return context.output.raw(data.unwrap_or_default());
     }
-    let stat = answer.stat.map(Stat::from).unwrap_or_default();
+    let stat = response.stat.map(Stat::from).unwrap_or_default();
     if data.is_none() && context.output.format == Format::Table {
         context.output.note("(no data)");
     }
     let document = NodeJson {
         path: path.clone(),
-        zxid: answer.zxid,
+        zxid: response.zxid,
         data: DataJson::new(data),
         stat: Some((&stat).into()),
     };

@@ -46,37 +46,38 @@ struct CreateArguments {
     /// Local name of the remote cluster, as used in a policy's failover clusters.
     name: String,
     /// Client addresses of the remote members. Also accepted as --endpoints.
-    #[arg(long, value_delimiter = ',', value_name = "H:P,…", required = true)]
-    their_endpoints: Vec<String>,
+    #[arg(long, alias = "their-endpoints", value_delimiter = ',', value_name = "H:P,…", required = true)]
+    remote_endpoints: Vec<String>,
     /// Name by which the remote cluster knows this cluster.
     #[arg(long = "as", value_name = "NAME")]
     own_name: String,
     /// CA of the remote members' certificates (PEM file). Also accepted as --tls-ca. Defaults to the CA that
     /// the local members trust.
-    #[arg(long, value_name = "FILE")]
-    their_tls_ca: Option<PathBuf>,
+    #[arg(long, alias = "their-tls-ca", value_name = "FILE")]
+    remote_tls_ca: Option<PathBuf>,
     /// Server name in the remote members' certificates, if it differs from the endpoint's host. Also accepted
     /// as --tls-server-name.
-    #[arg(long, value_name = "NAME", default_value = "")]
-    their_tls_server_name: String,
+    #[arg(long, alias = "their-tls-server-name", value_name = "NAME", default_value = "")]
+    remote_tls_server_name: String,
     /// Replace an existing link with the same name.
     #[arg(long)]
     replace: bool,
 }
 
 /// Global options that refer to the remote cluster when they follow `link create`.
-const THEIRS: [&str; 3] = ["endpoints", "tls-ca", "tls-server-name"];
+const REMOTE_OPTIONS: [&str; 3] = ["endpoints", "tls-ca", "tls-server-name"];
 
 /// Rewrites those options after `link create` to their remote variants, so that clap does not parse them as
 /// globals.
-pub fn with_theirs(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+pub fn rewrite_remote_options(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     let Some(create) = words.windows(2).position(|pair| pair == ["link", "create"]) else { return words };
     for word in &mut words[create + 2..] {
         let option = word.to_str().and_then(|word| word.strip_prefix("--"));
-        let theirs = option.filter(|option| THEIRS.contains(&option.split('=').next().unwrap_or_default()));
-        if let Some(option) = theirs {
-            *word = format!("--their-{option}").into();
+        let remote =
+            option.filter(|option| REMOTE_OPTIONS.contains(&option.split('=').next().unwrap_or_default()));
+        if let Some(option) = remote {
+            *word = format!("--remote-{option}").into();
         }
     }
     words
@@ -143,13 +144,13 @@ pub async fn run(arguments: LinkArguments, context: &mut Context) -> Outcome {
 }
 
 async fn create(arguments: CreateArguments, context: &mut Context) -> Outcome {
-    let authorities = arguments.their_tls_ca.as_deref().map(read_text).transpose()?;
+    let authorities = arguments.remote_tls_ca.as_deref().map(read_text).transpose()?;
     let link = v1::Link {
         name: arguments.name.clone(),
-        endpoints: arguments.their_endpoints,
+        endpoints: arguments.remote_endpoints,
         own_name: arguments.own_name,
         authorities: authorities.unwrap_or_default(),
-        server_name: arguments.their_tls_server_name,
+        server_name: arguments.remote_tls_server_name,
     };
     let credentials = context.api.credentials();
     let request = v1::CreateLinkRequest { link: Some(link), replace: arguments.replace, credentials };
@@ -182,9 +183,9 @@ pub(super) async fn export(context: &mut Context, request: v1::ExportRequest) ->
 
 async fn read(context: &mut Context) -> Outcome<LinksJson> {
     let request = v1::ListLinksRequest { credentials: context.api.credentials() };
-    let answer = context.api.links(Call::Read, async |client| client.list(request.clone()).await);
-    let answer = answer.await?.into_inner();
-    let links = answer.links.into_iter().map(|status| {
+    let response = context.api.links(Call::Read, async |client| client.list(request.clone()).await);
+    let response = response.await?.into_inner();
+    let links = response.links.into_iter().map(|status| {
         let link = status.link.clone().unwrap_or_default();
         LinkJson {
             name: link.name,
@@ -195,7 +196,7 @@ async fn read(context: &mut Context) -> Outcome<LinksJson> {
                 v1::LinkState::Refused => "refused",
             },
             since_ms: (status.since_ms > 0).then_some(status.since_ms),
-            lasts_ms: (answer.time_ms - status.since_ms).max(0).unsigned_abs(),
+            lasts_ms: (response.time_ms - status.since_ms).max(0).unsigned_abs(),
             lag_ms: status.lag_ms,
             endpoints: link.endpoints,
             own_name: link.own_name,
@@ -207,7 +208,7 @@ async fn read(context: &mut Context) -> Outcome<LinksJson> {
             cluster_id: status.cluster_id,
         }
     });
-    let exports = answer.exports.into_iter().map(|exports| ExportsJson {
+    let exports = response.exports.into_iter().map(|exports| ExportsJson {
         to: exports.to,
         services: exports.services,
         configuration: exports.configuration,
@@ -291,14 +292,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn behind_create_options_name_the_other_cluster() {
+    fn options_after_create_refer_to_the_remote_cluster() {
         let words = |line: &str| {
-            let words = with_theirs(line.split(' ').map(OsString::from)).into_iter();
+            let words = rewrite_remote_options(line.split(' ').map(OsString::from)).into_iter();
             words.map(|word| word.into_string().expect("text")).collect::<Vec<_>>().join(" ")
         };
         assert_eq!(
             words("quorate --endpoints a:1 link create west --endpoints b:1 --tls-ca=ca.pem --as east"),
-            "quorate --endpoints a:1 link create west --their-endpoints b:1 --their-tls-ca=ca.pem --as east"
+            "quorate --endpoints a:1 link create west --remote-endpoints b:1 --remote-tls-ca=ca.pem --as east"
         );
         assert_eq!(words("quorate create link --endpoints b:1"), "quorate create link --endpoints b:1");
     }

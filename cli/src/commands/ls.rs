@@ -50,7 +50,7 @@ struct ChildJson {
 
 /// A child node as returned by a list request.
 #[derive(Clone, Debug)]
-pub struct Listed {
+pub struct ListedNode {
     /// Relative to the listed node.
     pub name: String,
     /// Absent if the caller may not read the node.
@@ -58,7 +58,7 @@ pub struct Listed {
     pub data: Option<bytes::Bytes>,
 }
 
-impl Listed {
+impl ListedNode {
     /// Returns the number of children, or 0 if the caller may not read the node.
     pub fn children(&self) -> i32 {
         self.stat.map_or(0, |stat| stat.num_children)
@@ -75,7 +75,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
                 let name = nodes[next].name.clone();
                 let below = below(context, &join(&path, &name), with_data).await?;
                 nodes.extend(
-                    below.into_iter().map(|child| Listed { name: join(&name, &child.name), ..child }),
+                    below.into_iter().map(|child| ListedNode { name: join(&name, &child.name), ..child }),
                 );
             }
             next += 1;
@@ -95,7 +95,7 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
 }
 
 /// Lists a node's children with their metadata in one consistent read, and returns its zxid.
-pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<Listed>, u64)> {
+pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<ListedNode>, u64)> {
     let request = v1::ListRequest {
         path: path.into(),
         with_stat: true,
@@ -116,8 +116,8 @@ pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Out
             Ok((children, zxid))
         })
         .await?;
-    context.api.saw(zxid);
-    let listed = children.into_iter().map(|child| Listed {
+    context.api.observe_zxid(zxid);
+    let listed = children.into_iter().map(|child| ListedNode {
         name: child.name,
         stat: child.stat.map(Stat::from),
         data: child.data,
@@ -126,7 +126,7 @@ pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Out
 }
 
 /// Like [`children`], but returns an empty list if the node was deleted concurrently.
-pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<Listed>> {
+pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcome<Vec<ListedNode>> {
     match children(context, path, with_data).await {
         Ok((children, _)) => Ok(children),
         Err(failure) if failure.exit_code() == NOT_FOUND => Ok(Vec::new()),
@@ -140,21 +140,21 @@ pub fn join(path: &str, name: &str) -> String {
 }
 
 /// Returns the node's name, coloured by its kind.
-pub fn painted(style: &Style, node: &Listed) -> String {
+pub fn painted(style: &Style, node: &ListedNode) -> String {
     colour(node)(style, &node.name)
 }
 
 /// Returns the style for an unreadable, ephemeral, parent or leaf node.
-fn colour(node: &Listed) -> fn(&Style, &str) -> String {
+fn colour(node: &ListedNode) -> fn(&Style, &str) -> String {
     match node.stat {
         None => Style::dim,
-        Some(stat) if stat.ephemeral_owner.0 != 0 => Style::passing,
+        Some(stat) if stat.ephemeral_owner.0 != 0 => Style::ephemeral,
         Some(stat) if stat.num_children > 0 => Style::parent,
         Some(_) => |_, name| name.into(),
     }
 }
 
-fn child_json(node: &Listed, with_stat: bool, with_data: bool) -> ChildJson {
+fn child_json(node: &ListedNode, with_stat: bool, with_data: bool) -> ChildJson {
     ChildJson {
         name: node.name.clone(),
         data: DataJson::new(node.data.as_deref().filter(|_| with_data)),
@@ -162,7 +162,7 @@ fn child_json(node: &Listed, with_stat: bool, with_data: bool) -> ChildJson {
     }
 }
 
-fn table(style: &Style, nodes: &[Listed], with_stat: bool, with_data: bool) -> String {
+fn table(style: &Style, nodes: &[ListedNode], with_stat: bool, with_data: bool) -> String {
     let mut header = vec!["NAME"];
     if with_stat {
         header.extend(["KIND", "SIZE", "CHILDREN", "VERSION", "MODIFIED (UTC)", "ZXID"]);
@@ -211,8 +211,8 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_its_promised_shape() {
-        let node = Listed {
+    fn list_json_is_stable() {
+        let node = ListedNode {
             name: "b".into(),
             stat: Some(Stat::default()),
             data: Some(bytes::Bytes::from_static(b"x")),

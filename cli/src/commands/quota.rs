@@ -18,10 +18,10 @@ use crate::output::human::size;
 use crate::output::table::{Cell, Table};
 
 /// The names of ZooKeeper's quota nodes.
-const COUNTED_LIMITS: &str = "zookeeper_limits";
-const COUNTED: &str = "zookeeper_stats";
+const ZOOKEEPER_LIMITS: &str = "zookeeper_limits";
+const ZOOKEEPER_STATS: &str = "zookeeper_stats";
 /// Usage is highlighted once it reaches this fraction of the limit.
-const NEARLY: f64 = 0.8;
+const WARNING_FRACTION: f64 = 0.8;
 
 /// Manage resource quotas for subtrees.
 ///
@@ -106,9 +106,9 @@ pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
         QuotaCommand::Set(limits) => limit(context, &limits).await?,
         QuotaCommand::Delete { path } => {
             let lifted = Some(Amount(None));
-            let room = room(&path)?;
-            if read(context, &format!("{room}/{LIMITS}")).await?.is_none()
-                && read(context, &format!("{room}/{COUNTED_LIMITS}")).await?.is_none()
+            let quota_path = quota_path(&path)?;
+            if read(context, &format!("{quota_path}/{LIMITS}")).await?.is_none()
+                && read(context, &format!("{quota_path}/{ZOOKEEPER_LIMITS}")).await?.is_none()
             {
                 return Err(Failure::not_found(format!("{path} has no quota")));
             }
@@ -126,18 +126,18 @@ pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
     list(context).await
 }
 
-fn room(path: &str) -> Outcome<String> {
-    quorate_core::path::validate(path).map_err(|error| Failure::refused(&error, path))?;
+fn quota_path(path: &str) -> Outcome<String> {
+    quorate_core::path::validate(path).map_err(|error| Failure::from_cluster(&error, path))?;
     Ok(format!("{ROOM}{}", path.trim_end_matches('/')))
 }
 
-async fn limit(context: &mut Context, asked: &SetArguments) -> Outcome {
-    let room = room(&asked.path)?;
-    if asked.nodes.is_some() || asked.bytes.is_some() {
-        let place = format!("{room}/{COUNTED_LIMITS}");
-        let known = read(context, &place).await?;
+async fn limit(context: &mut Context, requested: &SetArguments) -> Outcome {
+    let quota_path = quota_path(&requested.path)?;
+    if requested.nodes.is_some() || requested.bytes.is_some() {
+        let node_path = format!("{quota_path}/{ZOOKEEPER_LIMITS}");
+        let known = read(context, &node_path).await?;
         let known = known.map(|(data, ..)| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
-        let hard = |name: &str, asked: Option<Amount>| match asked {
+        let hard = |name: &str, requested: Option<Amount>| match requested {
             Some(Amount(most)) => most.map_or(-1, |most| most as i64),
             None => {
                 let pairs = known.split([',', ';']).filter_map(|pair| pair.split_once('='));
@@ -147,26 +147,27 @@ async fn limit(context: &mut Context, asked: &SetArguments) -> Outcome {
                     .unwrap_or(-1)
             }
         };
-        let (nodes, bytes) = (hard("countHardLimit", asked.nodes), hard("byteHardLimit", asked.bytes));
+        let (nodes, bytes) =
+            (hard("countHardLimit", requested.nodes), hard("byteHardLimit", requested.bytes));
         let text = format!("count=-1,bytes=-1=;byteHardLimit={bytes};countHardLimit={nodes}");
-        put(context, &place, text).await?;
+        put(context, &node_path, text).await?;
         // Create the stats node empty. The cluster fills in the usage.
-        if read(context, &format!("{room}/{COUNTED}")).await?.is_none() {
-            put(context, &format!("{room}/{COUNTED}"), String::new()).await?;
+        if read(context, &format!("{quota_path}/{ZOOKEEPER_STATS}")).await?.is_none() {
+            put(context, &format!("{quota_path}/{ZOOKEEPER_STATS}"), String::new()).await?;
         }
     }
-    if asked.sessions.is_some() || asked.watches.is_some() || asked.writes.is_some() {
-        let place = format!("{room}/{LIMITS}");
-        let known = read(context, &place).await?;
+    if requested.sessions.is_some() || requested.watches.is_some() || requested.writes.is_some() {
+        let node_path = format!("{quota_path}/{LIMITS}");
+        let known = read(context, &node_path).await?;
         let known = known.map(|(data, ..)| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
         let mut limits: Limits = known.parse().unwrap_or_default();
-        let new = |known: &mut Option<u64>, asked: Option<Amount>| {
-            *known = asked.map_or(*known, |Amount(most)| most);
+        let new = |known: &mut Option<u64>, requested: Option<Amount>| {
+            *known = requested.map_or(*known, |Amount(most)| most);
         };
-        new(&mut limits.sessions, asked.sessions);
-        new(&mut limits.watches, asked.watches);
-        new(&mut limits.writes, asked.writes);
-        put(context, &place, limits.to_string()).await?;
+        new(&mut limits.sessions, requested.sessions);
+        new(&mut limits.watches, requested.watches);
+        new(&mut limits.writes, requested.writes);
+        put(context, &node_path, limits.to_string()).await?;
     }
     Ok(())
 }
@@ -184,12 +185,12 @@ async fn put(context: &mut Context, path: &str, text: String) -> Outcome {
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let answer = context
+    let response = context
         .api
         .cluster(Call::Read, async |client| client.list_quotas(v1::ListQuotasRequest {}).await)
         .await?
         .into_inner();
-    let quotas = answer.quotas.into_iter().filter(|quota| quota.most.is_some());
+    let quotas = response.quotas.into_iter().filter(|quota| quota.most.is_some());
     let document = QuotasJson {
         quotas: quotas
             .map(|v1::QuotaUse { path, kind, used, most }| QuotaJson { path, kind, used, most })
@@ -204,7 +205,7 @@ async fn list(context: &mut Context) -> Outcome {
                 None => "-".into(),
             };
             let is_nearly_full =
-                used.zip(*most).is_some_and(|(used, most)| used as f64 >= most as f64 * NEARLY);
+                used.zip(*most).is_some_and(|(used, most)| used as f64 >= most as f64 * WARNING_FRACTION);
             let used = Cell::number(show(used));
             table.row(vec![
                 Cell::text(path),

@@ -103,13 +103,13 @@ async fn read(context: &mut Context, service: &ServiceName, version: u64) -> Out
 }
 
 /// Rebuilds the ring locally from a `GetRing` response.
-fn build(answer: &v1::GetRingResponse) -> Ring {
-    let members: Vec<Member> = answer
+fn build(response: &v1::GetRingResponse) -> Ring {
+    let members: Vec<Member> = response
         .members
         .iter()
         .map(|member| Member::new(member.instance_id.as_str(), member.endpoint.as_str(), member.weight))
         .collect();
-    let size = RingSize { min: answer.min_ring_size, max: answer.max_ring_size };
+    let size = RingSize { min: response.min_ring_size, max: response.max_ring_size };
     // If the size matches automatic sizing, keep it automatic so that it adapts to simulated changes.
     let stable = Sizing::Stable { max: size.max };
     let weights: Vec<u32> = members.iter().map(|member| member.weight).collect();
@@ -139,10 +139,10 @@ struct MemberJson {
 }
 
 async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Option<PathBuf>) -> Outcome {
-    let answer = read(context, &service, version).await?;
+    let response = read(context, &service, version).await?;
     if let Some(file) = &svg {
-        let title = format!("{service}, version {}", answer.version);
-        std::fs::write(file, picture::svg(&build(&answer), &title))
+        let title = format!("{service}, version {}", response.version);
+        std::fs::write(file, picture::svg(&build(&response), &title))
             .map_err(|error| Failure::other(format!("{}: {error}", file.display())))?;
         context.output.note(&format!("wrote {}", file.display()));
     }
@@ -155,13 +155,13 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
     };
     let document = RingJson {
         service: service.to_string(),
-        version: answer.version,
-        points: answer.points,
-        min_ring_size: answer.min_ring_size,
-        max_ring_size: answer.max_ring_size,
-        panicking: answer.panicking,
-        draining: answer.draining,
-        members: answer.members.into_iter().map(member).collect(),
+        version: response.version,
+        points: response.points,
+        min_ring_size: response.min_ring_size,
+        max_ring_size: response.max_ring_size,
+        panicking: response.panicking,
+        draining: response.draining,
+        members: response.members.into_iter().map(member).collect(),
     };
     context.output.show(&document, |style| {
         if document.members.is_empty() {
@@ -222,9 +222,9 @@ async fn locate(
             consistency: context.api.consistency(),
             credentials: context.api.credentials(),
         };
-        let answer = context.api.ring(async |client| client.locate(request.clone()).await).await?;
-        let answer = answer.into_inner();
-        if answer.owners.is_empty() {
+        let response = context.api.ring(async |client| client.locate(request.clone()).await).await?;
+        let response = response.into_inner();
+        if response.owners.is_empty() {
             return Err(Failure::not_found(format!("{service} has no instance that can own {key}")));
         }
         let owner = |instance: v1::Instance| {
@@ -233,21 +233,21 @@ async fn locate(
         };
         documents.push(LocationJson {
             key,
-            hash: format!("{:016x}", answer.hash),
-            version: answer.version,
-            owners: answer.owners.into_iter().map(owner).collect::<Outcome<_>>()?,
-            handing_over: answer.handing_over.map(|instance| instance.id),
+            hash: format!("{:016x}", response.hash),
+            version: response.version,
+            owners: response.owners.into_iter().map(owner).collect::<Outcome<_>>()?,
+            handing_over: response.handing_over.map(|instance| instance.id),
         });
     }
     context.output.show(&documents, |style| {
         let mut table = Table::new(&["KEY", "OWNER", "ENDPOINT", "REPLICAS", "VERSION"]);
         for location in &documents {
-            let stand_ins: Vec<&str> = location.owners[1..].iter().map(|owner| owner.id.as_str()).collect();
+            let replicas: Vec<&str> = location.owners[1..].iter().map(|owner| owner.id.as_str()).collect();
             table.row(vec![
                 Cell::text(&location.key),
                 Cell::text(&location.owners[0].id).painted(Style::good),
                 Cell::text(&location.owners[0].endpoint),
-                Cell::text(stand_ins.join(" ")),
+                Cell::text(replicas.join(" ")),
                 Cell::number(location.version),
             ]);
         }
@@ -295,8 +295,8 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
     }
     let text = read_text(&keys)?;
     let hashes: Vec<u64> = text.lines().filter(|key| !key.is_empty()).map(hash_key).collect();
-    let answer = read(context, &service, 0).await?;
-    let ring = build(&answer);
+    let response = read(context, &service, 0).await?;
+    let ring = build(&response);
     let mut after: BTreeMap<_, Member> =
         ring.members().iter().map(|member| (member.id.clone(), member.clone())).collect();
     for id in &remove {
@@ -330,7 +330,7 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
     }
     let document = SimulationJson {
         service: service.to_string(),
-        version: answer.version,
+        version: response.version,
         keys: hashes.len() as u64,
         algorithms,
         plan,
@@ -377,11 +377,11 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_built_here_is_the_members() {
+    fn the_locally_built_ring_matches_the_server_ring() {
         for sizing in [Sizing::default(), Sizing::Fixed(RingSize { min: 1000, max: 2000 })] {
             let members = [Member::new("a", "10.0.0.1:80", 1), Member::new("b", "10.0.0.2:80", 3)];
             let ring = Ring::new(members, sizing);
-            let answer = v1::GetRingResponse {
+            let response = v1::GetRingResponse {
                 min_ring_size: ring.size().min,
                 max_ring_size: ring.size().max,
                 members: ring
@@ -396,8 +396,8 @@ mod tests {
                     .collect(),
                 ..Default::default()
             };
-            assert!(build(&answer) == ring);
-            assert_eq!(build(&answer).sizing(), sizing);
+            assert!(build(&response) == ring);
+            assert_eq!(build(&response).sizing(), sizing);
         }
     }
 }

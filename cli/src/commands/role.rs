@@ -17,11 +17,11 @@ use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::table::{Cell, Table};
 
-const WHO_MAY: &str = "listing roles requires the operator role, and changing them the admin role; a member's admin socket requires \
+const PERMISSION_HINT: &str = "listing roles requires the operator role, and changing them the admin role; a member's admin socket requires \
                        neither: quorate --endpoints unix:DATA_DIR/admin.sock role …";
 
 /// The maximum number of attempts for a change that conflicts with concurrent writers.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 
 /// Manage roles and their permissions.
 ///
@@ -51,14 +51,14 @@ enum RoleCommand {
         /// Any of c (create), d (delete), r (read), w (write) and a (admin), such as crw.
         permissions: Permissions,
         #[command(flatten)]
-        place: Place,
+        scope: Scope,
     },
     /// Remove a role's permissions on a subtree. A path without any role rule is protected by ACLs only.
     Disallow {
         #[arg(value_parser = role_name)]
         role: String,
         #[command(flatten)]
-        place: Place,
+        scope: Scope,
     },
 }
 
@@ -74,9 +74,9 @@ struct Holder {
 }
 
 #[derive(Args, Debug)]
-struct Place {
+struct Scope {
     /// A path, such as /apps/*/settings, or service:NAMESPACE/SERVICE. * matches any name.
-    #[arg(value_name = "PATH", value_parser = place)]
+    #[arg(value_name = "PATH", value_parser = scope)]
     path: String,
 }
 
@@ -102,7 +102,7 @@ fn role_name(text: &str) -> Result<String, String> {
     }
 }
 
-fn place(text: &str) -> Result<String, String> {
+fn scope(text: &str) -> Result<String, String> {
     let path = match text.strip_prefix("service:") {
         Some(service) if service.contains('/') => format!("{}/{service}", layout::ROOT),
         Some(service) => format!("{}/{}/{service}", layout::ROOT, layout::NAMESPACE),
@@ -132,7 +132,7 @@ struct AllowsJson {
 
 pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
     match arguments.command {
-        RoleCommand::List => return list(context).await.map_err(with_who_may),
+        RoleCommand::List => return list(context).await.map_err(with_permission_hint),
         RoleCommand::Grant(Holder { role, identity }) => {
             let line = Line::Holder(identity);
             change(context, &role, |known| {
@@ -147,35 +147,35 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             let missing = format!("{meant} does not have the role {role}");
             remove(context, &role, missing, |line| *line == meant).await?;
         }
-        RoleCommand::Allow { role, permissions, place } => {
-            let line = Line::Allows { permissions, path: place.path.clone() };
+        RoleCommand::Allow { role, permissions, scope } => {
+            let line = Line::Allows { permissions, path: scope.path.clone() };
             change(context, &role, |known| {
-                known.retain(|other| !other.parse().is_ok_and(|other| names(&other, &place.path)));
+                known.retain(|other| !other.parse().is_ok_and(|other| is_rule_for(&other, &scope.path)));
                 known.push(line.to_string());
             })
             .await?;
         }
-        RoleCommand::Disallow { role, place } => {
-            let missing = format!("the role {role} has no rule for {}", place.path);
-            remove(context, &role, missing, |line| names(line, &place.path)).await?;
+        RoleCommand::Disallow { role, scope } => {
+            let missing = format!("the role {role} has no rule for {}", scope.path);
+            remove(context, &role, missing, |line| is_rule_for(line, &scope.path)).await?;
         }
     }
     match list(context).await {
         // The change succeeded, but the caller has just lost the role required to list roles.
-        Err(Failure::Told { kind: "no_auth", .. }) => Ok(()),
+        Err(Failure::Message { kind: "no_auth", .. }) => Ok(()),
         listed => listed,
     }
 }
 
-fn with_who_may(failure: Failure) -> Failure {
+fn with_permission_hint(failure: Failure) -> Failure {
     match failure {
-        Failure::Told { kind: "no_auth", .. } => failure.with_hint(WHO_MAY),
+        Failure::Message { kind: "no_auth", .. } => failure.with_hint(PERMISSION_HINT),
         other => other,
     }
 }
 
-fn names(line: &Line, place: &str) -> bool {
-    matches!(line, Line::Allows { path, .. } if path == place)
+fn is_rule_for(line: &Line, scope: &str) -> bool {
+    matches!(line, Line::Allows { path, .. } if path == scope)
 }
 
 async fn list(context: &mut Context) -> Outcome {
@@ -237,8 +237,8 @@ async fn remove(
 /// concurrently.
 async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec<String>)) -> Outcome {
     let path = format!("{}/{role}", roles::ROOT);
-    for _ in 0..TRIES {
-        let known = read(context, &path).await.map_err(with_who_may)?;
+    for _ in 0..ATTEMPTS_MAX {
+        let known = read(context, &path).await.map_err(with_permission_hint)?;
         let text = known.as_ref().map_or("".into(), |(data, ..)| String::from_utf8_lossy(data));
         let before: Vec<String> = text.lines().map(|line| line.trim().to_owned()).collect();
         let mut after = before.clone();
@@ -257,7 +257,7 @@ async fn change(context: &mut Context, role: &str, mut edit: impl FnMut(&mut Vec
         match written {
             Err(failure) if failure.exit_code() == NOT_FOUND => create_parents(context, &path).await?,
             Err(failure) if failure.exit_code() == CONFLICT => {}
-            other => return other.map_err(with_who_may),
+            other => return other.map_err(with_permission_hint),
         }
     }
     Err(Failure::conflict(format!("cannot update {path}: too many concurrent changes; try again")))
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn identities_are_taken_as_other_commands_print_and_take_them() {
+    fn identities_are_normalized_and_passwords_hashed() {
         let alice = "digest:alice:aYXlLOpEooaV1cRAvUL1fp9Qt7E=";
         let web = "spiffe:spiffe://example.org/web";
         for (typed, stored) in

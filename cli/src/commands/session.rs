@@ -60,7 +60,7 @@ pub async fn run(arguments: SessionArguments, context: &mut Context) -> Outcome 
 
 async fn list(context: &mut Context) -> Outcome {
     let request = v1::ListSessionsRequest {};
-    let answer = context
+    let response = context
         .api
         .cluster(Call::Read, async |client| client.list_sessions(request).await)
         .await?
@@ -72,7 +72,7 @@ async fn list(context: &mut Context) -> Outcome {
         timeout_ms: session.timeout_ms,
         ephemerals: session.ephemerals,
     };
-    let document = SessionsJson { sessions: answer.sessions.into_iter().map(session).collect() };
+    let document = SessionsJson { sessions: response.sessions.into_iter().map(session).collect() };
     context.output.show(&document, |style| {
         if document.sessions.is_empty() {
             return style.dim("no sessions");
@@ -93,15 +93,15 @@ async fn list(context: &mut Context) -> Outcome {
 
 async fn close(context: &mut Context, id: SessionId) -> Outcome {
     let request = v1::CloseSessionRequest { session_id: id.0 };
-    let answer = context.api.cluster(Call::Write, async |client| client.close_session(request).await);
-    let zxid = match answer.await {
-        Ok(answer) => answer.into_inner().zxid,
-        Err(Failure::Told { kind: "session_expired", .. }) => {
+    let response = context.api.cluster(Call::Write, async |client| client.close_session(request).await);
+    let zxid = match response.await {
+        Ok(response) => response.into_inner().zxid,
+        Err(Failure::Message { kind: "session_expired", .. }) => {
             return Err(Failure::not_found(format!("no such session: {id}")));
         }
         Err(failure) => return Err(failure),
     };
-    context.api.saw(zxid);
+    context.api.observe_zxid(zxid);
     let document = ClosedJson { id: id.to_string(), zxid };
     context
         .output

@@ -45,11 +45,11 @@ pub(super) async fn set(
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::NamedWrite, path, async |client| client.set(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    Ok((answer.stat.map(Stat::from).unwrap_or_default(), answer.zxid))
+    context.api.observe_zxid(response.zxid);
+    Ok((response.stat.map(Stat::from).unwrap_or_default(), response.zxid))
 }

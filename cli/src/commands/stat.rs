@@ -21,7 +21,7 @@ pub struct StatArguments {
 
 pub async fn run(arguments: StatArguments, context: &mut Context) -> Outcome {
     let StatArguments { path } = arguments;
-    let (Some(stat), zxid) = look(context, &path).await? else {
+    let (Some(stat), zxid) = read_stat(context, &path).await? else {
         return Err(Failure::not_found(format!("no such node: {path}")));
     };
     let document = NodeJson { path, zxid, data: DataJson::default(), stat: Some((&stat).into()) };
@@ -29,16 +29,16 @@ pub async fn run(arguments: StatArguments, context: &mut Context) -> Outcome {
 }
 
 /// Returns a node's metadata (`None` if it does not exist) and the zxid of the read.
-pub(super) async fn look(context: &mut Context, path: &str) -> Outcome<(Option<Stat>, u64)> {
+pub(super) async fn read_stat(context: &mut Context, path: &str) -> Outcome<(Option<Stat>, u64)> {
     let request = v1::ExistsRequest {
         path: path.into(),
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let answer = context.api.znodes(Call::Read, path, async |client| client.exists(request.clone()).await);
-    let answer = answer.await?.into_inner();
-    context.api.saw(answer.zxid);
-    Ok((answer.stat.map(Stat::from), answer.zxid))
+    let response = context.api.znodes(Call::Read, path, async |client| client.exists(request.clone()).await);
+    let response = response.await?.into_inner();
+    context.api.observe_zxid(response.zxid);
+    Ok((response.stat.map(Stat::from), response.zxid))
 }
 
 /// Formats a node's metadata as a key-value table.
@@ -47,7 +47,7 @@ pub fn facts(style: &Style, path: &str, stat: &Stat) -> String {
     let mut facts = vec![("path", Cell::text(path).painted(Style::bold))];
     if stat.ephemeral_owner.0 != 0 {
         let owner = format!("session {} (ephemeral)", stat.ephemeral_owner);
-        facts.push(("owner", Cell::text(owner).painted(Style::passing)));
+        facts.push(("owner", Cell::text(owner).painted(Style::ephemeral)));
     }
     let bytes = u64::try_from(stat.data_length).unwrap_or_default();
     let plain = [

@@ -18,12 +18,12 @@ pub struct SyncArguments {
 
 pub async fn run(arguments: SyncArguments, context: &mut Context) -> Outcome {
     let request = v1::SyncRequest { path: arguments.path };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::Read, "", async |client| client.sync(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    let document = DoneJson { path: answer.path, zxid: answer.zxid, count: None };
+    context.api.observe_zxid(response.zxid);
+    let document = DoneJson { path: response.path, zxid: response.zxid, count: None };
     context.output.show(&document, |_| format!("synced to zxid {}", document.zxid))
 }

@@ -80,7 +80,7 @@ enum OwnerArguments {
 
 /// The JSON summary of the created files.
 #[derive(Debug, Serialize)]
-struct MadeJson {
+struct CreatedJson {
     certificate: PathBuf,
     key: PathBuf,
     /// The identity that the certificate authenticates. Absent for a CA.
@@ -89,10 +89,10 @@ struct MadeJson {
 }
 
 pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
-    let (made, pair) = match arguments.command {
+    let (created, pair) = match arguments.command {
         TlsCommand::CreateCa(arguments) => {
             let (_, own) = Authority::create(&arguments.name, arguments.days).map_err(failure)?;
-            (MadeJson { identity: None, ..files(&arguments.dir, "ca") }, own)
+            (CreatedJson { identity: None, ..files(&arguments.dir, "ca") }, own)
         }
         TlsCommand::CreateCert(arguments) => {
             let (name, owner) = match arguments.owner {
@@ -105,29 +105,32 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
             let ca = files(&arguments.dir, "ca");
             let own = Pair { certificate: read(&ca.certificate)?, key: read(&ca.key)? };
             let pair = Authority::load(&own).and_then(|authority| authority.issue(&owner, arguments.days));
-            (MadeJson { identity: Some(owner.uri()), ..files(&arguments.dir, &name) }, pair.map_err(failure)?)
+            (
+                CreatedJson { identity: Some(owner.uri()), ..files(&arguments.dir, &name) },
+                pair.map_err(failure)?,
+            )
         }
     };
-    if let Some(folder) = made.key.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(directory) = created.key.parent() {
+        std::fs::create_dir_all(directory)?;
     }
-    pair.write(&made.certificate, &made.key)?;
-    context.output.show(&made, |style| {
+    pair.write(&created.certificate, &created.key)?;
+    context.output.show(&created, |style| {
         let mut facts = vec![
-            ("certificate", Cell::text(made.certificate.to_string_lossy())),
-            ("key", Cell::text(made.key.to_string_lossy())),
+            ("certificate", Cell::text(created.certificate.to_string_lossy())),
+            ("key", Cell::text(created.key.to_string_lossy())),
         ];
-        if let Some(identity) = &made.identity {
+        if let Some(identity) = &created.identity {
             facts.push(("identity", Cell::text(identity)));
         }
         Table::facts(style, &facts)
     })
 }
 
-fn files(folder: &Path, name: &str) -> MadeJson {
-    MadeJson {
-        certificate: folder.join(format!("{name}.pem")),
-        key: folder.join(format!("{name}-key.pem")),
+fn files(directory: &Path, name: &str) -> CreatedJson {
+    CreatedJson {
+        certificate: directory.join(format!("{name}.pem")),
+        key: directory.join(format!("{name}-key.pem")),
         identity: None,
     }
 }

@@ -3,7 +3,7 @@
 use clap::Args;
 use serde::Serialize;
 
-use super::ls::{Listed, below, children, join, painted};
+use super::ls::{ListedNode, below, children, join, painted};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::excerpt;
@@ -30,7 +30,7 @@ pub struct TreeArguments {
 /// A node and its descendants.
 #[derive(Debug)]
 struct Branch {
-    node: Listed,
+    node: ListedNode,
     children: Vec<Branch>,
     /// Whether the node's children were omitted because of `--depth`.
     is_cut: bool,
@@ -58,7 +58,7 @@ pub async fn run(arguments: TreeArguments, context: &mut Context) -> Outcome {
     let TreeArguments { path, depth, data } = arguments;
     let depth = depth.unwrap_or(u32::MAX);
     let (top, zxid) = children(context, &path, data).await?;
-    let branches = grow(context, &path, top, depth - 1, data).await?;
+    let branches = read_branches(context, &path, top, depth - 1, data).await?;
     let nodes = count(&branches);
     let document =
         TreeJson { path: path.clone(), zxid, nodes, children: branches.iter().map(json).collect() };
@@ -70,10 +70,10 @@ pub async fn run(arguments: TreeArguments, context: &mut Context) -> Outcome {
     })
 }
 
-async fn grow(
+async fn read_branches(
     context: &mut Context,
     path: &str,
-    listed: Vec<Listed>,
+    listed: Vec<ListedNode>,
     depth: u32,
     with_data: bool,
 ) -> Outcome<Vec<Branch>> {
@@ -84,7 +84,7 @@ async fn grow(
         if has_children && depth > 0 {
             let path = join(path, &branch.node.name);
             let listed = below(context, &path, with_data).await?;
-            branch.children = Box::pin(grow(context, &path, listed, depth - 1, with_data)).await?;
+            branch.children = Box::pin(read_branches(context, &path, listed, depth - 1, with_data)).await?;
         }
         branches.push(branch);
     }

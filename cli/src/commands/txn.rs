@@ -65,13 +65,13 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
         request_id: context.api.request_id().await?,
         credentials: context.api.credentials(),
     };
-    let answer = context
+    let response = context
         .api
         .znodes(Call::NamedWrite, "", async |client| client.multi(request.clone()).await)
         .await?
         .into_inner();
-    context.api.saw(answer.zxid);
-    let results: Vec<WriteResult> = answer
+    context.api.observe_zxid(response.zxid);
+    let results: Vec<WriteResult> = response
         .results
         .into_iter()
         .map(WriteResult::try_from)
@@ -79,7 +79,7 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
         .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
     let results =
         names.into_iter().zip(&results).map(|(operation, result)| result_json(operation, result)).collect();
-    let document = TxnJson { zxid: answer.zxid, results };
+    let document = TxnJson { zxid: response.zxid, results };
     context.output.show(&document, |style| {
         let done = |result: &ResultJson| match &result.path {
             // Show the generated path of a sequential node.
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_has_its_promised_shape() {
+    fn transaction_json_is_stable() {
         let created = WriteResult::Created { path: "/a0000000001".into(), stat: Stat::default() };
         let created = ResultJson { stat: None, ..result_json("create /a".into(), &created) };
         let results = vec![created, result_json("check /b".into(), &WriteResult::Checked)];

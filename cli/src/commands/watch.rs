@@ -112,8 +112,8 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             match news {
                 News::Started(reached) => {
                     position = position.max(Some(reached.into()));
-                    if let Some(behind) = missed.take() {
-                        gap(context, &path, behind)?;
+                    if let Some(gap_start) = missed.take() {
+                        gap(context, &path, gap_start)?;
                     }
                     if !has_started {
                         context.output.note(&format!("watching {path} (press Ctrl-C to stop)"));
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_event_has_its_promised_shape() {
+    fn event_json_is_stable() {
         let line = |data_not_kept| EventJson {
             event: "changed",
             path: "/a".into(),

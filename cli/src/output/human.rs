@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn an_excerpt_says_that_it_is_one() {
+    fn a_truncated_excerpt_ends_with_an_ellipsis() {
         assert_eq!(excerpt(b"abcdef", 6), "abcdef");
         assert_eq!(excerpt(b"abcdefg", 6), "abcde…");
         assert_eq!(excerpt(&[b'a'; 1000], 6), "aaaaa…");

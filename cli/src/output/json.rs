@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_its_promised_shape() {
+    fn node_json_is_stable() {
         let node = |data: Option<&[u8]>| NodeJson {
             path: "/a".into(),
             zxid: 11,
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deed_has_its_promised_shape() {
+    fn done_json_is_stable() {
         let done = DoneJson { path: "/a".into(), zxid: 11, count: None };
         assert_eq!(shape(&done), r#"{"path":"/a","zxid":11}"#);
         let done = DoneJson { count: Some(3), ..done };
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acl_entry_has_its_promised_shape() {
+    fn acl_entry_json_is_stable() {
         let entry = crate::values::parse_acl_entry("digest:alice:h:rw").expect("an entry");
         assert_eq!(
             shape(&AclEntryJson::from(&entry)),

@@ -16,11 +16,11 @@ impl Style {
     }
 
     pub fn of_stdout() -> Style {
-        Style { colours: std::io::stdout().is_terminal() && wanted() }
+        Style { colours: std::io::stdout().is_terminal() && colours_allowed() }
     }
 
     pub fn of_stderr() -> Style {
-        Style { colours: std::io::stderr().is_terminal() && wanted() }
+        Style { colours: std::io::stderr().is_terminal() && colours_allowed() }
     }
 
     pub fn bold(&self, text: &str) -> String {
@@ -49,7 +49,7 @@ impl Style {
     }
 
     /// Styles the name of an ephemeral node.
-    pub fn passing(&self, text: &str) -> String {
+    pub fn ephemeral(&self, text: &str) -> String {
         self.paint("35", text)
     }
 
@@ -58,7 +58,7 @@ impl Style {
     }
 }
 
-fn wanted() -> bool {
+fn colours_allowed() -> bool {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     !is_set("NO_COLOR") && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }

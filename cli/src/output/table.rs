@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_aligned_by_what_is_seen() {
+    fn columns_are_aligned_by_display_width() {
         let mut table = Table::new(&["NAME", "SIZE"]);
         table.row(vec![Cell::text("a"), Cell::number(5)]);
         table.row(vec![Cell::text("名前b"), Cell::number(1000)]);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn no_control_character_leaves_a_cell_or_a_fact() {
+    fn control_characters_in_cells_are_escaped() {
         let mut table = Table::new(&["ID", "SIZE"]);
         table.row(vec![Cell::text("a\x1b[2J\n"), Cell::number(5)]);
         assert_eq!(table.render(&Style::plain()), "ID            SIZE\na\\u{1b}[2J\\n     5\n");

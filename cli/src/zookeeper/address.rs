@@ -7,16 +7,16 @@ const PORT: u16 = 2181;
 
 /// A parsed connect string.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Addresses {
+pub struct ConnectString {
     /// Hosts and ports.
     pub servers: Vec<(String, u16)>,
     /// The chroot path, or empty if there is none.
     pub root: String,
 }
 
-impl Addresses {
+impl ConnectString {
     /// Parses a connect string. Servers with the `tcp+tls://` scheme are skipped.
-    pub fn parse(text: &str) -> Result<Addresses, Error> {
+    pub fn parse(text: &str) -> Result<ConnectString, Error> {
         if text.is_empty() {
             return Err(Error::BadArguments("empty connect string"));
         }
@@ -41,7 +41,7 @@ impl Addresses {
                 None => servers.push(parsed.ok_or(Error::BadArguments("invalid address"))?),
             }
         }
-        Ok(Addresses { servers, root: root.to_owned() })
+        Ok(ConnectString { servers, root: root.to_owned() })
     }
 }
 
@@ -66,15 +66,15 @@ mod tests {
     fn addresses_are_read_as_zookeepers_clients_read_them() {
         let known = |servers: &[(&str, u16)], root: &str| {
             let servers = servers.iter().map(|(host, port)| ((*host).to_owned(), *port)).collect();
-            Ok(Addresses { servers, root: root.into() })
+            Ok(ConnectString { servers, root: root.into() })
         };
-        assert_eq!(Addresses::parse("a"), known(&[("a", 2181)], ""));
-        assert_eq!(Addresses::parse("a,b:2222/"), known(&[("a", 2181), ("b", 2222)], ""));
-        assert_eq!(Addresses::parse("a:1,tcp://b:2/c/d"), known(&[("a", 1), ("b", 2)], "/c/d"));
-        assert_eq!(Addresses::parse("[::1]:5,[::2]"), known(&[("::1", 5), ("::2", 2181)], ""));
-        assert_eq!(Addresses::parse("tcp+tls://a,b"), known(&[("b", 2181)], ""));
+        assert_eq!(ConnectString::parse("a"), known(&[("a", 2181)], ""));
+        assert_eq!(ConnectString::parse("a,b:2222/"), known(&[("a", 2181), ("b", 2222)], ""));
+        assert_eq!(ConnectString::parse("a:1,tcp://b:2/c/d"), known(&[("a", 1), ("b", 2)], "/c/d"));
+        assert_eq!(ConnectString::parse("[::1]:5,[::2]"), known(&[("::1", 5), ("::2", 2181)], ""));
+        assert_eq!(ConnectString::parse("tcp+tls://a,b"), known(&[("b", 2181)], ""));
         for wrong in ["", "a,", ",a", ":1", "a:x", "a:0", "a:70000", "[a", "[]:1", "a/b/", "a/b,c"] {
-            assert!(Addresses::parse(wrong).is_err(), "{wrong}");
+            assert!(ConnectString::parse(wrong).is_err(), "{wrong}");
         }
     }
 }

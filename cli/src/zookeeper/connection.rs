@@ -33,7 +33,7 @@ pub struct Connection {
     output: BytesMut,
     last_xid: i32,
     /// When data was last received.
-    pub heard: Instant,
+    pub last_received: Instant,
     /// When a request was last queued for sending.
     pub sent: Instant,
 }
@@ -48,20 +48,21 @@ pub enum Message {
 }
 
 impl Connection {
-    /// Connects and performs the handshake. Each of the two steps times out after `silence_max`.
+    /// Connects and performs the handshake. Each of the two steps times out after `read_timeout`.
     pub async fn open(
         (host, port): &(String, u16),
-        hello: &ConnectRequest,
-        silence_max: Duration,
+        connect_request: &ConnectRequest,
+        read_timeout: Duration,
     ) -> Result<(Connection, ConnectResponse), Error> {
-        let connecting = timeout(silence_max, TcpStream::connect((host.as_str(), *port)));
+        let connecting = timeout(read_timeout, TcpStream::connect((host.as_str(), *port)));
         let stream = connecting.await.map_err(|_| Error::Timeout)??;
         stream.set_nodelay(true)?;
         let (reader, writer) = stream.into_split();
         let (input, output, now) = (BytesMut::new(), BytesMut::new(), Instant::now());
-        let mut connection = Connection { reader, writer, input, output, last_xid: 0, heard: now, sent: now };
-        hello.put(&mut connection.output);
-        let mut frame = timeout(silence_max, connection.frame()).await.map_err(|_| Error::Timeout)??;
+        let mut connection =
+            Connection { reader, writer, input, output, last_xid: 0, last_received: now, sent: now };
+        connect_request.put(&mut connection.output);
+        let mut frame = timeout(read_timeout, connection.frame()).await.map_err(|_| Error::Timeout)??;
         Ok((connection, ConnectResponse::read(&mut frame)?))
     }
 
@@ -112,7 +113,7 @@ impl Connection {
                     if read? == 0 {
                         return Err(Error::Connection("the server closed the connection".into()));
                     }
-                    self.heard = Instant::now();
+                    self.last_received = Instant::now();
                 }
                 written = self.writer.write_buf(&mut self.output), if !self.output.is_empty() => {
                     written?;

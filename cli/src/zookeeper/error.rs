@@ -32,15 +32,15 @@ pub enum Error {
     #[error("malformed response from the server")]
     Malformed,
     /// The server rejected the request.
-    #[error("{}", phrase_of(*.0))]
-    Refused(ErrorKind),
+    #[error("{}", message_of(*.0))]
+    Rejected(ErrorKind),
     /// The server rejected the request with an unknown error code.
     #[error("unexpected error code: {0}")]
     Unknown(i32),
 }
 
 /// The message for each error that a ZooKeeper server can return.
-const REFUSALS: [(ErrorKind, &str); 15] = [
+const ERROR_MESSAGES: [(ErrorKind, &str); 15] = [
     (ErrorKind::NoNode, "no such node"),
     (ErrorKind::NoAuth, "not authorized"),
     (ErrorKind::BadVersion, "version mismatch"),
@@ -59,23 +59,23 @@ const REFUSALS: [(ErrorKind, &str); 15] = [
 ];
 
 /// The error code of a server that requires SASL, which this client does not support.
-const WANTS_SASL: i32 = -124;
+const SASL_REQUIRED: i32 = -124;
 
 impl Error {
     /// Converts a ZooKeeper error code.
     pub fn of_code(code: i32) -> Error {
-        if code == WANTS_SASL || code == ErrorKind::AuthFailed.zookeeper_code() {
+        if code == SASL_REQUIRED || code == ErrorKind::AuthFailed.zookeeper_code() {
             return Error::AuthFailed;
         }
         if code == ErrorKind::SessionExpired.zookeeper_code() {
             return Error::Expired;
         }
-        let refusal = REFUSALS.iter().find(|(kind, _)| kind.zookeeper_code() == code);
-        refusal.map_or(Error::Unknown(code), |(kind, _)| Error::Refused(*kind))
+        let entry = ERROR_MESSAGES.iter().find(|(kind, _)| kind.zookeeper_code() == code);
+        entry.map_or(Error::Unknown(code), |(kind, _)| Error::Rejected(*kind))
     }
 
     /// Returns whether the error ends the session.
-    pub fn is_end(&self) -> bool {
+    pub fn is_fatal(&self) -> bool {
         matches!(self, Error::Expired | Error::AuthFailed | Error::Closed)
     }
 }
@@ -92,8 +92,8 @@ impl From<std::io::Error> for Error {
     }
 }
 
-fn phrase_of(kind: ErrorKind) -> &'static str {
-    REFUSALS.iter().find(|(known, _)| *known == kind).map_or("request rejected", |(_, phrase)| phrase)
+fn message_of(kind: ErrorKind) -> &'static str {
+    ERROR_MESSAGES.iter().find(|(known, _)| *known == kind).map_or("request rejected", |(_, phrase)| phrase)
 }
 
 #[cfg(test)]
@@ -101,11 +101,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_told_as_what_they_mean() {
-        assert_eq!(Error::of_code(-101), Error::Refused(ErrorKind::NoNode));
+    fn error_codes_map_to_errors() {
+        assert_eq!(Error::of_code(-101), Error::Rejected(ErrorKind::NoNode));
         assert_eq!(Error::of_code(-101).to_string(), "no such node");
         assert_eq!(Error::of_code(-124), Error::AuthFailed);
-        assert!(Error::of_code(-112).is_end());
+        assert!(Error::of_code(-112).is_fatal());
         assert_eq!(Error::of_code(-99).to_string(), "unexpected error code: -99");
     }
 }

@@ -24,10 +24,10 @@ use quorate_proto::zookeeper::records::{read_acl, read_stat};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::values::AuthArgument;
-use address::Addresses;
+use address::ConnectString;
 pub use error::Error;
 use request::Request;
-use session::{Asked, Session};
+use session::{QueuedRequest, Session};
 use watch::Watch;
 pub use watch::{Changes, Event};
 
@@ -47,7 +47,7 @@ pub struct Data {
 /// disconnected waits for the next connection.
 #[derive(Debug)]
 pub struct Client {
-    requests: mpsc::Sender<Asked>,
+    requests: mpsc::Sender<QueuedRequest>,
     /// Why the session has ended, once it has.
     ended: Arc<OnceLock<Error>>,
     /// The chroot that is prepended to every path, or empty if there is none.
@@ -61,68 +61,68 @@ impl Client {
     /// Returns [`Error::NoHosts`] or [`Error::Timeout`] if no server accepts the session, and
     /// [`Error::AuthFailed`] if a credential is rejected.
     pub async fn connect(servers: &str, identities: &[AuthArgument]) -> Result<Client, Error> {
-        let Addresses { servers, root } = Addresses::parse(servers)?;
+        let ConnectString { servers, root } = ConnectString::parse(servers)?;
         let identities = identities.iter().map(|auth| Request::auth(&auth.scheme, &auth.credential));
         let mut session = Session::new(servers, identities.collect());
         let connection = session.open().await?;
-        let (requests, asked) = mpsc::channel(REQUESTS_MAX);
+        let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let ended = session.ended();
-        tokio::spawn(session.run(connection, asked));
+        tokio::spawn(session.run(connection, queue));
         Ok(Client { requests, ended, root })
     }
 
     /// Returns a node's data.
     pub async fn data(&self, path: &str) -> Result<Data, Error> {
-        let mut reply = self.ask(Request::data(&self.full(path)), None).await?;
+        let mut reply = self.call(Request::data(&self.full(path)), None).await?;
         let bytes = reply.buffer()?.unwrap_or_default();
         Ok(Data { bytes, is_ephemeral: read_stat(&mut reply)?.ephemeral_owner.0 != 0 })
     }
 
     /// Returns the names of a node's children.
     pub async fn children(&self, path: &str) -> Result<Vec<String>, Error> {
-        let mut reply = self.ask(Request::children(&self.full(path)), None).await?;
+        let mut reply = self.call(Request::children(&self.full(path)), None).await?;
         Ok(reply.vector(4, Reader::string)?)
     }
 
     /// Returns a node's ACL.
     pub async fn acl(&self, path: &str) -> Result<Vec<AclEntry>, Error> {
-        let mut reply = self.ask(Request::acl(&self.full(path)), None).await?;
+        let mut reply = self.call(Request::acl(&self.full(path)), None).await?;
         Ok(read_acl(&mut reply)?)
     }
 
     /// Creates a persistent node.
     pub async fn create(&self, path: &str, data: &[u8], acl: &[AclEntry]) -> Result<(), Error> {
-        self.ask(Request::create(&self.full(path), data, acl), None).await.map(drop)
+        self.call(Request::create(&self.full(path), data, acl), None).await.map(drop)
     }
 
     /// Sets a node's data, whatever its version.
     pub async fn set_data(&self, path: &str, data: &[u8]) -> Result<(), Error> {
-        self.ask(Request::set_data(&self.full(path), data), None).await.map(drop)
+        self.call(Request::set_data(&self.full(path), data), None).await.map(drop)
     }
 
     /// Sets a node's ACL, whatever its version.
     pub async fn set_acl(&self, path: &str, acl: &[AclEntry]) -> Result<(), Error> {
-        self.ask(Request::set_acl(&self.full(path), acl), None).await.map(drop)
+        self.call(Request::set_acl(&self.full(path), acl), None).await.map(drop)
     }
 
     /// Deletes a node, whatever its version.
     pub async fn delete(&self, path: &str) -> Result<(), Error> {
-        self.ask(Request::delete(&self.full(path)), None).await.map(drop)
+        self.call(Request::delete(&self.full(path)), None).await.map(drop)
     }
 
     /// Watches a node and all nodes below it, until the [`Changes`] are dropped.
     pub async fn watch(&self, path: &str) -> Result<Changes, Error> {
         let path = self.full(path);
         let (watch, changes) = Watch::new(&path, self.root.clone(), self.ended.clone());
-        self.ask(Request::watch(&path), Some(watch)).await?;
+        self.call(Request::watch(&path), Some(watch)).await?;
         Ok(changes)
     }
 
-    async fn ask(&self, request: Request, watch: Option<Watch>) -> Result<Reader, Error> {
-        let (answer, answered) = oneshot::channel();
-        let sent = self.requests.send(Asked { request, watch, answer }).await;
+    async fn call(&self, request: Request, watch: Option<Watch>) -> Result<Reader, Error> {
+        let (respond, response) = oneshot::channel();
+        let sent = self.requests.send(QueuedRequest { request, watch, respond }).await;
         sent.map_err(|_| self.end())?;
-        answered.await.unwrap_or_else(|_| Err(self.end()))
+        response.await.unwrap_or_else(|_| Err(self.end()))
     }
 
     fn end(&self) -> Error {

@@ -23,15 +23,15 @@ const TIMEOUT: Duration = Duration::from_secs(6);
 /// The maximum number of requests in flight. Further requests wait in the queue.
 const IN_FLIGHT_MAX: usize = 1024;
 /// The delay before trying all servers again.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// A queued request and the channel for its reply.
 #[derive(Debug)]
-pub struct Asked {
+pub struct QueuedRequest {
     pub request: Request,
     /// The watch to register once the request has succeeded.
     pub watch: Option<Watch>,
-    pub answer: oneshot::Sender<Result<Reader, Error>>,
+    pub respond: oneshot::Sender<Result<Reader, Error>>,
 }
 
 /// The session state that persists across connections.
@@ -45,7 +45,7 @@ pub struct Session {
     timeout: Duration,
     last_zxid: i64,
     /// When data was last received from any server.
-    heard: Instant,
+    last_received: Instant,
     watches: Vec<Watch>,
     ended: Arc<OnceLock<Error>>,
 }
@@ -63,7 +63,7 @@ impl Session {
             password: [0; 16],
             timeout: TIMEOUT,
             last_zxid: 0,
-            heard: Instant::now(),
+            last_received: Instant::now(),
             watches: Vec::new(),
             ended: Arc::default(),
         }
@@ -89,9 +89,9 @@ impl Session {
                 return Err(Error::Timeout);
             }
             let server = self.servers[first.wrapping_add(index) % self.servers.len()].clone();
-            match self.greet(&server).await {
+            match self.handshake(&server).await {
                 Ok(connection) => return Ok(Some(connection)),
-                Err(error) if error.is_end() => return Err(error),
+                Err(error) if error.is_fatal() => return Err(error),
                 Err(_) => {}
             }
         }
@@ -99,21 +99,22 @@ impl Session {
     }
 
     /// Opens or resumes the session on one server, authenticates, and restores the watches.
-    async fn greet(&mut self, server: &(String, u16)) -> Result<Connection, Error> {
-        let hello = ConnectRequest {
+    async fn handshake(&mut self, server: &(String, u16)) -> Result<Connection, Error> {
+        let connect_request = ConnectRequest {
             last_zxid_seen: self.last_zxid,
             timeout_ms: i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX),
             session: self.id,
             password: Bytes::copy_from_slice(&self.password),
             read_only: Some(false),
         };
-        let (mut connection, welcome) = Connection::open(server, &hello, self.silence_max()).await?;
-        if welcome.session == 0 {
+        let (mut connection, connect_response) =
+            Connection::open(server, &connect_request, self.read_timeout()).await?;
+        if connect_response.session == 0 {
             return Err(Error::Expired);
         }
-        (self.id, self.password) = (welcome.session, welcome.password);
-        self.timeout = Duration::from_millis(u64::try_from(welcome.timeout_ms).unwrap_or(0).max(1));
-        let watches = self.watches.iter().filter(|watch| watch.is_read());
+        (self.id, self.password) = (connect_response.session, connect_response.password);
+        self.timeout = Duration::from_millis(u64::try_from(connect_response.timeout_ms).unwrap_or(0).max(1));
+        let watches = self.watches.iter().filter(|watch| watch.has_receiver());
         let mut requests = self.identities.clone();
         requests.extend(watches.map(|watch| Request::watch(watch.path())));
         for request in &requests {
@@ -128,9 +129,9 @@ impl Session {
 
     async fn await_reply(&mut self, connection: &mut Connection, awaited: i32) -> Result<(), Error> {
         loop {
-            let received = timeout(self.silence_max(), connection.receive()).await;
+            let received = timeout(self.read_timeout(), connection.receive()).await;
             match received.map_err(|_| Error::Timeout)?? {
-                Message::Event(kind, path) => self.tell(&Event::Node { kind, path }),
+                Message::Event(kind, path) => self.notify(&Event::Node { kind, path }),
                 Message::Reply(header, _) if header.error != 0 => return Err(Error::of_code(header.error)),
                 Message::Reply(header, _) if header.xid == awaited => return Ok(()),
                 Message::Reply(..) => return Err(Error::Malformed),
@@ -139,33 +140,33 @@ impl Session {
     }
 
     /// Returns the read timeout. Pings are sent well within it.
-    fn silence_max(&self) -> Duration {
+    fn read_timeout(&self) -> Duration {
         self.timeout * 2 / 5
     }
 
-    fn tell(&self, event: &Event) {
-        self.watches.iter().for_each(|watch| watch.tell(event));
+    fn notify(&self, event: &Event) {
+        self.watches.iter().for_each(|watch| watch.notify(event));
     }
 
     /// Serves requests until the session ends or the client is dropped.
-    pub async fn run(mut self, mut connection: Connection, mut asked: mpsc::Receiver<Asked>) {
+    pub async fn run(mut self, mut connection: Connection, mut queue: mpsc::Receiver<QueuedRequest>) {
         let end = loop {
             let mut in_flight = InFlight::new();
-            let Err(error) = self.converse(&mut connection, &mut asked, &mut in_flight).await else {
+            let Err(error) = self.serve_connection(&mut connection, &mut queue, &mut in_flight).await else {
                 break Error::Closed;
             };
-            self.heard = connection.heard;
-            for (_, _, answer) in in_flight {
-                let _ = answer.send(Err(error.clone())); // the caller may have been cancelled
+            self.last_received = connection.last_received;
+            for (_, _, respond) in in_flight {
+                let _ = respond.send(Err(error.clone())); // the caller may have been cancelled
             }
-            if error.is_end() {
+            if error.is_fatal() {
                 break error;
             }
             match self.reopen().await {
                 Ok(next) => connection = next,
                 Err(error) => break error,
             }
-            self.tell(&Event::Missed);
+            self.notify(&Event::Missed);
         };
         // Set the reason before the channels close, because callers read it when they find them closed.
         let _ = self.ended.set(end);
@@ -173,11 +174,11 @@ impl Session {
 
     /// Tries to resume the session on any server until it has certainly expired.
     async fn reopen(&mut self) -> Result<Connection, Error> {
-        let deadline = self.heard + self.timeout * 7 / 5;
+        let deadline = self.last_received + self.timeout * 7 / 5;
         loop {
             match self.try_each(deadline).await {
                 Ok(Some(connection)) => return Ok(connection),
-                Ok(None) => sleep(AGAIN).await,
+                Ok(None) => sleep(RETRY_DELAY).await,
                 Err(Error::Timeout) => return Err(Error::Expired),
                 Err(error) => return Err(error),
             }
@@ -185,10 +186,10 @@ impl Session {
     }
 
     /// Serves requests on one connection until it fails, or closes the session if the client was dropped.
-    async fn converse(
+    async fn serve_connection(
         &mut self,
         connection: &mut Connection,
-        asked: &mut mpsc::Receiver<Asked>,
+        queue: &mut mpsc::Receiver<QueuedRequest>,
         in_flight: &mut InFlight,
     ) -> Result<(), Error> {
         let mut tick = interval(self.timeout / 20);
@@ -199,41 +200,41 @@ impl Session {
             tokio::select! {
                 biased; // read pending data before checking the read timeout
                 message = connection.receive() => match message? {
-                    Message::Event(kind, path) => self.tell(&Event::Node { kind, path }),
+                    Message::Event(kind, path) => self.notify(&Event::Node { kind, path }),
                     Message::Reply(header, body) => {
                         self.last_zxid = self.last_zxid.max(header.zxid);
                         let error = (header.error != 0).then(|| Error::of_code(header.error));
-                        if let Some(error) = error.clone().filter(Error::is_end) {
+                        if let Some(error) = error.clone().filter(Error::is_fatal) {
                             return Err(error);
                         }
                         if header.xid == XID_PING {
                             continue;
                         }
-                        let answered = in_flight.pop_front().filter(|(xid, ..)| *xid == header.xid);
-                        let Some((_, watch, answer)) = answered else { return Err(Error::Malformed) };
+                        let response = in_flight.pop_front().filter(|(xid, ..)| *xid == header.xid);
+                        let Some((_, watch, respond)) = response else { return Err(Error::Malformed) };
                         if error.is_none() {
-                            self.watches.retain(Watch::is_read);
+                            self.watches.retain(Watch::has_receiver);
                             self.watches.extend(watch);
                         }
-                        let _ = answer.send(error.map_or(Ok(body), Err)); // the caller may have been cancelled
+                        let _ = respond.send(error.map_or(Ok(body), Err)); // the caller may have been cancelled
                     }
                 },
-                next = asked.recv(), if in_flight.len() < IN_FLIGHT_MAX => match next {
-                    Some(Asked { request, watch, answer }) => {
-                        in_flight.push_back((connection.send(&request), watch, answer));
+                next = queue.recv(), if in_flight.len() < IN_FLIGHT_MAX => match next {
+                    Some(QueuedRequest { request, watch, respond }) => {
+                        in_flight.push_back((connection.send(&request), watch, respond));
                     }
                     None => {
                         connection.send(&Request::bare(opcode::CLOSE_SESSION));
                         // Wait for the reply or for the server to close the connection.
-                        let _ = timeout(self.silence_max(), connection.receive()).await;
+                        let _ = timeout(self.read_timeout(), connection.receive()).await;
                         return Ok(());
                     }
                 },
                 _ = tick.tick() => {
-                    let silence_max = self.silence_max();
-                    if connection.heard.elapsed() >= silence_max {
-                        let silence = format!("no response from the server within {}ms", silence_max.as_millis());
-                        return Err(Error::Connection(silence));
+                    let read_timeout = self.read_timeout();
+                    if connection.last_received.elapsed() >= read_timeout {
+                        let message = format!("no response from the server within {}ms", read_timeout.as_millis());
+                        return Err(Error::Connection(message));
                     }
                 }
             }
@@ -266,13 +267,13 @@ mod tests {
         async fn accept(listener: &TcpListener, session: i64) -> (Server, ConnectRequest) {
             let (stream, _) = listener.accept().await.expect("a client");
             let mut server = Server { stream, input: BytesMut::new() };
-            let hello = ConnectRequest::read(&mut server.frame().await).expect("a connect request");
+            let connect_request = ConnectRequest::read(&mut server.frame().await).expect("a connect request");
             let mut out = BytesMut::new();
-            let welcome =
+            let connect_response =
                 ConnectResponse { timeout_ms: 4000, session, password: [7; 16], read_only: Some(false) };
-            welcome.put(&mut out);
+            connect_response.put(&mut out);
             server.stream.write_all(&out).await.expect("written");
-            (server, hello)
+            (server, connect_request)
         }
 
         async fn frame(&mut self) -> Reader {
@@ -285,7 +286,7 @@ mod tests {
         }
 
         /// Reads the next request, asserts that its opcode is `code`, and replies with `error`.
-        async fn answer(&mut self, code: i32, error: i32) {
+        async fn respond(&mut self, code: i32, error: i32) {
             let mut frame = self.frame().await;
             let xid = frame.int().expect("an xid");
             assert_eq!(frame.int(), Ok(code));
@@ -305,28 +306,31 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_broken_connection_is_replaced_with_session_identities_and_watches() {
+    async fn reconnect_restores_session_credentials_and_watches() {
         let (listener, address) = listener().await;
-        let serving = async {
-            let (mut first, hello) = Server::accept(&listener, 9).await;
-            assert_eq!(hello.session, 0);
-            first.answer(opcode::AUTH, 0).await;
-            first.answer(opcode::PING, 0).await;
-            first.answer(opcode::ADD_WATCH, 0).await;
-            first.answer(opcode::GET_CHILDREN, -101).await;
+        let server_side = async {
+            let (mut first, connect_request) = Server::accept(&listener, 9).await;
+            assert_eq!(connect_request.session, 0);
+            first.respond(opcode::AUTH, 0).await;
+            first.respond(opcode::PING, 0).await;
+            first.respond(opcode::ADD_WATCH, 0).await;
+            first.respond(opcode::GET_CHILDREN, -101).await;
             drop(first);
-            let (mut second, hello) = Server::accept(&listener, 9).await;
-            assert_eq!((hello.session, &hello.password[..], hello.last_zxid_seen), (9, &[7; 16][..], 5));
-            second.answer(opcode::AUTH, 0).await;
-            second.answer(opcode::ADD_WATCH, 0).await;
-            second.answer(opcode::PING, 0).await;
+            let (mut second, connect_request) = Server::accept(&listener, 9).await;
+            assert_eq!(
+                (connect_request.session, &connect_request.password[..], connect_request.last_zxid_seen),
+                (9, &[7; 16][..], 5)
+            );
+            second.respond(opcode::AUTH, 0).await;
+            second.respond(opcode::ADD_WATCH, 0).await;
+            second.respond(opcode::PING, 0).await;
             let mut out = BytesMut::new();
             put_event(&mut out, 6, EventKind::NodeDeleted, "/a/b");
             second.stream.write_all(&out).await.expect("written");
             drop(second);
             Server::accept(&listener, 0).await // expired
         };
-        let asking = async {
+        let client_side = async {
             let identity: AuthArgument = "digest:ann:secret".parse().expect("an identity");
             let client = Client::connect(&address, &[identity]).await.expect("connected");
             let mut changes = client.watch("/a").await.expect("watched");
@@ -338,19 +342,19 @@ mod tests {
             assert_eq!(changes.changed().await, Event::Ended(Error::Expired));
             assert_eq!(client.children("/a").await, Err(Error::Expired));
         };
-        tokio::join!(serving, asking);
+        tokio::join!(server_side, client_side);
     }
 
     #[tokio::test]
-    async fn an_identity_that_is_refused_ends_the_attempt() {
+    async fn a_rejected_credential_fails_the_connect() {
         let (listener, address) = listener().await;
-        let serving = async {
+        let server_side = async {
             let (mut server, _) = Server::accept(&listener, 9).await;
-            server.answer(opcode::AUTH, -115).await;
+            server.respond(opcode::AUTH, -115).await;
         };
         let identity: AuthArgument = "nope:ann".parse().expect("an identity");
         let identities = [identity];
-        let (connected, ()) = tokio::join!(Client::connect(&address, &identities), serving);
+        let (connected, ()) = tokio::join!(Client::connect(&address, &identities), server_side);
         assert_eq!(connected.expect_err("the credential is rejected"), Error::AuthFailed);
     }
 }

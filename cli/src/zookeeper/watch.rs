@@ -27,14 +27,14 @@ pub enum Event {
 pub struct Watch {
     path: String,
     events: mpsc::Sender<Event>,
-    is_overfull: Arc<AtomicBool>,
+    has_overflowed: Arc<AtomicBool>,
 }
 
 /// The receiving half of a watch. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct Changes {
     events: mpsc::Receiver<Event>,
-    is_overfull: Arc<AtomicBool>,
+    has_overflowed: Arc<AtomicBool>,
     ended: Arc<OnceLock<Error>>,
     /// The chroot to strip from event paths.
     root: String,
@@ -44,9 +44,9 @@ impl Watch {
     /// Creates both halves of a watch.
     pub fn new(path: &str, root: String, ended: Arc<OnceLock<Error>>) -> (Watch, Changes) {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let is_overfull = Arc::<AtomicBool>::default();
-        let watch = Watch { path: path.to_owned(), events: sender, is_overfull: is_overfull.clone() };
-        (watch, Changes { events, is_overfull, ended, root })
+        let has_overflowed = Arc::<AtomicBool>::default();
+        let watch = Watch { path: path.to_owned(), events: sender, has_overflowed: has_overflowed.clone() };
+        (watch, Changes { events, has_overflowed, ended, root })
     }
 
     /// Returns the root of the watched subtree.
@@ -55,19 +55,19 @@ impl Watch {
     }
 
     /// Returns whether the receiving half still exists.
-    pub fn is_read(&self) -> bool {
+    pub fn has_receiver(&self) -> bool {
         !self.events.is_closed()
     }
 
     /// Queues `event`, unless it concerns a node outside the watched subtree.
-    pub fn tell(&self, event: &Event) {
+    pub fn notify(&self, event: &Event) {
         if let Event::Node { path, .. } = event
             && !is_within(path, &self.path)
         {
             return;
         }
         if let Err(mpsc::error::TrySendError::Full(_)) = self.events.try_send(event.clone()) {
-            self.is_overfull.store(true, Ordering::Relaxed);
+            self.has_overflowed.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -80,7 +80,7 @@ impl Changes {
     pub async fn changed(&mut self) -> Event {
         // Report an overflow before the queued events. The flag is checked on every call, so later drops are
         // reported too.
-        if self.is_overfull.swap(false, Ordering::Relaxed) {
+        if self.has_overflowed.swap(false, Ordering::Relaxed) {
             return Event::Missed;
         }
         match self.events.recv().await {
@@ -114,11 +114,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_watch_hears_of_its_nodes_by_their_names_below_the_root() {
+    async fn a_watch_filters_by_subtree_and_strips_the_chroot() {
         let ended = Arc::new(OnceLock::new());
         let (watch, mut changes) = Watch::new("/root/a", "/root".into(), ended.clone());
         for path in ["/root/a", "/root/ab", "/root/a/b", "/root"] {
-            watch.tell(&created(path));
+            watch.notify(&created(path));
         }
         assert_eq!(changes.changed().await, created("/a"));
         assert_eq!(changes.changed().await, created("/a/b"));
@@ -128,10 +128,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn events_beyond_the_bound_are_told_as_missed() {
+    async fn queue_overflow_is_reported_as_missed() {
         let (watch, mut changes) = Watch::new("/", String::new(), Arc::default());
         for _ in 0..=EVENTS_MAX {
-            watch.tell(&created("/a"));
+            watch.notify(&created("/a"));
         }
         assert_eq!(changes.changed().await, Event::Missed);
         assert_eq!(changes.changed().await, created("/a"));

@@ -28,21 +28,21 @@ use crate::job::Signals;
 use crate::outage::Outage;
 use crate::output::human::{duration, instant, now_ms, size};
 use crate::output::json::hex;
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 use crate::values::parse_duration;
 
 /// Buffered log entries are flushed at this many bytes, so the buffer exceeds it by at most one message.
 const PENDING_MAX: usize = 16 << 20;
 /// The flush interval while the cluster is idle. It limits writes to both the store and the cluster.
-const IDLE: Duration = Duration::from_secs(300);
+const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the backup's progress is reported to the cluster.
-const REPORT: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// A new snapshot is due once the archived log is this many times the size of the last snapshot, and larger
 /// than `LOG_MIN` bytes. This bounds replay time.
 const LOG_PER_SNAPSHOT: u64 = 4;
 const LOG_MIN: u64 = 256 << 20;
 /// The pause after a failed request to the cluster or the store.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How often the member must confirm a quorum. Older releases keep the stream open when they are cut off.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of that quorum check. It is longer than an election takes.
@@ -88,18 +88,18 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     let mut signals = Signals::new()?;
     let mut archiver = Archiver::new(arguments, store, status, context).await?;
     // With --once, a failed member is replaced by another, but an outage ends the command.
-    let mut moves_left = archiver.context.api.names().len();
+    let mut failovers_left = archiver.context.api.names().len();
     let ended = loop {
         let once = archiver.arguments.once;
         let (failure, pause) = match archiver.follow(&mut signals).await {
-            Ok(Followed::ToTheEnd) => break Ok(()),
-            Ok(Followed::ToAGap) => continue,
-            Ok(Followed::Interrupted(failure)) if once && moves_left == 0 => break Err(failure),
-            Ok(Followed::Interrupted(failure)) => (failure, Duration::ZERO),
-            Err(failure) if failure.is_unavailable() && !once => (failure, AGAIN),
+            Ok(FollowEnd::Done) => break Ok(()),
+            Ok(FollowEnd::Gap) => continue,
+            Ok(FollowEnd::Interrupted(failure)) if once && failovers_left == 0 => break Err(failure),
+            Ok(FollowEnd::Interrupted(failure)) => (failure, Duration::ZERO),
+            Err(failure) if failure.is_unavailable() && !once => (failure, RETRY_DELAY),
             Err(failure) => break Err(failure),
         };
-        moves_left = moves_left.saturating_sub(1);
+        failovers_left = failovers_left.saturating_sub(1);
         archiver.bar.suspend(|| archiver.outage.begin(&archiver.context.output, &failure));
         // Flush buffered entries now, because the cluster may not come back.
         match archiver.store_pending().await {
@@ -114,7 +114,7 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     let stored = archiver.store_pending().await;
     archiver.bar.finish_and_clear();
     ended.and(stored)?;
-    archiver.say_reach()
+    archiver.print_coverage()
 }
 
 /// Returns a member that has just confirmed a quorum, and its status.
@@ -122,7 +122,7 @@ async fn current_status(context: &mut Context) -> Outcome<(Connection, v1::Statu
     let mut retries = context.api.names().len();
     loop {
         let (member, _) = context.api.current_member().await?;
-        let mut client = context.api.operators(&member);
+        let mut client = context.api.admin_client(&member);
         let failure = match respond(&member, context.timeout(), client.status(v1::StatusRequest {})).await {
             Ok(status) => return Ok((member, status)),
             Err(failure) => failure,
@@ -169,23 +169,23 @@ struct Archiver<'a> {
     bar: ProgressBar,
     cluster_id: String,
     /// With `--once`, the command exits after archiving this log index.
-    wanted: u64,
+    target_index: u64,
     /// The next log index to request. `None` starts at the next entry that the cluster applies.
     next: Option<u64>,
     pending: Pending,
-    reach: Option<Reach>,
+    coverage: Option<Coverage>,
     reported: Option<Instant>,
-    snapshot: Snapshots,
+    snapshot: LastSnapshot,
     outage: Outage,
 }
 
 /// Why [`Archiver::follow`] returned.
 #[derive(Debug)]
-enum Followed {
+enum FollowEnd {
     /// A signal arrived, or `--once` has archived its target index.
-    ToTheEnd,
+    Done,
     /// The member has purged the next entry, so a new snapshot is required.
-    ToAGap,
+    Gap,
     /// The member has failed or lost its quorum.
     Interrupted(Failure),
 }
@@ -203,23 +203,23 @@ struct Pending {
 
 /// The latest point in time that the backup can restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Reach {
+struct Coverage {
     time_ms: i64,
     zxid: u64,
 }
 
 /// A snapshot download in progress.
-type Snapshotting = LocalBoxFuture<'static, Outcome<Snapshot>>;
+type SnapshotDownload = LocalBoxFuture<'static, Outcome<Snapshot>>;
 
 /// A downloaded snapshot that is not yet in the store.
 struct Snapshot {
     saved: SavedJson,
-    partial: Partial,
+    partial: PartialFile,
     time_ms: i64,
 }
 
 /// Statistics of the last snapshot, which determine when the next one is due.
-struct Snapshots {
+struct LastSnapshot {
     last_ms: i64,
     bytes: u64,
     /// Bytes of log archived since the last snapshot.
@@ -236,26 +236,26 @@ impl<'a> Archiver<'a> {
         let stored = store.list().await?;
         let newest = stored.iter().rev().find(|stored| stored.object.is_snapshot());
         let last = stored.iter().map(|stored| stored.object.last()).max();
-        let behind = stored
+        let later_files = stored
             .iter()
             .filter(|stored| newest.is_some_and(|newest| newest.object.last() < stored.object.last()));
-        let snapshot = Snapshots {
+        let snapshot = LastSnapshot {
             last_ms: newest.map_or(0, |newest| newest.object.time_ms()),
             bytes: newest.map_or(0, |newest| newest.bytes),
-            log_bytes: behind.map(|stored| stored.bytes).sum(),
+            log_bytes: later_files.map(|stored| stored.bytes).sum(),
         };
         let bar = context.output.progress("{spinner} {msg}");
         bar.enable_steady_tick(Duration::from_millis(200));
         Ok(Archiver {
             cluster_id: status.cluster_id,
-            wanted: status.applied_index,
+            target_index: status.applied_index,
             next: newest.and(last).map(|last| last + 1),
             arguments,
             store,
             context,
             bar,
             pending: Pending::default(),
-            reach: None,
+            coverage: None,
             reported: None,
             snapshot,
             outage: Outage::default(),
@@ -263,10 +263,10 @@ impl<'a> Archiver<'a> {
     }
 
     /// Streams and archives one member's log until the command should stop or the stream fails.
-    async fn follow(&mut self, signals: &mut Signals) -> Outcome<Followed> {
+    async fn follow(&mut self, signals: &mut Signals) -> Outcome<FollowEnd> {
         let (member, status) = tokio::select! {
             current = current_status(self.context) => current?,
-            _ = signals.next() => return Ok(Followed::ToTheEnd),
+            _ = signals.next() => return Ok(FollowEnd::Done),
         };
         if status.cluster_id != self.cluster_id {
             let message = format!(
@@ -278,59 +278,59 @@ impl<'a> Archiver<'a> {
             );
         }
         let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
-        let mut client = self.context.api.operators(&member);
+        let mut client = self.context.api.admin_client(&member);
         let mut parts = match respond(&member, self.context.timeout(), client.log(request)).await {
             Ok(parts) => parts,
             Err(failure) => return self.interrupted(&member, failure).await,
         };
         self.bar.suspend(|| self.outage.end(&self.context.output));
         let mut stale = std::pin::pin!(until_stale(&member));
-        let mut snapshot: Option<Snapshotting> = None;
+        let mut snapshot: Option<SnapshotDownload> = None;
         loop {
             if snapshot.is_none() && self.is_snapshot_due() {
                 snapshot = Some(self.begin_snapshot()?);
             }
             // Do not wait for another entry: an idle cluster may not produce one for up to a minute.
-            if self.arguments.once && snapshot.is_none() && self.next > Some(self.wanted) {
-                self.store_and_tell().await?;
-                return Ok(Followed::ToTheEnd);
+            if self.arguments.once && snapshot.is_none() && self.next > Some(self.target_index) {
+                self.flush_and_report().await?;
+                return Ok(FollowEnd::Done);
             }
             let due = self.due();
             tokio::select! {
                 biased;
-                _ = signals.next() => return Ok(Followed::ToTheEnd),
-                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.store_and_tell().await?,
+                _ = signals.next() => return Ok(FollowEnd::Done),
+                () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush_and_report().await?,
                 taken = wait_for(&mut snapshot) => {
                     snapshot = None;
                     self.finish_snapshot(taken?).await?;
                 }
                 failure = &mut stale => return self.interrupted(&member, failure).await,
                 part = next(&mut parts) => match part {
-                    Ok(part) => self.take(part),
+                    Ok(part) => self.buffer_entries(part),
                     Err(failure) => return self.interrupted(&member, failure).await,
                 },
             }
             if self.pending.bytes >= PENDING_MAX {
-                self.store_and_tell().await?;
+                self.flush_and_report().await?;
             }
         }
     }
 
     /// Handles the failure of a member's stream.
-    async fn interrupted(&mut self, member: &Connection, failure: Failure) -> Outcome<Followed> {
+    async fn interrupted(&mut self, member: &Connection, failure: Failure) -> Outcome<FollowEnd> {
         if failure.is(ErrorKind::WatchGap) {
-            self.leave_gap(&failure.to_string()).await?;
-            return Ok(Followed::ToAGap);
+            self.record_gap(&failure.to_string()).await?;
+            return Ok(FollowEnd::Gap);
         }
         if !failure.is_unavailable() {
             return Err(failure);
         }
         self.context.api.abandon(member);
-        Ok(Followed::Interrupted(failure))
+        Ok(FollowEnd::Interrupted(failure))
     }
 
     /// Records a gap in the archived log and schedules a new snapshot.
-    async fn leave_gap(&mut self, why: &str) -> Outcome {
+    async fn record_gap(&mut self, why: &str) -> Outcome {
         self.store_pending().await?;
         self.next = None;
         self.snapshot.last_ms = 0;
@@ -340,7 +340,7 @@ impl<'a> Archiver<'a> {
         })
     }
 
-    fn take(&mut self, part: v1::LogPart) {
+    fn buffer_entries(&mut self, part: v1::LogPart) {
         let pending = &mut self.pending;
         if pending.since.is_none() {
             pending.since = Some(Instant::now());
@@ -355,8 +355,8 @@ impl<'a> Archiver<'a> {
     /// Returns when the buffered entries must be flushed, or `None` if there are none.
     fn due(&self) -> Option<Instant> {
         let zxid = self.pending.mark.as_ref().map(|mark| mark.zxid);
-        let is_idle = zxid.is_some() && zxid == self.reach.map(|reach| reach.zxid);
-        let wait = if is_idle { self.arguments.every.max(IDLE) } else { self.arguments.every };
+        let is_idle = zxid.is_some() && zxid == self.coverage.map(|coverage| coverage.zxid);
+        let wait = if is_idle { self.arguments.every.max(IDLE_FLUSH_INTERVAL) } else { self.arguments.every };
         self.pending.since.map(|since| since + wait)
     }
 
@@ -366,8 +366,9 @@ impl<'a> Archiver<'a> {
         if since.is_none() {
             return Ok(());
         }
-        let stamped = entries.last().and_then(|entry| Some(Batch::parse(&entry.commands).ok()?.0.time.0));
-        let time_ms = mark.as_ref().map(|mark| mark.time_ms).or(stamped).unwrap_or_default().max(0);
+        let entry_time_ms =
+            entries.last().and_then(|entry| Some(Batch::parse(&entry.commands).ok()?.0.time.0));
+        let time_ms = mark.as_ref().map(|mark| mark.time_ms).or(entry_time_ms).unwrap_or_default().max(0);
         let meta = EntriesMeta {
             cluster_id: self.cluster_id.clone(),
             first: *first,
@@ -382,28 +383,28 @@ impl<'a> Archiver<'a> {
         self.snapshot.log_bytes += size_stored;
         let mark = std::mem::take(&mut self.pending).mark;
         if let Some(mark) = mark {
-            self.reach = Some(Reach { time_ms: mark.time_ms, zxid: mark.zxid });
-            let reach = instant(Timestamp(mark.time_ms));
+            self.coverage = Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid });
+            let coverage = instant(Timestamp(mark.time_ms));
             let log = size(self.snapshot.log_bytes);
             self.bar.set_message(format!(
-                "backed up to {reach}, transaction {}; {log} of log since the last snapshot",
+                "backed up to {coverage}, transaction {}; {log} of log since the last snapshot",
                 mark.zxid
             ));
         }
         Ok(())
     }
 
-    async fn store_and_tell(&mut self) -> Outcome {
+    async fn flush_and_report(&mut self) -> Outcome {
         self.store_pending().await?;
-        let Some(reach) = self.reach else { return Ok(()) };
-        if self.reported.is_some_and(|at| at.elapsed() < REPORT) {
+        let Some(coverage) = self.coverage else { return Ok(()) };
+        if self.reported.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
             return Ok(());
         }
         let backup = v1::Backup {
             name: self.arguments.name.clone(),
-            time_ms: reach.time_ms,
-            zxid: reach.zxid,
-            place: self.store.place(),
+            time_ms: coverage.time_ms,
+            zxid: coverage.zxid,
+            place: self.store.location(),
         };
         let request = v1::ReportBackupRequest { backup: Some(backup) };
         self.context
@@ -422,8 +423,8 @@ impl<'a> Archiver<'a> {
 
     /// Starts a snapshot download. The log stream keeps running meanwhile, because the member could purge the
     /// entries after the snapshot before the download ends.
-    fn begin_snapshot(&self) -> Outcome<Snapshotting> {
-        let mut context = self.context.another()?;
+    fn begin_snapshot(&self) -> Outcome<SnapshotDownload> {
+        let mut context = self.context.duplicate()?;
         let mut partial = self.store.begin()?;
         Ok(Box::pin(async move {
             let saved = download(&mut context, &mut partial, &ProgressBar::hidden()).await?;
@@ -437,8 +438,8 @@ impl<'a> Archiver<'a> {
         let Snapshot { saved, partial, time_ms } = snapshot;
         let object = Object::Snapshot { index: saved.applied_index, zxid: saved.zxid, time_ms };
         self.store.finish(partial, &object).await?;
-        self.snapshot = Snapshots { last_ms: now_ms(), bytes: saved.bytes, log_bytes: 0 };
-        self.reach = self.reach.max(Some(Reach { time_ms, zxid: saved.zxid }));
+        self.snapshot = LastSnapshot { last_ms: now_ms(), bytes: saved.bytes, log_bytes: 0 };
+        self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid: saved.zxid }));
         let event = EventJson::Snapshot { time_ms, zxid: saved.zxid, bytes: saved.bytes };
         self.bar.suspend(|| {
             self.context.output.show(&event, |_| {
@@ -446,11 +447,11 @@ impl<'a> Archiver<'a> {
                 format!("{at}  snapshot of transaction {}, {}", saved.zxid, size(saved.bytes))
             })
         })?;
-        self.forget().await
+        self.prune().await
     }
 
     /// Deletes the files that are not needed to restore any point within `--keep`.
-    async fn forget(&mut self) -> Outcome {
+    async fn prune(&mut self) -> Outcome {
         let Some(keep) = self.arguments.keep else { return Ok(()) };
         let stored = self.store.list().await?;
         let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
@@ -459,12 +460,12 @@ impl<'a> Archiver<'a> {
         let Some(needed) = snapshots.rfind(|object| object.time_ms() <= oldest) else {
             return Ok(());
         };
-        let doomed = stored.iter().filter(|stored| match stored.object.is_snapshot() {
+        let to_delete = stored.iter().filter(|stored| match stored.object.is_snapshot() {
             true => stored.object.last() < needed.last(),
             false => stored.object.last() <= needed.last(),
         });
         let (mut files, mut bytes) = (0, 0);
-        for stored in doomed {
+        for stored in to_delete {
             self.store.remove(&stored.object).await?;
             (files, bytes) = (files + 1, bytes + stored.bytes);
         }
@@ -480,8 +481,8 @@ impl<'a> Archiver<'a> {
         })
     }
 
-    fn say_reach(&self) -> Outcome {
-        let Some(Reach { time_ms, zxid }) = self.reach else { return Ok(()) };
+    fn print_coverage(&self) -> Outcome {
+        let Some(Coverage { time_ms, zxid }) = self.coverage else { return Ok(()) };
         self.context.output.show(&EventJson::Reaches { time_ms, zxid }, |_| {
             format!("backed up to {} UTC, transaction {zxid}", instant(Timestamp(time_ms)))
         })
@@ -492,7 +493,7 @@ impl<'a> Archiver<'a> {
 ///
 /// # Cancel safety
 /// Cancel safe: the download continues on the next call.
-async fn wait_for(snapshot: &mut Option<Snapshotting>) -> Outcome<Snapshot> {
+async fn wait_for(snapshot: &mut Option<SnapshotDownload>) -> Outcome<Snapshot> {
     match snapshot {
         Some(snapshot) => snapshot.await,
         None => std::future::pending().await,

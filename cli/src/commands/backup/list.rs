@@ -5,7 +5,7 @@ use quorate_core::id::Timestamp;
 use serde::Serialize;
 
 use super::objects::Object;
-use super::store::{Store, Stored};
+use super::store::{Store, StoredObject};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::{instant, size};
@@ -63,11 +63,11 @@ pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
         ranges: ranges(&stored),
         snapshots: snapshots.collect(),
     };
-    context.output.show(&document, |style| picture(style, &document))
+    context.output.show(&document, |style| render(style, &document))
 }
 
 /// Returns the restorable ranges. Each starts at a snapshot and extends to the next gap in the log.
-pub fn ranges(stored: &[Stored]) -> Vec<Range> {
+pub fn ranges(stored: &[StoredObject]) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     for snapshot in stored {
         let Object::Snapshot { index, zxid, time_ms } = snapshot.object else { continue };
@@ -89,7 +89,7 @@ pub fn ranges(stored: &[Stored]) -> Vec<Range> {
     ranges
 }
 
-fn picture(style: &Style, document: &ListJson) -> String {
+fn render(style: &Style, document: &ListJson) -> String {
     let mut table = Table::new(&["RESTORABLE FROM", "TO", "FROM TRANSACTION"]);
     for range in &document.ranges {
         table.row(vec![
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_gap_divides_what_can_be_restored_and_a_snapshot_on_the_way_does_not() {
+    fn only_log_gaps_split_restorable_ranges() {
         let snapshot = |index: u64| Object::Snapshot { index, zxid: index, time_ms: index as i64 };
         let entries = |first, last| Object::Entries { first, last, time_ms: last as i64 };
         let objects = [
@@ -120,7 +120,8 @@ mod tests {
             entries(45, 60),
             entries(61, 70),
         ];
-        let stored: Vec<Stored> = objects.into_iter().map(|object| Stored { object, bytes: 1 }).collect();
+        let stored: Vec<StoredObject> =
+            objects.into_iter().map(|object| StoredObject { object, bytes: 1 }).collect();
         let found: Vec<(i64, i64)> =
             ranges(&stored).iter().map(|range| (range.from_ms, range.to_ms)).collect();
         assert_eq!(found, [(10, 30), (50, 70)]);

@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::failure::Outcome;
 
 /// The progress bar template for reading a backup.
-const BYTES_READ: &str = "{spinner} {msg}  {wide_bar}  {binary_bytes}/{binary_total_bytes}  {eta}";
+const PROGRESS_TEMPLATE: &str = "{spinner} {msg}  {wide_bar}  {binary_bytes}/{binary_total_bytes}  {eta}";
 
 /// Manage continuous backups with point-in-time restore.
 #[derive(Args, Debug)]

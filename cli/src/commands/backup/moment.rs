@@ -12,7 +12,7 @@ use crate::output::human::{instant, now_ms};
 use crate::values::parse_duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum RestorePoint {
     /// The latest point in the backup.
     Newest,
     /// The state at this time (inclusive), in milliseconds since the Unix epoch.
@@ -21,55 +21,55 @@ pub enum Moment {
     Zxid(u64),
 }
 
-impl Moment {
+impl RestorePoint {
     /// Returns whether an entry with timestamp `time` lies after the restore point.
     pub fn is_before(self, time: Timestamp) -> bool {
-        matches!(self, Moment::Time(until) if time.0 > until)
+        matches!(self, RestorePoint::Time(until) if time.0 > until)
     }
 
     /// Returns whether `state` is at the target zxid. A target time is only detected by the entry that
     /// follows it.
     pub fn is_reached(self, state: &State) -> bool {
-        self == Moment::Zxid(state.zxid().0)
+        self == RestorePoint::Zxid(state.zxid().0)
     }
 
     /// Returns whether the restore point is at or after `snapshot`.
-    pub fn may_be_behind(self, snapshot: &Object) -> bool {
+    pub fn is_at_or_after(self, snapshot: &Object) -> bool {
         match (self, snapshot) {
-            (Moment::Time(until), snapshot) => snapshot.time_ms() <= until,
-            (Moment::Zxid(until), Object::Snapshot { zxid, .. }) => *zxid <= until,
+            (RestorePoint::Time(until), snapshot) => snapshot.time_ms() <= until,
+            (RestorePoint::Zxid(until), Object::Snapshot { zxid, .. }) => *zxid <= until,
             _ => true,
         }
     }
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for RestorePoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Moment::Newest => f.write_str("the latest point"),
-            Moment::Time(time) => f.write_str(&instant(Timestamp(*time))),
-            Moment::Zxid(zxid) => write!(f, "transaction {zxid}"),
+            RestorePoint::Newest => f.write_str("the latest point"),
+            RestorePoint::Time(time) => f.write_str(&instant(Timestamp(*time))),
+            RestorePoint::Zxid(zxid) => write!(f, "transaction {zxid}"),
         }
     }
 }
 
-impl FromStr for Moment {
+impl FromStr for RestorePoint {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Moment, String> {
+    fn from_str(text: &str) -> Result<RestorePoint, String> {
         let text = text.trim();
         if let Ok(zxid) = text.parse() {
-            return Ok(Moment::Zxid(zxid));
+            return Ok(RestorePoint::Zxid(zxid));
         }
         let ago = text.strip_suffix("ago").unwrap_or(text).trim();
         if let Ok(ago) = parse_duration(ago) {
             let ago = i64::try_from(ago.as_millis()).unwrap_or(i64::MAX);
-            return Ok(Moment::Time(now_ms().saturating_sub(ago)));
+            return Ok(RestorePoint::Time(now_ms().saturating_sub(ago)));
         }
         let time = humantime::parse_rfc3339_weak(text)
             .map_err(|_| "expected a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid".to_owned())?;
         let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        Ok(Moment::Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
+        Ok(RestorePoint::Time(i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))
     }
 }
 
@@ -78,16 +78,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn people_name_moments_in_three_ways() {
-        let time = Moment::Time(1_769_864_700_000);
+    fn restore_points_parse_as_time_age_or_zxid() {
+        let time = RestorePoint::Time(1_769_864_700_000);
         for text in ["2026-01-31 13:05:00", "2026-01-31T13:05:00Z", " 2026-01-31T13:05:00 "] {
             assert_eq!(text.parse(), Ok(time), "{text}");
         }
-        assert_eq!("1234".parse(), Ok(Moment::Zxid(1234)));
-        let Ok(Moment::Time(ago)) = "10m ago".parse() else { panic!("expected a time") };
+        assert_eq!("1234".parse(), Ok(RestorePoint::Zxid(1234)));
+        let Ok(RestorePoint::Time(ago)) = "10m ago".parse() else { panic!("expected a time") };
         assert!((now_ms() - 600_000 - ago).abs() < 10_000);
         for text in ["", "yesterday", "31.01.2026", "2026-13-01 00:00:00", "-5"] {
-            assert!(text.parse::<Moment>().is_err(), "{text}");
+            assert!(text.parse::<RestorePoint>().is_err(), "{text}");
         }
     }
 }

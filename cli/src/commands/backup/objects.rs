@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use crate::failure::{Failure, Outcome};
 
 /// Entries longer than this many bytes are split, because a record has a maximum size.
-const PIECE: usize = 64 << 10;
-const CHUNK: usize = 1 << 20;
+const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A backup file, as described by its name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -111,9 +111,9 @@ impl Entries {
     pub fn encode(&self) -> Vec<u8> {
         let meta = serde_json::to_vec(&self.meta).expect("plain data encodes");
         let mut bytes = record_file::encode_header(Kind::Entries, &meta);
-        let mut writer = ChunkWriter::new(CHUNK);
+        let mut writer = ChunkWriter::new(CHUNK_BYTES);
         for (index, commands) in &self.commands {
-            for (number, piece) in commands.chunks(PIECE).enumerate() {
+            for (number, piece) in commands.chunks(PIECE_BYTES).enumerate() {
                 let number = u16::try_from(number).expect("the entry size limit allows far fewer pieces");
                 let key = [&index.to_be_bytes()[..], &number.to_be_bytes()].concat();
                 bytes.extend(writer.push(&key, Some(piece)).unwrap_or_default());
@@ -186,12 +186,12 @@ mod tests {
     fn entries() -> Entries {
         let digest = Some("00ff".into());
         let meta = EntriesMeta { cluster_id: "c".into(), first: 3, last: 9, digest };
-        let commands = [(3, Bytes::from_static(b"one")), (7, vec![7; 3 * PIECE + 1].into())];
+        let commands = [(3, Bytes::from_static(b"one")), (7, vec![7; 3 * PIECE_BYTES + 1].into())];
         Entries { meta, commands: commands.into() }
     }
 
     #[test]
-    fn names_say_what_is_in_a_file_and_sort_by_the_log() {
+    fn file_names_round_trip_and_sort_in_log_order() {
         let objects = [
             Object::Entries { first: 9, last: 10, time_ms: -1 },
             Object::Entries { first: 10, last: 200, time_ms: 5 },
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_read_back_and_every_cut_or_flipped_bit_is_noticed() {
+    fn segments_round_trip_and_corruption_is_detected() {
         let mut small = entries();
         assert_eq!(Entries::decode(small.encode().into()), Ok(small.clone()));
         small.commands.remove(&7);

@@ -10,9 +10,9 @@ use quorate_core::batch::Batch;
 use quorate_core::command::{Command, Stamp};
 use quorate_core::state::State;
 
-use super::moment::Moment;
+use super::moment::RestorePoint;
 use super::objects::{Entries, Object};
-use super::store::{Store, Stored};
+use super::store::{Store, StoredObject};
 use crate::failure::{Failure, Outcome};
 use crate::output::human::instant;
 use crate::output::json::hex;
@@ -40,7 +40,7 @@ impl Replay {
     /// # Errors
     /// Returns exit code 1 if there is a gap before the segment, an entry differs from its duplicate in an
     /// earlier segment, or the digest does not match the cluster's.
-    pub fn take(&mut self, entries: &Entries, name: &str, until: Moment) -> Outcome<bool> {
+    pub fn apply_segment(&mut self, entries: &Entries, name: &str, until: RestorePoint) -> Outcome<bool> {
         let first = entries.meta.first;
         if first > self.index + 1 {
             return Err(gap(self.index + 1, first - 1));
@@ -59,13 +59,13 @@ impl Replay {
             }
             // Check the time first: entries after the restore point may be corrupt or require a newer
             // release.
-            if Batch::parse(commands).is_ok_and(|(stamp, _)| until.is_before(stamp.time)) {
+            if Batch::parse(commands).is_ok_and(|(header, _)| until.is_before(header.time)) {
                 return Ok(true);
             }
-            let (stamp, commands) = Batch::to_apply(commands).map_err(|error| {
+            let (header, commands) = Batch::to_apply(commands).map_err(|error| {
                 Failure::other(format!("{name}: entry {index} cannot be applied: {error}"))
             })?;
-            if self.apply(&stamp, &commands, until) {
+            if self.apply(&header, &commands, until) {
                 return Ok(true);
             }
             self.seen.insert(*index, checksum);
@@ -73,8 +73,8 @@ impl Replay {
         }
         self.index = self.index.max(entries.meta.last);
         if self.index == entries.meta.last
-            && let Some(wanted) = &entries.meta.digest
-            && *wanted != self.digest()
+            && let Some(expected) = &entries.meta.digest
+            && *expected != self.digest()
         {
             let what =
                 format!("{name}: the state digest after entry {} does not match the cluster's", self.index);
@@ -86,12 +86,12 @@ impl Replay {
     }
 
     /// Applies the commands of one entry. Returns true if it stopped early at the restore point.
-    fn apply(&mut self, stamp: &Stamp, commands: &[Command], until: Moment) -> bool {
+    fn apply(&mut self, header: &Stamp, commands: &[Command], until: RestorePoint) -> bool {
         for command in commands {
             if until.is_reached(&self.state) {
                 return true;
             }
-            self.state.apply(stamp, command);
+            self.state.apply(header, command);
         }
         false
     }
@@ -110,10 +110,10 @@ fn gap(first: u64, last: u64) -> Failure {
 ///
 /// # Errors
 /// Returns exit code 3 if the backup does not cover that point.
-pub async fn state_at(store: &Store, moment: Moment, bar: &ProgressBar) -> Outcome<Replay> {
+pub async fn state_at(store: &Store, moment: RestorePoint, bar: &ProgressBar) -> Outcome<Replay> {
     let stored = store.list().await?;
     let snapshots = stored.iter().rev().map(|stored| &stored.object).filter(|object| object.is_snapshot());
-    let mut before = snapshots.filter(|object| moment.may_be_behind(object));
+    let mut before = snapshots.filter(|object| moment.is_at_or_after(object));
     let Some(snapshot) = before.next() else {
         let first = stored.iter().map(|stored| &stored.object).find(|object| object.is_snapshot());
         let begins = first.map_or("it has no snapshot".into(), |first| {
@@ -127,22 +127,25 @@ pub async fn state_at(store: &Store, moment: Moment, bar: &ProgressBar) -> Outco
     };
     bar.set_message("reading a snapshot");
     let mut replay = Replay::begin(store, snapshot).await?;
-    let behind: Vec<&Stored> =
-        stored.iter().filter(|stored| is_behind(&stored.object, replay.index)).collect();
-    bar.set_length(behind.iter().map(|stored| stored.bytes).sum());
+    let later_files: Vec<&StoredObject> =
+        stored.iter().filter(|stored| has_entries_after(&stored.object, replay.index)).collect();
+    bar.set_length(later_files.iter().map(|stored| stored.bytes).sum());
     let mut is_reached = moment.is_reached(&replay.state);
-    for stored in behind {
+    for stored in later_files {
         if is_reached {
             break;
         }
         let name = stored.object.name();
         bar.set_message("applying the log");
-        is_reached =
-            replay.take(&Entries::read(&store.fetch(&stored.object).await?.path, &name)?, &name, moment)?;
+        is_reached = replay.apply_segment(
+            &Entries::read(&store.fetch(&stored.object).await?.path, &name)?,
+            &name,
+            moment,
+        )?;
         bar.inc(stored.bytes);
     }
     bar.finish_and_clear();
-    if !is_reached && moment != Moment::Newest && !moment.is_reached(&replay.state) {
+    if !is_reached && moment != RestorePoint::Newest && !moment.is_reached(&replay.state) {
         let (ends, zxid) = (instant(replay.state.time()), replay.state.zxid());
         return Err(Failure::not_found(format!(
             "the backup does not cover {moment}: it ends at {ends} with transaction {zxid}"
@@ -152,6 +155,6 @@ pub async fn state_at(store: &Store, moment: Moment, bar: &ProgressBar) -> Outco
 }
 
 /// Returns whether `object` is a log segment with entries after `index`.
-fn is_behind(object: &Object, index: u64) -> bool {
+fn has_entries_after(object: &Object, index: u64) -> bool {
     !object.is_snapshot() && object.last() > index
 }

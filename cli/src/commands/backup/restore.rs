@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::BYTES_READ;
-use super::moment::Moment;
+use super::PROGRESS_TEMPLATE;
+use super::moment::RestorePoint;
 use super::replay::{Replay, state_at};
 use super::store::Store;
 use crate::commands::mirror;
@@ -14,7 +14,7 @@ use crate::commands::snapshot::restore::run_server;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::instant;
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 use crate::snapshot_file;
 
 /// Restore a backup to a point in time.
@@ -29,7 +29,7 @@ pub struct RestoreArguments {
     from: String,
     /// Restore point: a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid. Defaults to the latest point.
     #[arg(long, value_name = "TIME|ZXID")]
-    at: Option<Moment>,
+    at: Option<RestorePoint>,
     /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
     data_dir: Option<PathBuf>,
@@ -52,20 +52,20 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     if let Some(file) = snapshot.as_ref().filter(|file| file.exists()) {
         return Err(Failure::conflict(format!("{} already exists", file.display())));
     }
-    if let Some(directory) = data_dir.as_ref().filter(|directory| is_full(directory)) {
+    if let Some(directory) = data_dir.as_ref().filter(|directory| is_non_empty(directory)) {
         let what = format!("{} is not empty: restore into an empty or new directory", directory.display());
         return Err(Failure::conflict(what));
     }
     let (store, _) = Store::open(&from).await?;
-    let bar = context.output.progress(BYTES_READ);
-    let Replay { state, .. } = state_at(&store, at.unwrap_or(Moment::Newest), &bar).await?;
-    let (reach, zxid) = (instant(state.time()), state.zxid());
-    context.output.note(&format!("restoring the state as of {reach} UTC, transaction {zxid}"));
+    let bar = context.output.progress(PROGRESS_TEMPLATE);
+    let Replay { state, .. } = state_at(&store, at.unwrap_or(RestorePoint::Newest), &bar).await?;
+    let (coverage, zxid) = (instant(state.time()), state.zxid());
+    context.output.note(&format!("restoring the state as of {coverage} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
         return mirror::write_subtree(context, state, path, delete).await;
     }
     if let Some(file) = snapshot {
-        let mut partial = Partial::create(&file)?;
+        let mut partial = PartialFile::create(&file)?;
         snapshot_file::write(&state, &mut partial)?;
         partial.finish(&file)?;
         let document = serde_json::json!({ "file": file, "zxid": zxid.0, "time_ms": state.time().0 });
@@ -75,7 +75,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     // Write the temporary snapshot next to the data directory, whose file system needs that much space
     // anyway.
     let file = data_dir.with_extension(format!("{}.qsnap", std::process::id()));
-    let mut partial = Partial::create(&file)?;
+    let mut partial = PartialFile::create(&file)?;
     snapshot_file::write(&state, &mut partial)?;
     partial.finish(&file)?;
     drop(state);
@@ -85,6 +85,6 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     restored
 }
 
-fn is_full(directory: &std::path::Path) -> bool {
+fn is_non_empty(directory: &std::path::Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
 }

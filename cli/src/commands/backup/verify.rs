@@ -4,12 +4,12 @@ use clap::Args;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
-use super::BYTES_READ;
+use super::PROGRESS_TEMPLATE;
 use super::list::{Range, ranges};
-use super::moment::Moment;
+use super::moment::RestorePoint;
 use super::objects::Entries;
 use super::replay::Replay;
-use super::store::{Store, Stored};
+use super::store::{Store, StoredObject};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::style::Style;
@@ -39,10 +39,10 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
     if ranges.is_empty() {
         return Err(Failure::not_found(format!(
             "{} has no snapshot: nothing can be restored",
-            store.place()
+            store.location()
         )));
     }
-    let bar = context.output.progress(BYTES_READ);
+    let bar = context.output.progress(PROGRESS_TEMPLATE);
     bar.set_length(stored.iter().map(|stored| stored.bytes).sum());
     let mut verified = VerifiedJson { gaps: ranges.len() - 1, ..VerifiedJson::default() };
     for range in &ranges {
@@ -65,12 +65,12 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
 /// Replays and verifies one gap-free range.
 async fn verify(
     store: &Store,
-    stored: &[Stored],
+    stored: &[StoredObject],
     range: &Range,
     verified: &mut VerifiedJson,
     bar: &ProgressBar,
 ) -> Outcome {
-    let within = |stored: &&Stored| (range.first..=range.last).contains(&stored.object.last());
+    let within = |stored: &&StoredObject| (range.first..=range.last).contains(&stored.object.last());
     let mut snapshots = stored.iter().filter(|stored| stored.object.is_snapshot());
     let Some(first) = snapshots.by_ref().find(within) else { return Ok(()) };
     bar.set_message("reading a snapshot");
@@ -92,7 +92,7 @@ async fn verify(
             before.commands.split_off(&(index + 1));
             (before.meta.last, before.meta.digest) = (index, None);
             if index > replay.index {
-                replay.take(&before, &name, Moment::Newest)?;
+                replay.apply_segment(&before, &name, RestorePoint::Newest)?;
             }
             bar.set_message("reading a snapshot");
             let read = snapshot_file::read(&store.fetch(&snapshot.object).await?.path)?;
@@ -112,7 +112,7 @@ async fn verify(
         bar.set_message("applying the log");
         let is_new = whole.meta.last > replay.index;
         verified.entries += whole.commands.range(replay.index + 1..).count() as u64;
-        replay.take(&whole, &name, Moment::Newest)?;
+        replay.apply_segment(&whole, &name, RestorePoint::Newest)?;
         verified.digests += u64::from(is_new && whole.meta.digest.is_some());
         bar.inc(entries.bytes);
     }

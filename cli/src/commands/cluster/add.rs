@@ -26,12 +26,12 @@ pub async fn run(arguments: AddArguments, context: &mut Context) -> Outcome {
         peer_address: addresses.peer.clone(),
         client_address: addresses.client.clone(),
     };
-    let answer = context
+    let response = context
         .api
         .cluster(Call::Write, async |client| client.add_learner(request.clone()).await)
         .await?
         .into_inner();
-    let members: Vec<MemberJson> = answer.members.iter().map(Into::into).collect();
+    let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let mut next = start_steps();
     next.push(format!(
         "When `cluster status` shows it as up, promote it to voter (skip this for an observer): quorate cluster promote {id}"

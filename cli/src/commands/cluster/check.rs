@@ -40,7 +40,7 @@ pub async fn run(_arguments: CheckArguments, context: &mut Context) -> Outcome {
         remedy: &finding.remedy,
     });
     let document = CheckJson { is_healthy: health.is_healthy, findings: findings.collect() };
-    context.output.show(&document, |style| picture(style, &health))?;
+    context.output.show(&document, |style| render(style, &health))?;
     if health.is_healthy { Ok(()) } else { Err(Failure::Silent(1)) }
 }
 
@@ -62,7 +62,7 @@ fn severity(finding: &v1::Finding) -> (&'static str, fn(&Style, &str) -> String)
     }
 }
 
-fn picture(style: &Style, health: &v1::HealthResponse) -> String {
+fn render(style: &Style, health: &v1::HealthResponse) -> String {
     let mut lines = Vec::new();
     if health.is_healthy {
         let up = health.members.iter().filter(|member| member.responds()).count();

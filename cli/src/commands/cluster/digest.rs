@@ -14,7 +14,7 @@ use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
 /// The timeout for members to recompute their digests.
-const DIGEST_MAX: Duration = Duration::from_secs(130);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(130);
 
 /// Check that all members hold the same data, by comparing digests.
 #[derive(Args, Debug)]
@@ -44,10 +44,10 @@ struct DigestJson {
 
 impl DigestsJson {
     /// Returns whether all members that responded have the same digest.
-    fn those_that_answered_agree(&self) -> bool {
-        let mut answered = self.digests.iter().filter(|digest| digest.problem.is_none()).peekable();
-        let first = answered.peek().and_then(|digest| digest.digest.clone());
-        answered.all(|digest| {
+    fn responders_agree(&self) -> bool {
+        let mut responders = self.digests.iter().filter(|digest| digest.problem.is_none()).peekable();
+        let first = responders.peek().and_then(|digest| digest.digest.clone());
+        responders.all(|digest| {
             digest.digest == first && (digest.recomputed.is_none() || digest.recomputed == digest.digest)
         })
     }
@@ -55,29 +55,29 @@ impl DigestsJson {
 
 pub async fn run(arguments: DigestArguments, context: &mut Context) -> Outcome {
     if arguments.verify {
-        context.api.allow(DIGEST_MAX);
+        context.api.extend_timeout(DIGEST_TIMEOUT);
     }
     let request = v1::DigestRequest { verify: arguments.verify };
-    let answer =
+    let response =
         context.api.cluster(Call::Read, async |client| client.digest(request).await).await?.into_inner();
     let shown = |bytes: &[u8]| (!bytes.is_empty()).then(|| hex(bytes));
-    let digests = answer.digests.iter().map(|digest| DigestJson {
+    let digests = response.digests.iter().map(|digest| DigestJson {
         member: digest.member_id,
         digest: shown(&digest.digest),
         recomputed: shown(&digest.recomputed),
         problem: Some(digest.problem.clone()).filter(|problem| !problem.is_empty()),
     });
     let document = DigestsJson {
-        agree: answer.agree,
-        applied_index: answer.applied_index,
-        zxid: answer.zxid,
+        agree: response.agree,
+        applied_index: response.applied_index,
+        zxid: response.zxid,
         digests: digests.collect(),
     };
     context.output.show(&document, |style| table(style, &document, arguments.verify))?;
     if document.agree {
         return Ok(());
     }
-    if document.those_that_answered_agree() {
+    if document.responders_agree() {
         return Err(Failure::unavailable("some members did not respond"));
     }
     Err(Failure::conflict("digest mismatch: the members hold different data")
@@ -108,7 +108,7 @@ fn table(style: &Style, document: &DigestsJson, with_recomputed: bool) -> String
         }
         table.row(row);
     }
-    let verdict = match (document.agree, document.those_that_answered_agree()) {
+    let verdict = match (document.agree, document.responders_agree()) {
         (true, _) => style.good("all agree"),
         (false, true) => style.warn("all responding members agree"),
         (false, false) => style.bad("digests differ"),
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_silent_member_is_told_from_one_that_differs() {
+    fn an_unreachable_member_is_not_a_digest_mismatch() {
         let digests = |digests: [(Option<&str>, Option<&str>); 2]| {
             let digests = digests.map(|(digest, recomputed)| DigestJson {
                 member: 1,
@@ -136,13 +136,13 @@ mod tests {
             });
             DigestsJson { agree: false, applied_index: 1, zxid: 1, digests: digests.into() }
         };
-        assert!(digests([(Some("a"), None), (None, None)]).those_that_answered_agree());
-        assert!(!digests([(Some("a"), None), (Some("b"), None)]).those_that_answered_agree());
-        assert!(!digests([(Some("a"), Some("a")), (Some("a"), Some("b"))]).those_that_answered_agree());
+        assert!(digests([(Some("a"), None), (None, None)]).responders_agree());
+        assert!(!digests([(Some("a"), None), (Some("b"), None)]).responders_agree());
+        assert!(!digests([(Some("a"), Some("a")), (Some("a"), Some("b"))]).responders_agree());
     }
 
     #[test]
-    fn digests_have_their_promised_shape() {
+    fn digest_json_is_stable() {
         let digest = |digest: Option<&str>, problem: Option<&str>| DigestJson {
             member: 1,
             digest: digest.map(Into::into),

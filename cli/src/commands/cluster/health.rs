@@ -17,7 +17,7 @@ use quorate_proto::v1::cluster_client::ClusterClient;
 use tokio::time::timeout;
 use tonic::Code;
 
-use crate::api::{Api, Call, Operators};
+use crate::api::{AdminClient, Api, Call};
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::now_ms;
@@ -133,7 +133,7 @@ async fn view_at(api: &Api, endpoint: &str, depth: Depth) -> Option<Candidate> {
     })
 }
 
-async fn status_at(api: &Api, address: &str) -> Result<(Operators, v1::StatusResponse), NoStatus> {
+async fn status_at(api: &Api, address: &str) -> Result<(AdminClient, v1::StatusResponse), NoStatus> {
     let request = async {
         let endpoint = api.endpoint_of(address).map_err(|_| NoStatus::Failed)?;
         let channel = endpoint.connect().await.map_err(|_| NoStatus::Failed)?;

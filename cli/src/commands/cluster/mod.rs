@@ -58,7 +58,7 @@ pub async fn run(arguments: ClusterArguments, context: &mut Context) -> Outcome 
 }
 
 /// How long the cluster may wait for a learner to catch up before promoting it.
-const CATCHING_UP_MAX: Duration = Duration::from_secs(160);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(160);
 
 /// The addresses of a new member.
 #[derive(Args, Debug)]
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_member_is_told_of_the_running_ones_alone() {
+    fn join_settings_list_only_existing_members() {
         let member =
             |id: u64| MemberJson { id, role: "voter", peer: format!("p{id}:1"), client: format!("c{id}:2") };
         let addresses = Addresses { peer: "p4:1".into(), client: "c4:2".into() };
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_membership_has_its_promised_shape() {
+    fn membership_json_is_stable() {
         let members = vec![MemberJson { id: 1, role: "voter", peer: "p:1".into(), client: "c:2".into() }];
         let document = MembershipJson { members, settings: None, next: vec!["rest".into()] };
         assert_eq!(

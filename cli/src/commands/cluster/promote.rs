@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_proto::v1;
 
-use super::{CATCHING_UP_MAX, MemberJson, MembershipJson};
+use super::{CATCH_UP_TIMEOUT, MemberJson, MembershipJson};
 use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;
@@ -18,11 +18,11 @@ pub struct PromoteArguments {
 }
 
 pub async fn run(arguments: PromoteArguments, context: &mut Context) -> Outcome {
-    context.api.allow(CATCHING_UP_MAX);
+    context.api.extend_timeout(CATCH_UP_TIMEOUT);
     let request = v1::PromoteRequest { id: arguments.id };
-    let answer =
+    let response =
         context.api.cluster(Call::Write, async |client| client.promote(request).await).await?.into_inner();
-    let members: Vec<MemberJson> = answer.members.iter().map(Into::into).collect();
+    let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let clients: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
     let mut next = vec![
         format!(

@@ -20,12 +20,12 @@ pub struct RemoveArguments {
 pub async fn run(arguments: RemoveArguments, context: &mut Context) -> Outcome {
     let id = arguments.id;
     let request = v1::RemoveMemberRequest { id };
-    let answer = context
+    let response = context
         .api
         .cluster(Call::Write, async |client| client.remove_member(request).await)
         .await?
         .into_inner();
-    let members: Vec<MemberJson> = answer.members.iter().map(Into::into).collect();
+    let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let next = vec![format!("Stop quorated on the host of member {id} and delete its data directory.")];
     MembershipJson { members, settings: None, next }.show(context)
 }

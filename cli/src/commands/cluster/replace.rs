@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate_proto::v1;
 
-use super::{Addresses, CATCHING_UP_MAX, MemberJson, MembershipJson, settings_of, start_steps, steps_text};
+use super::{Addresses, CATCH_UP_TIMEOUT, MemberJson, MembershipJson, settings_of, start_steps, steps_text};
 use crate::api::Call;
 use crate::arguments::Format;
 use crate::context::Context;
@@ -21,40 +21,40 @@ pub struct ReplaceArguments {
     #[arg(value_parser = parse_member_id)]
     new: u64,
     /// Replace the member even if it is still responding.
-    #[arg(long)]
-    healthy: bool,
+    #[arg(long, alias = "healthy")]
+    allow_healthy: bool,
     #[command(flatten)]
     addresses: Addresses,
 }
 
 pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome {
-    let ReplaceArguments { old, new, healthy, addresses } = arguments;
+    let ReplaceArguments { old, new, allow_healthy, addresses } = arguments;
     let known = members(context).await?;
     let staying: Vec<MemberJson> = known.into_iter().filter(|member| member.id != old).collect();
     let settings = settings_of(new, &addresses, &staying);
-    // The cluster waits for the new member, so tell the operator to start it first.
+    // The cluster waits for the new member, so print the start instructions first.
     if context.output.format == Format::Table {
         let steps = steps_text(&start_steps(), Some(&settings));
         context.output.text(&format!("Start member {new} now, unless it is already running:\n{steps}"))?;
         context.output.note(&format!("waiting until member {new} has caught up…"));
     }
-    context.api.allow(CATCHING_UP_MAX);
+    context.api.extend_timeout(CATCH_UP_TIMEOUT);
     let request = v1::ReplaceMemberRequest {
         old_id: old,
         new_id: new,
         peer_address: addresses.peer.clone(),
         client_address: addresses.client.clone(),
-        even_if_healthy: healthy,
+        even_if_healthy: allow_healthy,
     };
-    let answer = context
+    let response = context
         .api
         .cluster(Call::LongWrite, async |client| client.replace_member(request.clone()).await)
         .await;
-    let answer = match answer {
-        Ok(answer) => answer.into_inner(),
-        Err(failure) => return Err(explained(context, failure, new).await),
+    let response = match response {
+        Ok(response) => response.into_inner(),
+        Err(failure) => return Err(with_resume_hint(context, failure, new).await),
     };
-    let members = answer.members.iter().map(Into::into).collect();
+    let members = response.members.iter().map(Into::into).collect();
     let next = vec![format!("Do not restart member {old}. Delete its data directory if it still exists.")];
     let settings = Some(settings).filter(|_| context.output.format == Format::Json);
     MembershipJson { members, settings, next }.show(context)
@@ -69,7 +69,7 @@ async fn members(context: &mut Context) -> Outcome<Vec<MemberJson>> {
 }
 
 /// Adds instructions for resuming if the replacement stopped halfway, with the new member still a learner.
-async fn explained(context: &mut Context, failure: Failure, new: u64) -> Failure {
+async fn with_resume_hint(context: &mut Context, failure: Failure, new: u64) -> Failure {
     let is_added = members(context).await.is_ok_and(|members| members.iter().any(|member| member.id == new));
     if failure.exit_code() != UNAVAILABLE || !is_added {
         return failure;

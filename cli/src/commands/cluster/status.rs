@@ -52,12 +52,12 @@ struct MemberStatusJson {
     /// How far the member's wall clock is ahead of the cluster time, if known.
     clock_ahead_ms: Option<i64>,
     #[serde(flatten)]
-    own: Option<OwnJson>,
+    own: Option<SelfReportJson>,
 }
 
 /// The status that a member reports about itself.
 #[derive(Debug, Serialize)]
-struct OwnJson {
+struct SelfReportJson {
     term: u64,
     last_log_index: u64,
     committed_index: u64,
@@ -112,7 +112,7 @@ struct CountsJson {
 pub async fn run(_arguments: StatusArguments, context: &mut Context) -> Outcome {
     let health = health::examine(context, Depth::Reports).await?;
     let document = document(&health);
-    context.output.show(&document, |style| picture(style, &document, &health))
+    context.output.show(&document, |style| render(style, &document, &health))
 }
 
 fn document(health: &v1::HealthResponse) -> StatusJson {
@@ -133,7 +133,7 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
         peer: member.peer_address.clone(),
         client: member.client_address.clone(),
         clock_ahead_ms: clock_ahead_ms(health, member.id),
-        own: known.status.as_ref().filter(|_| !known.is_partial).map(own_json),
+        own: known.status.as_ref().filter(|_| !known.is_partial).map(self_report_json),
     };
     let members = reporter.members.iter().zip(&health.members).map(member).collect();
     let complete = || {
@@ -170,9 +170,9 @@ fn backup_json(backup: &v1::Backup) -> BackupJson {
     BackupJson { name, time_ms, zxid, place }
 }
 
-fn own_json(own: &v1::StatusResponse) -> OwnJson {
+fn self_report_json(own: &v1::StatusResponse) -> SelfReportJson {
     let counts = own.counts.unwrap_or_default();
-    OwnJson {
+    SelfReportJson {
         term: own.term,
         last_log_index: own.last_log_index,
         committed_index: own.committed_index,
@@ -197,7 +197,7 @@ fn own_json(own: &v1::StatusResponse) -> OwnJson {
     }
 }
 
-fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> String {
+fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> String {
     let mut table = Table::new(&[
         "ID",
         "ROLE",
@@ -249,13 +249,13 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
         }
         None => Cell::text("no leader: writes and linearizable reads wait for a quorum").painted(Style::bad),
     };
-    let (rules, known) = (document.rules_version, document.rules_version_known);
-    let rules = match known > rules {
+    let (cluster_version, known) = (document.rules_version, document.rules_version_known);
+    let cluster_version = match known > cluster_version {
         true => Cell::text(format!(
-            "{rules}; all responding members support {known}: run `quorate cluster upgrade`"
+            "{cluster_version}; all responding members support {known}: run `quorate cluster upgrade`"
         ))
         .painted(Style::warn),
-        false => Cell::text(rules.to_string()),
+        false => Cell::text(cluster_version.to_string()),
     };
     let wrong: Vec<String> = document
         .members
@@ -283,14 +283,14 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
     let mut facts = vec![
         ("cluster", Cell::text(&document.cluster_id)),
         ("quorum", quorum),
-        ("cluster version", rules),
+        ("cluster version", cluster_version),
         ("clocks", clocks),
         ("transaction", Cell::text(document.zxid.to_string())),
         ("znodes", Cell::text(format!("{} ({} of data)", counts.znodes, size(counts.data_bytes)))),
         ("sessions", Cell::text(format!("{} ({} ephemeral nodes)", counts.sessions, counts.ephemerals))),
         ("change log", Cell::text(size(counts.change_log_bytes))),
     ];
-    let ends = |member: &MemberStatusJson| Some((member.own.as_ref()?.certificate_end_ms?, member.id));
+    let expiry = |member: &MemberStatusJson| Some((member.own.as_ref()?.certificate_end_ms?, member.id));
     let is_open =
         |member: &&MemberStatusJson| member.own.as_ref().is_some_and(|own| own.administration_is_open);
     if let Some(open) = document.members.iter().find(is_open) {
@@ -301,15 +301,15 @@ fn picture(style: &Style, document: &StatusJson, health: &v1::HealthResponse) ->
         facts.push(("roles", Cell::text(text)));
     }
     facts.extend(document.backups.iter().map(|backup| {
-        let reach = format!(
+        let coverage = format!(
             "{} is restorable up to {}, stored in {}",
             backup.name,
             instant(Timestamp(backup.time_ms)),
             backup.place
         );
-        ("backup", Cell::text(reach))
+        ("backup", Cell::text(coverage))
     }));
-    if let Some((end, member)) = document.members.iter().filter_map(ends).min() {
+    if let Some((end, member)) = document.members.iter().filter_map(expiry).min() {
         let first =
             format!("valid until {}; member {member}'s certificate expires first", instant(Timestamp(end)));
         facts.push(("certificates", Cell::text(first)));
@@ -360,12 +360,12 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_term_says_who_leads() {
+    fn the_highest_term_determines_the_leader() {
         let health = evaluated([Some(status(1, Some(1), 4, 10)), Some(status(2, Some(2), 5, 12)), None]);
         let document = document(&health);
         assert_eq!((document.leader, document.term, document.zxid), (Some(2), 5, 12));
         assert!(document.has_quorum);
-        let text = picture(&Style::plain(), &document, &health);
+        let text = render(&Style::plain(), &document, &health);
         assert!(text.contains("unreachable") && text.contains("member 2 leads in term 5"), "{text}");
     }
 
@@ -373,7 +373,7 @@ mod tests {
     fn a_leader_without_a_quorum_is_not_shown_as_one() {
         let health = evaluated([Some(status(1, Some(1), 4, 10)), None, None]);
         let document = document(&health);
-        let text = picture(&Style::plain(), &document, &health);
+        let text = render(&Style::plain(), &document, &health);
         assert!(text.contains("none: 1 of 3 voters are reachable") && !text.contains("leader"), "{text}");
         let json = serde_json::to_value(&document).expect("serializes");
         assert!(json["has_quorum"] == false && json["members"][0]["is_leader"] == false, "{json}");

@@ -25,11 +25,11 @@ struct TransferJson {
 
 pub async fn run(arguments: TransferArguments, context: &mut Context) -> Outcome {
     let request = v1::TransferLeaderRequest { to: arguments.to };
-    let answer = context
+    let response = context
         .api
         .cluster(Call::Write, async |client| client.transfer_leader(request).await)
         .await?
         .into_inner();
-    let document = TransferJson { leader: answer.leader_id, term: answer.term };
+    let document = TransferJson { leader: response.leader_id, term: response.term };
     context.output.show(&document, |_| format!("member {} leads in term {}", document.leader, document.term))
 }

@@ -23,11 +23,11 @@ struct UpgradeJson {
     rules_before: u32,
     rules_now: u32,
     rules_newest: u32,
-    members: Vec<MemberRulesJson>,
+    members: Vec<MemberVersionJson>,
 }
 
 #[derive(Debug, Serialize)]
-struct MemberRulesJson {
+struct MemberVersionJson {
     id: u64,
     release: String,
     rules_newest: u32,
@@ -37,21 +37,21 @@ struct MemberRulesJson {
 
 pub async fn run(arguments: UpgradeArguments, context: &mut Context) -> Outcome {
     let request = v1::UpgradeRequest { dry_run: arguments.dry_run };
-    let answer =
+    let response =
         context.api.cluster(Call::Write, async |client| client.upgrade(request).await).await?.into_inner();
-    let members = answer.members.into_iter().map(|member| MemberRulesJson {
+    let members = response.members.into_iter().map(|member| MemberVersionJson {
         id: member.member_id,
         release: member.release,
         rules_newest: member.rules_newest,
         problem: member.problem,
     });
     let document = UpgradeJson {
-        rules_before: answer.rules_before,
-        rules_now: answer.rules_now,
-        rules_newest: answer.rules_newest,
+        rules_before: response.rules_before,
+        rules_now: response.rules_now,
+        rules_newest: response.rules_newest,
         members: members.collect(),
     };
-    context.output.show(&document, |style| picture(style, &document, arguments.dry_run))?;
+    context.output.show(&document, |style| render(style, &document, arguments.dry_run))?;
     match document.members.iter().any(|member| !member.problem.is_empty()) {
         true => Err(Failure::other(format!(
             "upgrade not possible: the cluster version remains {}",
@@ -61,7 +61,7 @@ pub async fn run(arguments: UpgradeArguments, context: &mut Context) -> Outcome 
     }
 }
 
-fn picture(style: &Style, document: &UpgradeJson, is_dry_run: bool) -> String {
+fn render(style: &Style, document: &UpgradeJson, is_dry_run: bool) -> String {
     let mut table = Table::new(&["ID", "RELEASE", "SUPPORTS"]);
     for member in &document.members {
         let release = if member.release.is_empty() { "no response" } else { &member.release };
@@ -100,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_cannot_follow_is_named_with_the_remedy() {
-        let member = |id, problem: &str| MemberRulesJson {
+    fn a_blocking_member_is_reported_with_a_remedy() {
+        let member = |id, problem: &str| MemberVersionJson {
             id,
             release: "0.2.0".into(),
             rules_newest: 2,
@@ -109,7 +109,7 @@ mod tests {
         };
         let members = vec![member(1, ""), member(2, "member 2 does not respond: start it")];
         let document = UpgradeJson { rules_before: 1, rules_now: 1, rules_newest: 2, members };
-        let text = picture(&Style::plain(), &document, false);
+        let text = render(&Style::plain(), &document, false);
         assert!(text.contains("member 2 does not respond: start it\n"), "{text}");
         assert!(text.ends_with("is 1. Version 2 requires support from every member."), "{text}");
     }

@@ -6,12 +6,12 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::copy::{child, is_common};
-use super::side::{Node, Side};
+use super::copy::{child, is_user_path};
+use super::side::{Node, TreeHandle};
 use crate::failure::{Failure, Outcome};
 
 /// The maximum number of concurrent node reads.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 
 /// The digest of each node in the source and the target, by path.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ pub(super) struct Comparison {
 }
 
 /// Reads and hashes both trees, ignoring ephemeral nodes.
-pub(super) async fn compare(source: &Side, target: &Side, top: &str) -> Outcome<Comparison> {
+pub(super) async fn compare(source: &TreeHandle, target: &TreeHandle, top: &str) -> Outcome<Comparison> {
     let (source, target) = tokio::try_join!(digests(source, top), digests(target, top))?;
     Ok(Comparison { source, target })
 }
@@ -68,29 +68,30 @@ fn digest<'a>(nodes: impl Iterator<Item = (&'a String, &'a u128)>) -> String {
 }
 
 /// Returns the paths of all non-ephemeral nodes in the subtree at `top`.
-pub(super) async fn paths_of(side: &Side, top: &str) -> Outcome<BTreeSet<String>> {
+pub(super) async fn paths_of(side: &TreeHandle, top: &str) -> Outcome<BTreeSet<String>> {
     Ok(digests(side, top).await?.into_keys().collect())
 }
 
-async fn digests(side: &Side, top: &str) -> Outcome<BTreeMap<String, u128>> {
-    let mut found = BTreeMap::new();
+async fn digests(side: &TreeHandle, top: &str) -> Outcome<BTreeMap<String, u128>> {
+    let mut seen = BTreeMap::new();
     let mut waiting = VecDeque::from([top.to_owned()]);
-    let mut under_way = FuturesUnordered::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
-        while under_way.len() < AT_ONCE
+        while in_flight.len() < CONCURRENCY
             && let Some(path) = waiting.pop_front()
         {
-            under_way.push(async move {
-                let node = side.read_whole(&path).await?;
+            in_flight.push(async move {
+                let node = side.read_unmasked(&path).await?;
                 Ok::<_, Failure>((path, node))
             });
         }
-        let Some(read) = under_way.next().await else { return Ok(found) };
+        let Some(read) = in_flight.next().await else { return Ok(seen) };
         let (path, node) = read?;
         if let Some(node) = node.filter(|node| !node.is_ephemeral) {
-            waiting
-                .extend(node.children.iter().map(|name| child(&path, name)).filter(|path| is_common(path)));
-            found.insert(path.clone(), digest_of(&path, &node));
+            waiting.extend(
+                node.children.iter().map(|name| child(&path, name)).filter(|path| is_user_path(path)),
+            );
+            seen.insert(path.clone(), digest_of(&path, &node));
         }
     }
 }
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_differs_is_named() {
+    fn differing_paths_are_reported() {
         let side = |nodes: &[(&str, u128)]| {
             nodes.iter().map(|(path, digest)| ((*path).to_owned(), *digest)).collect::<BTreeMap<_, _>>()
         };

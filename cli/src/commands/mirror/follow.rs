@@ -14,8 +14,8 @@ use quorate_core::change::EventKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::compare::paths_of;
-use super::copy::{self, Copied, is_common};
-use super::side::Side;
+use super::copy::{self, CopyStats, is_user_path};
+use super::side::TreeHandle;
 use crate::arguments::Format;
 use crate::failure::{Failure, Outcome};
 use crate::outage::Outage;
@@ -23,41 +23,41 @@ use crate::output::Output;
 use crate::zookeeper::Event;
 
 /// Events that arrive within this interval of each other are copied as one batch.
-const TOGETHER: Duration = Duration::from_millis(20);
+const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
 /// Limits on a batch's duration and size, so that a constantly changing source is still copied.
-const TOGETHER_MAX: Duration = Duration::from_millis(500);
-const TOGETHER_AT_MOST: usize = 10_000;
+const BATCH_DURATION_MAX: Duration = Duration::from_millis(500);
+const BATCH_EVENTS_MAX: usize = 10_000;
 
 /// The delay between attempts while the source or target is unavailable.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The changes that remain to be copied.
 #[derive(Default)]
-struct Due {
+struct PendingChanges {
     /// The last event for each path, grouped by depth so that parents are created before their children.
     levels: BTreeMap<usize, BTreeMap<String, EventKind>>,
     /// Whether events may have been missed, so that the whole tree must be rescanned.
-    is_all_in_doubt: bool,
+    needs_rescan: bool,
 }
 
 /// Copies changes until `stop` resolves, then finishes the current pass and rescans the whole tree once.
 pub(super) async fn run(
-    source: &Side,
-    target: &Side,
+    source: &TreeHandle,
+    target: &TreeHandle,
     (top, delete): (&str, bool),
     mut changed: impl AsyncFnMut() -> Event,
     stop: impl Future<Output = ()>,
-    copied: &mut Copied,
+    copied: &mut CopyStats,
     bar: &ProgressBar,
 ) -> Outcome {
     let mut stop = pin!(stop);
     let mut is_stopping = false;
-    let mut due = Due::default();
+    let mut due = PendingChanges::default();
     let (mut outage, output) = (Outage::default(), Output::new(Format::Table));
     while !is_stopping {
         let mut events = Vec::new();
-        let is_due = due.is_all_in_doubt || !due.levels.is_empty();
+        let is_due = due.needs_rescan || !due.levels.is_empty();
         tokio::select! {
             biased;
             // The final rescan covers any events dropped here.
@@ -70,10 +70,10 @@ pub(super) async fn run(
                     return Err(Failure::unavailable(format!("the ZooKeeper session has ended: {why:?}"))
                         .with_hint("run the command again to resume"));
                 }
-                Event::Missed => due.is_all_in_doubt = true,
-                Event::Node { kind, path } if is_common(&path) => {
+                Event::Missed => due.needs_rescan = true,
+                Event::Node { kind, path } if is_user_path(&path) => {
                     if kind == EventKind::NodeDeleted {
-                        source.found().remove(&path);
+                        source.seen().remove(&path);
                     }
                     let depth = path.matches('/').count();
                     due.levels.entry(depth).or_default().insert(path, kind);
@@ -82,7 +82,7 @@ pub(super) async fn run(
             }
         }
         let done = {
-            let mut pass = pin!(copy_due(source, target, (top, delete), &due, copied, bar));
+            let mut pass = pin!(copy_pending(source, target, (top, delete), &due, copied, bar));
             tokio::select! {
                 done = &mut pass => done,
                 () = &mut stop => {
@@ -94,13 +94,13 @@ pub(super) async fn run(
         };
         let message = match done {
             Ok(()) => {
-                due = Due::default();
+                due = PendingChanges::default();
                 bar.suspend(|| outage.end(&output));
-                copied.in_words()
+                copied.summary()
             }
             // A server is unavailable and the client is failing over. Rescan afterwards.
             Err(failure) if failure.is_unavailable() => {
-                due.is_all_in_doubt = true;
+                due.needs_rescan = true;
                 bar.suspend(|| outage.begin(&output, &failure));
                 "waiting for a connection".into()
             }
@@ -109,40 +109,40 @@ pub(super) async fn run(
         bar.set_message(message);
     }
     // Always rescan at the end, because ZooKeeper 3.8.0 can lose a persistent recursive watch.
-    due.is_all_in_doubt = true;
-    copy_due(source, target, (top, delete), &due, copied, bar).await
+    due.needs_rescan = true;
+    copy_pending(source, target, (top, delete), &due, copied, bar).await
 }
 
 /// Collects a batch of events. If work is already pending, waits only briefly for the first event.
 async fn gather(changed: &mut impl AsyncFnMut() -> Event, is_due: bool, events: &mut Vec<Event>) {
-    let first = if is_due { timeout(AGAIN, changed()).await.ok() } else { Some(changed().await) };
+    let first = if is_due { timeout(RETRY_DELAY, changed()).await.ok() } else { Some(changed().await) };
     events.extend(first);
-    let end = Instant::now() + TOGETHER_MAX;
-    while events.len() < TOGETHER_AT_MOST
+    let end = Instant::now() + BATCH_DURATION_MAX;
+    while events.len() < BATCH_EVENTS_MAX
         && !matches!(events.last(), Some(Event::Ended(_)))
-        && let Ok(event) = timeout_at(end.min(Instant::now() + TOGETHER), changed()).await
+        && let Ok(event) = timeout_at(end.min(Instant::now() + BATCH_WINDOW), changed()).await
     {
         events.push(event);
     }
 }
 
-async fn copy_due(
-    source: &Side,
-    target: &Side,
+async fn copy_pending(
+    source: &TreeHandle,
+    target: &TreeHandle,
     (top, delete): (&str, bool),
-    due: &Due,
-    copied: &mut Copied,
+    due: &PendingChanges,
+    copied: &mut CopyStats,
     bar: &ProgressBar,
 ) -> Outcome {
     target.reconnect().await?;
-    if due.is_all_in_doubt {
-        let before = source.found().clone();
+    if due.needs_rescan {
+        let before = source.seen().clone();
         let now = paths_of(source, top).await?;
         let gone: BTreeMap<String, EventKind> =
             before.difference(&now).map(|path| (path.clone(), EventKind::NodeDeleted)).collect();
-        source.found().retain(|path| !gone.contains_key(path));
+        source.seen().retain(|path| !gone.contains_key(path));
         if let Err(failure) = copy::changed(source, target, gone.clone(), delete, copied).await {
-            source.found().extend(gone.into_keys());
+            source.seen().extend(gone.into_keys());
             return Err(failure);
         }
         copy::tree(source, target, top, delete, copied, bar).await?;
@@ -155,17 +155,17 @@ async fn copy_due(
 
 #[cfg(test)]
 mod tests {
-    use super::super::memory::Memory;
+    use super::super::memory::MemoryTree;
     use super::*;
 
     /// Follows `source` until `stop`. Panics if that takes longer than a minute.
     async fn follow(
-        (source, target): (&Memory, &Memory),
+        (source, target): (&MemoryTree, &MemoryTree),
         changed: impl AsyncFnMut() -> Event,
         stop: impl Future<Output = ()>,
-    ) -> Copied {
-        let (source, target) = (Side::memory(source.clone()), Side::memory(target.clone()));
-        let mut copied = Copied::default();
+    ) -> CopyStats {
+        let (source, target) = (TreeHandle::memory(source.clone()), TreeHandle::memory(target.clone()));
+        let mut copied = CopyStats::default();
         let bar = ProgressBar::hidden();
         let following = run(&source, &target, ("/", false), changed, stop, &mut copied, &bar);
         timeout(Duration::from_secs(60), following).await.expect("stops in time").expect("copy succeeds");
@@ -173,12 +173,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stop_is_heard_while_the_source_is_never_quiet() {
-        let (source, target) = (Memory::new(&[]), Memory::new(&[]));
+    async fn stop_works_while_the_source_changes_constantly() {
+        let (source, target) = (MemoryTree::new(&[]), MemoryTree::new(&[]));
         let mut number = 0;
         // Each event arrives before the batch window closes.
         let changed = async || {
-            tokio::time::sleep(TOGETHER / 2).await;
+            tokio::time::sleep(BATCH_WINDOW / 2).await;
             number += 1;
             let path = format!("/{number}");
             source.put(&path);
@@ -192,41 +192,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_source_that_is_never_quiet_is_copied() {
-        let (source, target) = (Memory::new(&[]), Memory::new(&[]));
+    async fn a_constantly_changing_source_is_copied() {
+        let (source, target) = (MemoryTree::new(&[]), MemoryTree::new(&[]));
         let changed = async || {
-            tokio::time::sleep(TOGETHER / 2).await;
+            tokio::time::sleep(BATCH_WINDOW / 2).await;
             source.put("/a");
             Event::Node { kind: EventKind::NodeCreated, path: "/a".into() }
         };
         let is_copied = async {
             while target.read("/a").is_none() {
-                tokio::time::sleep(TOGETHER).await;
+                tokio::time::sleep(BATCH_WINDOW).await;
             }
         };
         follow((&source, &target), changed, is_copied).await;
     }
 
     #[tokio::test]
-    async fn a_stop_during_a_pass_finishes_it_and_looks_at_all_once_more() {
-        let (source_tree, target_tree) = (Memory::new(&["/gone"]), Memory::new(&["/gone", "/not-ours"]));
-        let (source, target) = (Side::memory(source_tree.clone()), Side::memory(target_tree.clone()));
+    async fn stop_during_a_pass_finishes_it_and_rescans() {
+        let (source_tree, target_tree) =
+            (MemoryTree::new(&["/gone"]), MemoryTree::new(&["/gone", "/not-ours"]));
+        let (source, target) =
+            (TreeHandle::memory(source_tree.clone()), TreeHandle::memory(target_tree.clone()));
         source.read("/gone").await.expect("the read marks the node as seen");
         source_tree.delete("/gone");
-        let mut told = Some(Event::Missed);
-        let changed = async || match told.take() {
+        let mut next_event = Some(Event::Missed);
+        let changed = async || match next_event.take() {
             Some(event) => event,
             None => std::future::pending().await,
         };
         let stop = async {
             // Wait until the pass has detected the deletion.
-            while source.found().contains("/gone") {
+            while source.seen().contains("/gone") {
                 tokio::task::yield_now().await;
             }
             assert!(target_tree.read("/gone").is_some(), "the pass should still be running");
             source_tree.put("/untold");
         };
-        let mut copied = Copied::default();
+        let mut copied = CopyStats::default();
         let bar = ProgressBar::hidden();
         let following = run(&source, &target, ("/", false), changed, stop, &mut copied, &bar);
         timeout(Duration::from_secs(60), following).await.expect("stops in time").expect("copy succeeds");

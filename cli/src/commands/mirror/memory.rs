@@ -10,14 +10,14 @@ use super::side::Node;
 
 /// An in-memory tree. Clones share the same nodes.
 #[derive(Clone, Debug)]
-pub(super) struct Memory {
+pub(super) struct MemoryTree {
     nodes: Arc<Mutex<BTreeMap<String, Node>>>,
 }
 
-impl Memory {
+impl MemoryTree {
     /// Creates a tree with the root and an empty node at each path.
-    pub fn new(paths: &[&str]) -> Memory {
-        let tree = Memory { nodes: Arc::default() };
+    pub fn new(paths: &[&str]) -> MemoryTree {
+        let tree = MemoryTree { nodes: Arc::default() };
         for path in ["/"].iter().chain(paths) {
             tree.put(path);
         }
@@ -30,7 +30,7 @@ impl Memory {
     }
 
     /// Creates empty ephemeral nodes.
-    pub fn hold(&self, paths: &[&str]) {
+    pub fn put_ephemeral(&self, paths: &[&str]) {
         self.nodes().extend(paths.iter().map(|path| ((*path).to_owned(), empty(true))));
     }
 

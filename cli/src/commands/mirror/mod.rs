@@ -27,11 +27,11 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
 use crate::values::AuthArgument;
-use copy::Copied;
-use side::Side;
+use copy::CopyStats;
+use side::TreeHandle;
 
 /// The maximum number of compare-and-repair rounds while the source keeps changing.
-const ROUNDS: usize = 5;
+const REPAIR_ROUNDS_MAX: usize = 5;
 
 /// Import a tree from ZooKeeper.
 #[derive(Args, Debug)]
@@ -83,7 +83,7 @@ struct MirrorJson {
     path: String,
     nodes: u64,
     #[serde(flatten)]
-    copied: Copied,
+    copied: CopyStats,
     digest_source: String,
     digest_target: String,
     equal: bool,
@@ -102,8 +102,8 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
     let ImportFrom::Zookeeper(arguments) = arguments.from;
     let mut signals = Signals::new()?;
     let sides = async {
-        let source = Side::zookeeper(&arguments.from, &arguments.zookeeper_auth).await?;
-        Ok((source, Side::quorate(context.session().await?)))
+        let source = TreeHandle::zookeeper(&arguments.from, &arguments.zookeeper_auth).await?;
+        Ok((source, TreeHandle::quorate(context.session().await?)))
     };
     let (source, target) = unless_stopped(&mut signals, sides).await?;
     mirror(context, (&source, &target), &arguments, &mut signals).await
@@ -116,8 +116,8 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     }
     let mut signals = Signals::new()?;
     let sides = async {
-        let source = Side::quorate(context.session().await?);
-        Ok((source, Side::zookeeper(&arguments.from, &arguments.zookeeper_auth).await?))
+        let source = TreeHandle::quorate(context.session().await?);
+        Ok((source, TreeHandle::zookeeper(&arguments.from, &arguments.zookeeper_auth).await?))
     };
     let (source, target) = unless_stopped(&mut signals, sides).await?;
     mirror(context, (&source, &target), &arguments, &mut signals).await
@@ -126,11 +126,11 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
 /// Copies the subtree at `path` from a restored state into the cluster, except ephemeral nodes.
 pub async fn write_subtree(context: &mut Context, state: State, path: String, delete: bool) -> Outcome {
     let mut signals = Signals::new()?;
-    let source = Side::past(state);
+    let source = TreeHandle::backup(state);
     if source.read(&path).await?.is_none() {
         return Err(Failure::not_found(format!("{path} did not exist at the restore point")));
     }
-    let target = Side::quorate(context.session().await?);
+    let target = TreeHandle::quorate(context.session().await?);
     let (from, zookeeper_auth) = (String::new(), Vec::new());
     let arguments = MirrorArguments { from, path, delete, follow: false, zookeeper_auth };
     mirror(context, (&source, &target), &arguments, &mut signals).await
@@ -149,12 +149,12 @@ async fn unless_stopped<T>(signals: &mut Signals, work: impl Future<Output = Out
 /// reports its progress.
 async fn mirror(
     context: &Context,
-    sides: (&Side, &Side),
+    sides: (&TreeHandle, &TreeHandle),
     arguments: &MirrorArguments,
     signals: &mut Signals,
 ) -> Outcome {
     let bar = context.output.progress("{spinner} copying  {pos} nodes  {per_sec}  {elapsed}  {msg}");
-    let mut copied = Copied::default();
+    let mut copied = CopyStats::default();
     let following = Cell::<Option<oneshot::Sender<()>>>::new(None);
     let ended = async {
         loop {
@@ -173,7 +173,7 @@ async fn mirror(
         outcome = copy_and_compare(context, sides, arguments, &mut copied, &bar, &following) => outcome,
         () = ended => {
             bar.finish_and_clear();
-            context.output.note(&format!("aborted before the comparison: {}", copied.in_words()));
+            context.output.note(&format!("aborted before the comparison: {}", copied.summary()));
             context.output.note("run the command again to resume");
             Err(Failure::Silent(130))
         }
@@ -182,9 +182,9 @@ async fn mirror(
 
 async fn copy_and_compare(
     context: &Context,
-    (source, target): (&Side, &Side),
+    (source, target): (&TreeHandle, &TreeHandle),
     arguments: &MirrorArguments,
-    copied: &mut Copied,
+    copied: &mut CopyStats,
     bar: &ProgressBar,
     following: &Cell<Option<oneshot::Sender<()>>>,
 ) -> Outcome {
@@ -203,7 +203,7 @@ async fn copy_and_compare(
         follow::run(source, target, (path, delete), changed, stopped, copied, bar).await?;
     }
     let mut comparison = compare::compare(source, target, path).await?;
-    for _ in 0..ROUNDS {
+    for _ in 0..REPAIR_ROUNDS_MAX {
         if comparison.is_equal(delete) {
             break;
         }
@@ -227,7 +227,7 @@ async fn copy_and_compare(
         format!(
             "{} nodes: {}, {} ephemeral nodes skipped\n{verdict}  {}",
             document.nodes,
-            document.copied.in_words(),
+            document.copied.summary(),
             document.copied.ephemerals,
             style.dim(&format!("digest {} and {}", document.digest_source, document.digest_target)),
         )

@@ -10,17 +10,17 @@ use super::side::Node;
 use crate::failure::{Failure, Outcome};
 
 /// The page size for listing children, because a response has a size limit.
-const CHILDREN: u32 = 10_000;
+const PAGE_SIZE: u32 = 10_000;
 
 /// A restored state, used as the source of a copy.
 #[derive(Debug)]
-pub(super) struct Past(pub State);
+pub(super) struct BackupTree(pub State);
 
-impl Past {
+impl BackupTree {
     /// Reads a node's data, ACL and children. Returns `None` if the node does not exist.
     pub fn read(&self, path: &str) -> Outcome<Option<Node>> {
-        let data = self.ask(path, ReadRequest::Get { path: path.to_owned(), watch: None })?;
-        let acl = self.ask(path, ReadRequest::GetAcl { path: path.to_owned() })?;
+        let data = self.query(path, ReadRequest::Get { path: path.to_owned(), watch: None })?;
+        let acl = self.query(path, ReadRequest::GetAcl { path: path.to_owned() })?;
         let (Some(ReadResult::Data { data, stat }), Some(ReadResult::Acl { acl, .. })) = (data, acl) else {
             return Ok(None);
         };
@@ -29,13 +29,13 @@ impl Past {
             let list = ReadRequest::List {
                 path: path.to_owned(),
                 after: children.last().cloned(),
-                limit: CHILDREN,
+                limit: PAGE_SIZE,
                 with_stat: false,
                 with_data: false,
                 watch: None,
             };
-            let Some(ReadResult::Children { children: some, .. }) = self.ask(path, list)? else { break };
-            let is_all = some.len() < CHILDREN as usize;
+            let Some(ReadResult::Children { children: some, .. }) = self.query(path, list)? else { break };
+            let is_all = some.len() < PAGE_SIZE as usize;
             children.extend(some.into_iter().map(|Child { name, .. }| name));
             if is_all {
                 break;
@@ -45,16 +45,16 @@ impl Past {
         Ok(Some(Node { data: data.unwrap_or_default(), acl, children, is_ephemeral }))
     }
 
-    fn ask(&self, path: &str, request: ReadRequest) -> Outcome<Option<ReadResult>> {
+    fn query(&self, path: &str, request: ReadRequest) -> Outcome<Option<ReadResult>> {
         match self.0.read(&request, &Caller { identities: &[Identity::superuser()], session: None }) {
             Ok(result) => Ok(Some(result)),
             Err(error) if error.kind == ErrorKind::NoNode => Ok(None),
-            Err(error) => Err(Failure::refused(&error, path)),
+            Err(error) => Err(Failure::from_cluster(&error, path)),
         }
     }
 }
 
 /// Returns the error for an attempt to write to a backup.
-pub(super) fn unchangeable<T>() -> Outcome<T> {
+pub(super) fn read_only_error<T>() -> Outcome<T> {
     Err(Failure::usage("a backup is read-only"))
 }

@@ -10,28 +10,28 @@ use quorate::{AclEntry, ErrorKind};
 use quorate_core::state::State;
 
 #[cfg(test)]
-use super::memory::Memory;
-use super::past::{Past, unchangeable};
+use super::memory::MemoryTree;
+use super::past::{BackupTree, read_only_error};
 use crate::failure::{Failure, Outcome};
 use crate::values::AuthArgument;
 use crate::zookeeper;
 
 /// The source or target of a copy.
 #[derive(Debug)]
-pub(super) struct Side {
+pub(super) struct TreeHandle {
     tree: Tree,
     /// The paths of the persistent nodes that have been read from this tree.
-    found: Mutex<BTreeSet<String>>,
+    seen: Mutex<BTreeSet<String>>,
 }
 
 #[derive(Debug)]
 enum Tree {
     ZooKeeper(zookeeper::Client),
-    /// [`Side::reconnect`] replaces an expired session.
+    /// [`TreeHandle::reconnect`] replaces an expired session.
     Quorate(Mutex<quorate::Client>),
-    Past(Box<Past>),
+    Backup(Box<BackupTree>),
     #[cfg(test)]
-    Memory(Memory),
+    Memory(MemoryTree),
 }
 
 /// A node's contents, as far as they are copied.
@@ -43,11 +43,11 @@ pub(super) struct Node {
     pub is_ephemeral: bool,
 }
 
-impl Side {
+impl TreeHandle {
     /// Opens a session with a ZooKeeper ensemble.
-    pub async fn zookeeper(servers: &str, auth: &[AuthArgument]) -> Outcome<Side> {
+    pub async fn zookeeper(servers: &str, auth: &[AuthArgument]) -> Outcome<TreeHandle> {
         match zookeeper::Client::connect(servers, auth).await {
-            Ok(client) => Ok(Side::of(Tree::ZooKeeper(client))),
+            Ok(client) => Ok(TreeHandle::of(Tree::ZooKeeper(client))),
             Err(error) => {
                 Err(Failure::unavailable(format!("cannot connect to ZooKeeper at {servers}: {error}")))
             }
@@ -55,23 +55,23 @@ impl Side {
     }
 
     /// Wraps a session with a Quorate cluster.
-    pub fn quorate(client: quorate::Client) -> Side {
-        Side::of(Tree::Quorate(Mutex::new(client)))
+    pub fn quorate(client: quorate::Client) -> TreeHandle {
+        TreeHandle::of(Tree::Quorate(Mutex::new(client)))
     }
 
     /// Wraps a state restored from a backup.
-    pub fn past(state: State) -> Side {
-        Side::of(Tree::Past(Box::new(Past(state))))
+    pub fn backup(state: State) -> TreeHandle {
+        TreeHandle::of(Tree::Backup(Box::new(BackupTree(state))))
     }
 
     /// Wraps an in-memory test tree.
     #[cfg(test)]
-    pub fn memory(tree: Memory) -> Side {
-        Side::of(Tree::Memory(tree))
+    pub fn memory(tree: MemoryTree) -> TreeHandle {
+        TreeHandle::of(Tree::Memory(tree))
     }
 
-    fn of(tree: Tree) -> Side {
-        Side { tree, found: Mutex::default() }
+    fn of(tree: Tree) -> TreeHandle {
+        TreeHandle { tree, seen: Mutex::default() }
     }
 
     /// Opens a new session with the cluster if the old one has expired.
@@ -85,22 +85,22 @@ impl Side {
     }
 
     /// Returns the set of persistent nodes seen in this tree. Callers remove paths that were deleted.
-    pub fn found(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.found.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn seen(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Reads a node's data, ACL and children. Returns `None` if the node does not exist.
     pub async fn read(&self, path: &str) -> Outcome<Option<Node>> {
-        let node = self.look(path).await?;
+        let node = self.fetch(path).await?;
         if node.as_ref().is_some_and(|node| !node.is_ephemeral) {
-            self.found().insert(path.to_owned());
+            self.seen().insert(path.to_owned());
         }
         Ok(node)
     }
 
-    /// Reads a node as [`read`](Side::read) does. Fails if the digests of its ACL are masked, because such
+    /// Reads a node as [`read`](TreeHandle::read) does. Fails if the digests of its ACL are masked, because such
     /// a node can be neither copied nor compared.
-    pub async fn read_whole(&self, path: &str) -> Outcome<Option<Node>> {
+    pub async fn read_unmasked(&self, path: &str) -> Outcome<Option<Node>> {
         let node = self.read(path).await?;
         let is_copied = node.as_ref().filter(|node| !node.is_ephemeral);
         if is_copied.is_some_and(|node| node.acl.iter().any(is_masked)) {
@@ -112,21 +112,21 @@ impl Side {
     fn masked(&self, path: &str) -> Failure {
         let why = "only a caller with ADMIN permission can read the digests of its ACL";
         match &self.tree {
-            Tree::ZooKeeper(_) => Failure::other(format!("ZooKeeper: {path}: {why}")).with_hint(PROVE),
+            Tree::ZooKeeper(_) => Failure::other(format!("ZooKeeper: {path}: {why}")).with_hint(AUTH_HINT),
             _ => {
                 let error = quorate_core::error::Error::new(ErrorKind::NoAuth, format!("{path}: {why}"));
-                Failure::refused(&error, path)
+                Failure::from_cluster(&error, path)
             }
         }
     }
 
-    async fn look(&self, path: &str) -> Outcome<Option<Node>> {
+    async fn fetch(&self, path: &str) -> Outcome<Option<Node>> {
         match &self.tree {
             Tree::ZooKeeper(client) => {
                 let (data, children, acl) =
                     tokio::join!(client.data(path), client.children(path), client.acl(path));
                 if [data.as_ref().err(), children.as_ref().err(), acl.as_ref().err()]
-                    .contains(&Some(&zookeeper::Error::Refused(ErrorKind::NoNode)))
+                    .contains(&Some(&zookeeper::Error::Rejected(ErrorKind::NoNode)))
                 {
                     return Ok(None);
                 }
@@ -158,7 +158,7 @@ impl Side {
                     is_ephemeral: node.stat.ephemeral_owner.0 != 0,
                 }))
             }
-            Tree::Past(tree) => tree.read(path),
+            Tree::Backup(tree) => tree.read(path),
             #[cfg(test)]
             Tree::Memory(tree) => {
                 tokio::task::yield_now().await;
@@ -172,8 +172,8 @@ impl Side {
     pub async fn create(&self, path: &str, node: &Node) -> Outcome<bool> {
         match &self.tree {
             Tree::ZooKeeper(client) => match client.create(path, &node.data, &node.acl).await {
-                Ok(()) | Err(zookeeper::Error::Refused(ErrorKind::NodeExists)) => Ok(true),
-                Err(zookeeper::Error::Refused(ErrorKind::NoNode | ErrorKind::NoChildrenForEphemerals)) => {
+                Ok(()) | Err(zookeeper::Error::Rejected(ErrorKind::NodeExists)) => Ok(true),
+                Err(zookeeper::Error::Rejected(ErrorKind::NoNode | ErrorKind::NoChildrenForEphemerals)) => {
                     Ok(false)
                 }
                 Err(error) => Err(zookeeper_failure(&error, path)),
@@ -188,7 +188,7 @@ impl Side {
                     },
                 }
             }
-            Tree::Past(_) => unchangeable(),
+            Tree::Backup(_) => read_only_error(),
             #[cfg(test)]
             Tree::Memory(tree) => Ok(tree.create(path, node)),
         }
@@ -205,7 +205,7 @@ impl Side {
                 let set = client.set(path, data.clone()).await;
                 set.map(|_| ()).map_err(|error| Failure::from_client(&error, path))
             }
-            Tree::Past(_) => unchangeable(),
+            Tree::Backup(_) => read_only_error(),
             #[cfg(test)]
             Tree::Memory(tree) => {
                 tree.change(path, |node| node.data = data.clone());
@@ -225,7 +225,7 @@ impl Side {
                 let set = client.set_acl(path, acl.to_vec()).await;
                 set.map(|_| ()).map_err(|error| Failure::from_client(&error, path))
             }
-            Tree::Past(_) => unchangeable(),
+            Tree::Backup(_) => read_only_error(),
             #[cfg(test)]
             Tree::Memory(tree) => {
                 tree.change(path, |node| node.acl = acl.to_vec());
@@ -239,7 +239,7 @@ impl Side {
         match &self.tree {
             Tree::ZooKeeper(client) => match client.delete(path).await {
                 Ok(()) => Ok(true),
-                Err(zookeeper::Error::Refused(ErrorKind::NoNode | ErrorKind::NotEmpty)) => Ok(false),
+                Err(zookeeper::Error::Rejected(ErrorKind::NoNode | ErrorKind::NotEmpty)) => Ok(false),
                 Err(error) => Err(zookeeper_failure(&error, path)),
             },
             Tree::Quorate(client) => match session(client).delete(path).await {
@@ -247,7 +247,7 @@ impl Side {
                 Err(error) if matches!(error.kind(), ErrorKind::NoNode | ErrorKind::NotEmpty) => Ok(false),
                 Err(error) => Err(Failure::from_client(&error, path)),
             },
-            Tree::Past(_) => unchangeable(),
+            Tree::Backup(_) => read_only_error(),
             #[cfg(test)]
             Tree::Memory(tree) => Ok(tree.delete(path)),
         }
@@ -269,7 +269,7 @@ fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
 }
 
 /// The hint for a permission error from ZooKeeper.
-const PROVE: &str =
+const AUTH_HINT: &str =
     "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
 
 /// Returns whether the server has replaced the entry's digest (normally 28 characters) with `x`.
@@ -281,7 +281,7 @@ fn zookeeper_failure(error: &zookeeper::Error, path: &str) -> Failure {
     use zookeeper::Error;
     let message = format!("ZooKeeper: {path}: {error}");
     match error {
-        Error::Refused(ErrorKind::NoAuth) => Failure::other(message).with_hint(PROVE),
+        Error::Rejected(ErrorKind::NoAuth) => Failure::other(message).with_hint(AUTH_HINT),
         Error::NoHosts | Error::Timeout | Error::Connection(_) | Error::Expired => {
             Failure::unavailable(message)
         }

@@ -256,9 +256,10 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let answer = context.api.registry(Call::Read, async |client| client.list_services(request.clone()).await);
-    let answer = answer.await?.into_inner();
-    context.api.saw(answer.zxid);
+    let response =
+        context.api.registry(Call::Read, async |client| client.list_services(request.clone()).await);
+    let response = response.await?.into_inner();
+    context.api.observe_zxid(response.zxid);
     let summary = |service: v1::ServiceSummary| SummaryJson {
         namespace: service.namespace,
         service: service.service,
@@ -267,8 +268,8 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
         usable: service.usable,
         unreadable: service.unreadable,
     };
-    let services = answer.services.into_iter().map(summary).collect();
-    let document = ServicesJson { services, zxid: answer.zxid };
+    let services = response.services.into_iter().map(summary).collect();
+    let document = ServicesJson { services, zxid: response.zxid };
     context.output.show(&document, |style| {
         if document.services.is_empty() {
             return style.dim("no services");
@@ -297,15 +298,15 @@ async fn show(context: &mut Context, service: ServiceName, filter: v1::InstanceF
         credentials: context.api.credentials(),
     };
     let subject = service.to_string();
-    let answer = context.api.registry(Call::Read, async |client| client.discover(request.clone()).await);
-    let answer = answer.await?.into_inner();
-    context.api.saw(answer.zxid);
+    let response = context.api.registry(Call::Read, async |client| client.discover(request.clone()).await);
+    let response = response.await?.into_inner();
+    context.api.observe_zxid(response.zxid);
     let document = ServiceJson {
         service: subject,
-        version: answer.version,
-        zxid: answer.zxid,
-        panicking: answer.panicking,
-        instances: answer.instances.into_iter().map(instance).collect::<Outcome<_>>()?,
+        version: response.version,
+        zxid: response.zxid,
+        panicking: response.panicking,
+        instances: response.instances.into_iter().map(instance).collect::<Outcome<_>>()?,
     };
     context.output.show(&document, |style| {
         if document.instances.is_empty() {
@@ -365,10 +366,10 @@ async fn set_mode(
         credentials: context.api.credentials(),
     };
     // Setting a mode is idempotent, so it is safe to retry.
-    let answer =
+    let response =
         context.api.registry(Call::NamedWrite, async |client| client.set_mode(request.clone()).await);
-    let zxid = answer.await?.into_inner().zxid;
-    context.api.saw(zxid);
+    let zxid = response.await?.into_inner().zxid;
+    context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
     let verb = match mode {
         v1::Mode::Serving => "is serving again",
@@ -386,13 +387,13 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
         lease: None,
         credentials: context.api.credentials(),
     };
-    let answer =
+    let response =
         context.api.registry(Call::NamedWrite, async |client| client.deregister(request.clone()).await);
-    let zxid = answer.await?.into_inner().zxid;
+    let zxid = response.await?.into_inner().zxid;
     if zxid == 0 {
         return Err(Failure::not_found(format!("{service} has no instance {id}")));
     }
-    context.api.saw(zxid);
+    context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
     context.output.show(&document, |_| format!("{} of {} is deregistered", document.id, document.service))
 }

@@ -71,8 +71,8 @@ pub struct PolicyArguments {
     #[arg(long, value_name = "MIN:MAX", value_parser = parse_ring_points)]
     ring_points: Option<(u64, u64)>,
     /// Use all instances when the share of usable ones falls below this threshold, in thousandths.
-    #[arg(long, value_name = "PERMILLE")]
-    panic: Option<u32>,
+    #[arg(long, alias = "panic", value_name = "PERMILLE")]
+    panic_threshold: Option<u32>,
     /// Remove the policy, so that the default applies again.
     #[arg(long)]
     remove: bool,
@@ -90,10 +90,10 @@ fn parse_numbers<const N: usize>(text: &str, form: &str) -> Result<[u64; N], Str
 
 fn parse_small<const N: usize>(text: &str, form: &str) -> Result<[u32; N], String> {
     let numbers = parse_numbers::<N>(text, form)?;
-    let most = numbers.iter().copied().max().unwrap_or_default();
-    match u32::try_from(most) {
+    let max_value = numbers.iter().copied().max().unwrap_or_default();
+    match u32::try_from(max_value) {
         Ok(_) => Ok(numbers.map(|number| number as u32)),
-        Err(_) => Err(format!("{most} is too large")),
+        Err(_) => Err(format!("{max_value} is too large")),
     }
 }
 
@@ -119,8 +119,8 @@ fn parse_retries(text: &str) -> Result<RetryBudget, String> {
 }
 
 fn parse_ring_points(text: &str) -> Result<(u64, u64), String> {
-    let [least, most] = parse_numbers(text, "MIN:MAX")?;
-    Ok((least, most))
+    let [min_value, max_value] = parse_numbers(text, "MIN:MAX")?;
+    Ok((min_value, max_value))
 }
 
 fn parse_names(text: &str) -> Vec<String> {
@@ -217,10 +217,10 @@ impl PolicyArguments {
         if let Some(clusters) = &self.failover_clusters {
             policy.failover_clusters = parse_names(clusters);
         }
-        if let Some((least, most)) = self.ring_points {
-            (policy.ring_points_min, policy.ring_points_max) = (least, most);
+        if let Some((min_value, max_value)) = self.ring_points {
+            (policy.ring_points_min, policy.ring_points_max) = (min_value, max_value);
         }
-        policy.panic_permille = self.panic.unwrap_or(policy.panic_permille);
+        policy.panic_permille = self.panic_threshold.unwrap_or(policy.panic_permille);
         Ok(())
     }
 }
@@ -235,7 +235,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     let before = policy.clone();
     arguments.apply(&mut policy)?;
     if policy != before {
-        policy.validate().map_err(|error| Failure::refused(&error, ""))?;
+        policy.validate().map_err(|error| Failure::from_cluster(&error, ""))?;
         return write(context, &service, Some(policy), version).await;
     }
     let split = policy.split.iter().map(|part| (part.version.clone(), part.weight)).collect();
@@ -281,7 +281,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
                 "timeout",
                 if document.timeout_ms == 0 { "none".into() } else { format!("{} ms", document.timeout_ms) },
             ),
-            ("port", or_word(&document.port, "main port")),
+            ("port", or_default_text(&document.port, "main port")),
             (
                 "rate limit",
                 document.rate_limit.as_ref().map_or("none".into(), |limit| {
@@ -295,8 +295,8 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
                 }),
             ),
             ("zone-aware", document.zone_aware.to_string()),
-            ("failover zones", or_word(&document.failover_zones.join(","), "any order")),
-            ("failover clusters", or_word(&document.failover_clusters.join(","), "any order")),
+            ("failover zones", or_default_text(&document.failover_zones.join(","), "any order")),
+            ("failover clusters", or_default_text(&document.failover_clusters.join(","), "any order")),
             ("panic threshold", format!("{} ‰ usable", document.panic_permille)),
             (
                 "retries",
@@ -319,7 +319,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
                 "ring points",
                 match document.ring_points_min {
                     0 => format!("automatic, at most {}", document.ring_points_max),
-                    least => format!("{least} to {}", document.ring_points_max),
+                    min_value => format!("{min_value} to {}", document.ring_points_max),
                 },
             ),
         ];
@@ -327,7 +327,7 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     })
 }
 
-fn or_word(text: &str, word: &str) -> String {
+fn or_default_text(text: &str, word: &str) -> String {
     if text.is_empty() { word.into() } else { text.into() }
 }
 
@@ -339,15 +339,15 @@ async fn read(context: &mut Context, service: &ServiceName) -> Outcome<(Policy, 
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
-    let answer = context.api.registry(Call::Read, async |client| client.get_policy(request.clone()).await);
-    match answer.await {
-        Ok(answer) => {
-            let answer = answer.into_inner();
-            let policy = Policy::try_from(answer.policy.unwrap_or_default())
+    let response = context.api.registry(Call::Read, async |client| client.get_policy(request.clone()).await);
+    match response.await {
+        Ok(response) => {
+            let response = response.into_inner();
+            let policy = Policy::try_from(response.policy.unwrap_or_default())
                 .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
-            Ok((policy, Some(answer.version), answer.changed_zxid))
+            Ok((policy, Some(response.version), response.changed_zxid))
         }
-        Err(Failure::Told { kind: "no_node", .. }) => Ok((Policy::default(), None, 0)),
+        Err(Failure::Message { kind: "no_node", .. }) => Ok((Policy::default(), None, 0)),
         Err(failure) => Err(failure),
     }
 }
@@ -367,9 +367,9 @@ async fn write(
         credentials: context.api.credentials(),
     };
     let subject = service.to_string();
-    let answer = context.api.registry(Call::Write, async |client| client.set_policy(request.clone()).await);
-    let zxid = answer.await?.into_inner().zxid;
-    context.api.saw(zxid);
+    let response = context.api.registry(Call::Write, async |client| client.set_policy(request.clone()).await);
+    let zxid = response.await?.into_inner().zxid;
+    context.api.observe_zxid(zxid);
     let document = serde_json::json!({ "service": subject, "zxid": zxid });
     context.output.show(&document, |_| match is_removed {
         true => format!("the policy of {subject} is removed"),
@@ -397,11 +397,11 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_policy_can_be_set_and_ended() {
+    fn every_policy_setting_can_be_set_and_removed() {
         let policy = applied(
             "--balancing ring-hash --split v1=90,v2=10 --request-timeout 2s --port admin --rate-limit 100:20 \
              --circuit-breaker 64:8 --retries 100:5:4 --eject-after 7 --eject-for 3s --ejected-max 300 \
-             --slow-start 4s --zone-aware true --failover-zones a,b --failover-clusters c --panic 250 \
+             --slow-start 4s --zone-aware true --failover-zones a,b --failover-clusters c --panic-threshold 250 \
              --ring-points 1024:4096",
         );
         policy.validate().expect("within bounds");
@@ -428,7 +428,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_a_usage_error() {
+    fn malformed_numbers_are_usage_errors() {
         for options in
             ["--rate-limit 5", "--rate-limit x:1", "--retries 1:2", "--circuit-breaker 4294967296:1"]
         {

@@ -22,9 +22,9 @@ use crate::outage::Outage;
 use crate::values::parse_duration;
 
 /// How long a killed process's registration can linger: the maximum TTL plus a margin.
-const REMAINS_MAX: Duration = Duration::from_secs(45);
+const STALE_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(45);
 /// The delay between attempts to register while an earlier registration still exists.
-const REMAINS_LOOK: Duration = Duration::from_millis(500);
+const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How long Ctrl-C waits for deregistration. After that, the instance expires through its TTL.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -78,11 +78,11 @@ pub struct RegisterArguments {
     generation: u64,
     /// How long the instance stays if the command is killed. The cluster clamps it, by default to 4s to
     /// 40s.
-    #[arg(long, default_value = "10s", value_parser = parse_duration, conflicts_with = "lasting")]
+    #[arg(long, default_value = "10s", value_parser = parse_duration, conflicts_with = "persistent")]
     ttl: Duration,
     /// Register a persistent instance, which stays until it is deregistered.
-    #[arg(long)]
-    lasting: bool,
+    #[arg(long, alias = "lasting")]
+    persistent: bool,
     /// Have the cluster run a health check: tcp, http:/PATH or grpc[:SERVICE].
     #[arg(long, value_parser = parse_check)]
     check: Option<CheckKind>,
@@ -160,14 +160,14 @@ impl RegisterArguments {
             ..Instance::new(&self.id, &self.address, 1)
         };
         // Validate locally to report errors before sending anything.
-        instance.validate().map_err(|error| Failure::refused(&error, ""))?;
+        instance.validate().map_err(|error| Failure::from_cluster(&error, ""))?;
         Ok(instance)
     }
 }
 
 pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome {
     let instance = arguments.instance()?;
-    let RegisterArguments { service, id, ttl, lasting, .. } = arguments;
+    let RegisterArguments { service, id, ttl, persistent, .. } = arguments;
     let request = v1::RegisterRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -176,11 +176,11 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
         ..Default::default()
     };
     let show = |context: &mut Context, zxid| {
-        context.api.saw(zxid);
+        context.api.observe_zxid(zxid);
         let document = ChangedJson { service: service.to_string(), id: id.clone(), zxid };
         context.output.show(&document, |_| format!("{id} of {service} is registered"))
     };
-    if lasting {
+    if persistent {
         let zxid = child::unless_stopped(register_persistent(context, request)).await??;
         return show(context, zxid);
     }
@@ -226,7 +226,7 @@ async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest)
     }
 }
 
-/// Registers the instance, waiting up to [`REMAINS_MAX`] for an existing registration with the same id to
+/// Registers the instance, waiting up to [`STALE_REGISTRATION_TIMEOUT`] for an existing registration with the same id to
 /// expire.
 ///
 /// A registration left by a killed process expires within that time. One that lasts longer belongs to a live
@@ -239,8 +239,8 @@ async fn register(
 ) -> Outcome<(Client, KeptRegistration)> {
     let failed = |error| Failure::from_client(&error, "");
     let mut client = context.open_session(|builder| builder.session_timeout(ttl)).await?;
-    let deadline = Instant::now() + REMAINS_MAX;
-    let mut has_said = false;
+    let deadline = Instant::now() + STALE_REGISTRATION_TIMEOUT;
+    let mut has_warned = false;
     loop {
         let failure = match client.registry().keep_registered(&service.to_string(), instance.clone()).await {
             Ok(registration) => return Ok((client, registration)),
@@ -251,10 +251,10 @@ async fn register(
             super::super::lock::close(context, client).await;
             return Err(failure);
         }
-        if is_taken && !std::mem::replace(&mut has_said, true) {
+        if is_taken && !std::mem::replace(&mut has_warned, true) {
             context.output.note(&format!("{failure}; waiting for that registration to end"));
         }
-        sleep(REMAINS_LOOK).await;
+        sleep(REGISTER_RETRY_INTERVAL).await;
         client = client.successor().await.map_err(failed)?;
     }
 }

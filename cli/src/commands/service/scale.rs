@@ -67,8 +67,8 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
             scaled_object_ref: Some(trigger.clone()),
             metric_name: spec.metric_name.clone(),
         };
-        let answer = context.api.scaler(async |client| client.get_metrics(request.clone()).await).await?;
-        let value = answer.into_inner().metric_values.first().map_or(0.0, |value| value.metric_value_float);
+        let response = context.api.scaler(async |client| client.get_metrics(request.clone()).await).await?;
+        let value = response.into_inner().metric_values.first().map_or(0.0, |value| value.metric_value_float);
         let instances = (value / spec.target_size_float).ceil() as u64;
         metrics.push(MetricJson {
             metric: spec.metric_name,
@@ -77,9 +77,9 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
             instances,
         });
     }
-    let wanted = metrics.iter().map(|metric| metric.instances).max().unwrap_or(0);
+    let desired = metrics.iter().map(|metric| metric.instances).max().unwrap_or(0);
     // As in KEDA, scaling from zero depends on `IsActive` rather than on the metrics.
-    let instances = if active { wanted.max(1).clamp(min, max.max(min)) } else { min };
+    let instances = if active { desired.max(1).clamp(min, max.max(min)) } else { min };
     let document = ScaleJson { service: service.to_string(), active, instances, metrics };
     context.output.show(&document, |style| {
         let mut table = Table::new(&["METRIC", "CURRENT", "TARGET", "INSTANCES"]);

@@ -27,7 +27,7 @@ pub struct WatchArguments {
 
 /// One event in JSON output.
 #[derive(Debug, Serialize)]
-struct NewsJson {
+struct EventJson {
     /// `present` (when the watch began), `put`, `removed`, or `policy`.
     event: &'static str,
     version: u64,
@@ -66,35 +66,35 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             context.output.note(&format!("watching {subject} (press Ctrl-C to stop)"));
         }
         let failure = loop {
-            let news = match stream.message().await {
-                Ok(Some(news)) => news,
+            let update = match stream.message().await {
+                Ok(Some(update)) => update,
                 Ok(None) => break Failure::unavailable("the member closed the stream"),
                 Err(status) => break stream_failure(&status, ""),
             };
             outage.end(&context.output);
             let event = if version.is_none() { "present" } else { "put" };
-            version = Some(news.version);
+            version = Some(update.version);
             let mut lines = Vec::new();
-            if news.snapshot {
-                let is_gone = |id: &&String| !news.put.iter().any(|instance| instance.id == **id);
+            if update.snapshot {
+                let is_gone = |id: &&String| !update.put.iter().any(|instance| instance.id == **id);
                 lines.extend(known.keys().filter(is_gone).cloned().map(|id| ("removed", id, None)));
             }
-            lines.extend(news.removed.into_iter().map(|id| ("removed", id, None)));
-            for put in news.put {
+            lines.extend(update.removed.into_iter().map(|id| ("removed", id, None)));
+            for put in update.put {
                 if known.insert(put.id.clone(), put.changed_zxid) != Some(put.changed_zxid) {
                     lines.push((event, put.id.clone(), Some(instance(put)?)));
                 }
             }
             // A snapshot does not report that the policy was removed: it just has none.
-            if news.policy.is_some() || news.policy_removed || (news.snapshot && has_policy) {
-                has_policy = news.policy.is_some();
+            if update.policy.is_some() || update.policy_removed || (update.snapshot && has_policy) {
+                has_policy = update.policy.is_some();
                 lines.push(("policy", String::new(), None));
             }
             for (event, id, instance) in lines {
                 if event == "removed" && known.remove(&id).is_none() {
                     continue;
                 }
-                show(context, NewsJson { event, version: news.version, id, instance })?;
+                show(context, EventJson { event, version: update.version, id, instance })?;
                 left -= 1;
                 if left == 0 {
                     return Ok(());
@@ -110,18 +110,18 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     }
 }
 
-fn show(context: &Context, news: NewsJson) -> Outcome {
-    context.output.show(&news, |style| {
-        let version = news.version;
-        match &news.instance {
+fn show(context: &Context, update: EventJson) -> Outcome {
+    context.output.show(&update, |style| {
+        let version = update.version;
+        match &update.instance {
             Some(instance) => {
                 let status = paint_status(instance.status)(style, &format!("{:<11}", instance.status));
-                format!("{version:>10}  {:<8} {status}  {}  {}", news.event, instance.id, instance.endpoint)
+                format!("{version:>10}  {:<8} {status}  {}  {}", update.event, instance.id, instance.endpoint)
             }
-            None if news.event == "removed" => {
-                format!("{version:>10}  {} {:<11}  {}", style.bad("removed "), "", news.id)
+            None if update.event == "removed" => {
+                format!("{version:>10}  {} {:<11}  {}", style.bad("removed "), "", update.id)
             }
-            None => format!("{version:>10}  {:<8}", news.event),
+            None => format!("{version:>10}  {:<8}", update.event),
         }
     })
 }

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_and_their_parts_are_offered() {
+    fn commands_subcommands_and_options_are_completed() {
         assert_eq!(words_of_commands("", "cr"), ["create"]);
         assert_eq!(words_of_commands("cluster ", "re"), ["remove", "replace"]);
         assert_eq!(words_of_commands("get ", "--r"), ["--raw"]);

@@ -14,12 +14,12 @@ use tokio::sync::mpsc;
 
 use crate::arguments::{Command, Format};
 use crate::commands;
-use crate::commands::link::with_theirs;
+use crate::commands::link::rewrite_remote_options;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
 use crate::words;
-use reader::Asked;
+use reader::ShellRequest;
 
 /// Start an interactive shell with history and tab completion.
 #[derive(Args, Debug)]
@@ -40,32 +40,32 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
     let is_interactive = std::io::stdin().is_terminal();
     context.is_shell = true;
     if is_interactive {
-        context.api.reach().await?;
+        context.api.check_reachable().await?;
         context
             .output
             .note("Type `help` to list the commands. Use Tab to complete, and exit or Ctrl-D to leave.");
     }
-    let (asked_sender, mut asked) = mpsc::channel(1);
+    let (request_sender, mut requests) = mpsc::channel(1);
     // A blocking read cannot be cancelled, so the thread may run until the process exits.
     let reader = std::thread::Builder::new()
         .name("reader".into())
-        .spawn(move || reader::run(is_interactive, &asked_sender))
+        .spawn(move || reader::run(is_interactive, &request_sender))
         .map_err(|error| Failure::other(format!("cannot start the input thread: {error}")))?;
     // For scripts, listen for signals throughout, so that one arriving between two lines is not lost.
     let mut signals = if is_interactive { None } else { Some(Signals::new()?) };
     loop {
-        let asked = tokio::select! {
+        let requests = tokio::select! {
             biased;
-            () = heard(&mut signals) => return Err(Failure::Silent(130)),
-            asked = asked.recv() => asked,
+            () = next_signal(&mut signals) => return Err(Failure::Silent(130)),
+            requests = requests.recv() => requests,
         };
-        let Some(asked) = asked else { break };
-        match asked {
-            Asked::Complete { line, answer } => {
+        let Some(requests) = requests else { break };
+        match requests {
+            ShellRequest::Complete { line, reply } => {
                 // The reader may have timed out.
-                let _ = answer.send(complete::candidates(context, &line).await);
+                let _ = reply.send(complete::candidates(context, &line).await);
             }
-            Asked::Run { line, done } => {
+            ShellRequest::Run { line, done } => {
                 let outcome = run_line(context, &line, &mut signals).await;
                 let format = context.output.format;
                 match outcome {
@@ -94,7 +94,7 @@ enum Next {
 ///
 /// # Cancel safety
 /// Cancel safe: no signal is lost.
-async fn heard(signals: &mut Option<Signals>) {
+async fn next_signal(signals: &mut Option<Signals>) {
     match signals {
         Some(signals) => drop(signals.next().await),
         None => std::future::pending().await,
@@ -111,7 +111,7 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
         Some("exit" | "quit") => return Ok(Next::End),
         Some(_) => {}
     }
-    let line = match Line::try_parse_from(with_theirs(words.into_iter().map(Into::into))) {
+    let line = match Line::try_parse_from(rewrite_remote_options(words.into_iter().map(Into::into))) {
         Ok(line) => line,
         Err(error) if !error.use_stderr() => {
             // The "error" is help output that the user requested.
@@ -133,12 +133,12 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
 async fn run_command(context: &mut Context, command: Command, signals: &mut Option<Signals>) -> Outcome {
     // These commands handle Ctrl-C themselves: `lock` and `elect` forward it, and `import --follow` stops
     // following.
-    let hears_by_itself = match &command {
+    let handles_signals = match &command {
         Command::Lock(_) | Command::Elect(_) => true,
         Command::Import(import) => import.follows(),
         _ => false,
     };
-    if hears_by_itself {
+    if handles_signals {
         let outcome = commands::run_one(command, context).await;
         if let Some(signals) = signals {
             // Discard signals that the command has already handled.

@@ -14,15 +14,15 @@ use tokio::sync::mpsc;
 use crate::failure::{Failure, Outcome};
 
 /// How long the prompt waits for completions before offering none.
-const COMPLETION_MAX: Duration = Duration::from_secs(2);
+const COMPLETION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request from the reader thread to the async task.
 #[derive(Debug)]
-pub enum Asked {
+pub enum ShellRequest {
     /// Runs `line` and signals `done` afterwards.
     Run { line: String, done: std::sync::mpsc::Sender<()> },
     /// Computes the completions for `line`.
-    Complete { line: String, answer: std::sync::mpsc::Sender<Candidates> },
+    Complete { line: String, reply: std::sync::mpsc::Sender<Candidates> },
 }
 
 /// The completions for the last word of a line, which starts at byte offset `start`.
@@ -33,14 +33,14 @@ pub struct Candidates {
 }
 
 /// Reads lines until the input ends or the shell exits.
-pub fn run(is_interactive: bool, asked: &mpsc::Sender<Asked>) -> Outcome {
+pub fn run(is_interactive: bool, requests: &mpsc::Sender<ShellRequest>) -> Outcome {
     if !is_interactive {
-        return run_script(std::io::stdin().lock(), |line| ask(asked, line));
+        return run_script(std::io::stdin().lock(), |line| submit_line(requests, line));
     }
     let failed = |error: ReadlineError| Failure::other(format!("cannot read the terminal: {error}"));
     let config = Config::builder().completion_type(CompletionType::List).auto_add_history(false).build();
     let mut editor: Editor<Completions, FileHistory> = Editor::with_config(config).map_err(failed)?;
-    editor.set_helper(Some(Completions { asked: asked.clone() }));
+    editor.set_helper(Some(Completions { requests: requests.clone() }));
     let history = history_file();
     if let Some(file) = &history {
         // A missing or unreadable history file is not an error.
@@ -49,12 +49,12 @@ pub fn run(is_interactive: bool, asked: &mpsc::Sender<Asked>) -> Outcome {
     loop {
         match editor.readline("quorate> ") {
             Ok(line) => {
-                if is_worth_keeping(&line) {
+                if should_save_in_history(&line) {
                     // Saving history is best effort.
                     let _ = editor.add_history_entry(&line);
                     let _ = history.as_ref().map(|file| editor.append_history(file));
                 }
-                if !ask(asked, line) {
+                if !submit_line(requests, line) {
                     break Ok(());
                 }
             }
@@ -91,13 +91,13 @@ fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> 
 }
 
 /// Sends a line to the shell and waits until it has run. Returns false if the shell has exited.
-fn ask(asked: &mpsc::Sender<Asked>, line: String) -> bool {
+fn submit_line(requests: &mpsc::Sender<ShellRequest>, line: String) -> bool {
     let (done, is_done) = std::sync::mpsc::channel();
-    asked.blocking_send(Asked::Run { line, done }).is_ok() && is_done.recv().is_ok()
+    requests.blocking_send(ShellRequest::Run { line, done }).is_ok() && is_done.recv().is_ok()
 }
 
 /// Returns whether to save a line in the history. Lines with credentials must not be written to disk.
-fn is_worth_keeping(line: &str) -> bool {
+fn should_save_in_history(line: &str) -> bool {
     let line = line.trim();
     let has_secret = ["--auth", "--zookeeper-auth"].iter().any(|option| line.contains(option));
     !line.is_empty() && !has_secret && line.split_whitespace().all(|word| word != "auth")
@@ -107,25 +107,25 @@ fn is_worth_keeping(line: &str) -> bool {
 fn history_file() -> Option<PathBuf> {
     let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
     let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".local/state"));
-    let folder = state.or_else(home)?.join("quorate");
-    std::fs::create_dir_all(&folder).ok()?;
-    Some(folder.join("history"))
+    let directory = state.or_else(home)?.join("quorate");
+    std::fs::create_dir_all(&directory).ok()?;
+    Some(directory.join("history"))
 }
 
 #[derive(Helper, Highlighter, Hinter, Validator)]
 struct Completions {
-    asked: mpsc::Sender<Asked>,
+    requests: mpsc::Sender<ShellRequest>,
 }
 
 impl Completer for Completions {
     type Candidate = String;
 
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
-        let (answer, answered) = std::sync::mpsc::channel();
+        let (reply, replies) = std::sync::mpsc::channel();
         let line = line[..at].to_string();
-        let asked = self.asked.blocking_send(Asked::Complete { line, answer });
-        let candidates = match asked {
-            Ok(()) => answered.recv_timeout(COMPLETION_MAX).unwrap_or_default(),
+        let requests = self.requests.blocking_send(ShellRequest::Complete { line, reply });
+        let candidates = match requests {
+            Ok(()) => replies.recv_timeout(COMPLETION_TIMEOUT).unwrap_or_default(),
             Err(_) => Candidates::default(),
         };
         Ok((candidates.start, candidates.words))
@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_is_the_same_however_it_is_saved() {
+    fn scripts_accept_any_encoding_and_line_ending() {
         let script = "set /a 1\n\nget /a\n";
         let utf16: Vec<u8> =
             "\u{feff}".encode_utf16().chain(script.encode_utf16()).flat_map(u16::to_le_bytes).collect();
@@ -161,11 +161,11 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_not_kept() {
-        assert!(is_worth_keeping("get /author"));
-        assert!(!is_worth_keeping("auth digest:a:b"));
-        assert!(!is_worth_keeping(" get /a --auth digest:a:b"));
-        assert!(!is_worth_keeping("import zookeeper --from a:1 --zookeeper-auth digest:super:b"));
-        assert!(!is_worth_keeping("  "));
+    fn credentials_are_not_saved_in_history() {
+        assert!(should_save_in_history("get /author"));
+        assert!(!should_save_in_history("auth digest:a:b"));
+        assert!(!should_save_in_history(" get /a --auth digest:a:b"));
+        assert!(!should_save_in_history("import zookeeper --from a:1 --zookeeper-auth digest:super:b"));
+        assert!(!should_save_in_history("  "));
     }
 }

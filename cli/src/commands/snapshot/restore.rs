@@ -51,8 +51,8 @@ pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Co
     if ended.status.success() {
         return context.output.raw(&ended.stdout);
     }
-    let said = String::from_utf8_lossy(&ended.stderr);
-    match said.trim() {
+    let stderr_text = String::from_utf8_lossy(&ended.stderr);
+    match stderr_text.trim() {
         // `quorated` has already printed the error to the inherited stderr.
         "" => Err(Failure::Silent(ended.status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(1))),
         why => Err(Failure::other(why.trim_start_matches("quorated: "))),

@@ -18,11 +18,11 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{now_ms, size, time};
 use crate::output::json::hex;
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 use crate::snapshot_file;
 
 /// The timeout for the first part of a snapshot. The member must write a checkpoint before it can send one.
-const PREPARING: Duration = Duration::from_secs(600);
+const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(600);
 /// The minimum timeout for confirming a quorum, regardless of `--timeout`.
 const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
@@ -65,7 +65,7 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
             file.display()
         )));
     }
-    let mut partial = Partial::create(&file)?;
+    let mut partial = PartialFile::create(&file)?;
     let bar = context.output.progress("{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
     let saved = match download(context, &mut partial, &bar).await {
         Ok(saved) => saved,
@@ -117,10 +117,10 @@ impl From<DownloadError> for Failure {
 /// member fails, the download restarts from another member.
 pub async fn download(
     context: &mut Context,
-    partial: &mut Partial,
+    partial: &mut PartialFile,
     bar: &ProgressBar,
 ) -> Result<SavedJson, DownloadError> {
-    context.api.allow(SYNC_TIMEOUT_MIN);
+    context.api.extend_timeout(SYNC_TIMEOUT_MIN);
     let mut retries = context.api.names().len();
     loop {
         let (member, committed) = context.api.current_member().await.map_err(|failure| {
@@ -147,7 +147,7 @@ pub async fn download(
 /// Returns the responding member with the highest applied index.
 async fn newest_member(context: &Context) -> Option<Connection> {
     let members = context.api.all_members().await.into_iter().map(async |member| {
-        let mut client = context.api.operators(&member);
+        let mut client = context.api.admin_client(&member);
         let status = member.unless_stalled(SYNC_TIMEOUT_MIN, client.status(v1::StatusRequest {})).await;
         (status.and_then(Result::ok).map(|status| status.into_inner().applied_index), member)
     });
@@ -158,15 +158,15 @@ async fn newest_member(context: &Context) -> Option<Connection> {
 async fn receive(
     context: &Context,
     member: &Connection,
-    partial: &mut Partial,
+    partial: &mut PartialFile,
     bar: &ProgressBar,
 ) -> Outcome<SavedJson> {
     let stalled = || Failure::unavailable("the snapshot download stalled; nothing was saved");
     let failed = |status| stream_failure(&status, "");
     partial.file.set_len(0).and_then(|()| partial.file.rewind()).map_err(|error| partial.failed(&error))?;
-    let mut client = context.api.operators(member);
-    let parts =
-        member.unless_stalled(PREPARING.max(context.timeout()), client.snapshot(v1::SnapshotRequest {}));
+    let mut client = context.api.admin_client(member);
+    let parts = member
+        .unless_stalled(FIRST_PART_TIMEOUT.max(context.timeout()), client.snapshot(v1::SnapshotRequest {}));
     let mut parts = parts.await.ok_or_else(stalled)?.map_err(failed)?.into_inner();
     let mut document = SavedJson::default();
     loop {

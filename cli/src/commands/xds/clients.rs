@@ -38,18 +38,18 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
     let status = context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
     let members = status.await?.into_inner().members;
     let api = &context.api;
-    let answers = join_all(members.iter().map(|member| async move {
-        let asked = async {
+    let responses = join_all(members.iter().map(|member| async move {
+        let request = async {
             let channel = api.endpoint_of(&member.client_address).ok()?.connect().await.ok()?;
             let mut client = ClusterClient::with_interceptor(channel, api.authorization());
             client.list_xds_clients(v1::ListXdsClientsRequest {}).await.ok()
         };
-        let answer = tokio::time::timeout(super::super::cluster::health::STATUS_TIMEOUT, asked).await;
-        (member.id, answer.ok().flatten().map(|answer| answer.into_inner().clients))
+        let response = tokio::time::timeout(super::super::cluster::health::STATUS_TIMEOUT, request).await;
+        (member.id, response.ok().flatten().map(|response| response.into_inner().clients))
     }))
     .await;
     let mut document = ClientsJson { clients: Vec::new(), silent: Vec::new() };
-    for (member, clients) in answers {
+    for (member, clients) in responses {
         let Some(clients) = clients else {
             document.silent.push(member);
             continue;

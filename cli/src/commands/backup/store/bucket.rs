@@ -14,34 +14,34 @@ use object_store::path::Path as Key;
 use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig, WriteMultipart};
 
 use crate::failure::{Failure, Outcome};
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 
 /// The part size of multipart uploads, in bytes. S3 allows at most 10,000 parts.
-const PART: usize = 16 << 20;
+const PART_BYTES: usize = 16 << 20;
 /// The maximum number of parts uploaded concurrently.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// How long a failing S3 request is retried.
-const PATIENCE: Duration = Duration::from_secs(20);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A backup store under one prefix of a bucket.
 #[derive(Debug)]
 pub struct Bucket {
     store: AmazonS3,
     prefix: Key,
-    place: String,
+    location: String,
 }
 
 impl Bucket {
     /// Creates the client without sending a request. `path` is the part of the URL after `s3://`.
-    pub fn new(place: &str, path: &str) -> Outcome<Bucket> {
+    pub fn new(location: &str, path: &str) -> Outcome<Bucket> {
         let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
         // rustls requires the application to install a crypto provider. One that is already installed is
         // fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let retry = RetryConfig { max_retries: 5, retry_timeout: PATIENCE, ..RetryConfig::default() };
+        let retry = RetryConfig { max_retries: 5, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         let store = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry).build();
-        let store = store.map_err(|error| Failure::usage(format!("{place}: {error}")))?;
-        Ok(Bucket { store, prefix: Key::from(prefix), place: place.to_owned() })
+        let store = store.map_err(|error| Failure::usage(format!("{location}: {error}")))?;
+        Ok(Bucket { store, prefix: Key::from(prefix), location: location.to_owned() })
     }
 
     fn key(&self, name: &str) -> Key {
@@ -88,21 +88,21 @@ impl Bucket {
         let mut file = File::open(path).map_err(|error| failed(&error))?;
         let upload = self.store.put_multipart(&self.key(name)).await;
         let upload = upload.map_err(|error| self.failed("write to", &error))?;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, PART);
-        let mut part = vec![0; PART];
+        let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
+        let mut part = vec![0; PART_BYTES];
         loop {
             let count = file.read(&mut part).map_err(|error| failed(&error))?;
             if count == 0 {
                 break;
             }
-            upload.wait_for_capacity(AT_ONCE).await.map_err(|error| self.failed("write to", &error))?;
+            upload.wait_for_capacity(CONCURRENCY).await.map_err(|error| self.failed("write to", &error))?;
             upload.write(&part[..count]);
         }
         upload.finish().await.map(drop).map_err(|error| self.failed("write to", &error))
     }
 
     /// Downloads an object into `copy`.
-    pub async fn download(&self, name: &str, copy: &mut Partial) -> Outcome {
+    pub async fn download(&self, name: &str, copy: &mut PartialFile) -> Outcome {
         let found = self.store.get(&self.key(name)).await.map_err(|error| self.failed("read", &error))?;
         let mut parts = found.into_stream();
         while let Some(part) = parts.try_next().await.map_err(|error| self.failed("read", &error))? {
@@ -118,23 +118,23 @@ impl Bucket {
         }
     }
 
-    pub fn place(&self) -> String {
-        self.place.clone()
+    pub fn location(&self) -> String {
+        self.location.clone()
     }
 
     fn failed(&self, what: &str, error: &Error) -> Failure {
-        let place = &self.place;
+        let location = &self.location;
         match error {
             Error::Unauthenticated { .. } | Error::PermissionDenied { .. } => {
                 let failure = Failure::other(format!(
-                    "cannot {what} {place}: credentials are missing, invalid or not authorized for this bucket"
+                    "cannot {what} {location}: credentials are missing, invalid or not authorized for this bucket"
                 ));
                 failure.with_hint(
                     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an IAM role to the instance",
                 )
             }
             Error::NotFound { .. } => {
-                Failure::other(format!("cannot {what} {place}: the bucket does not exist"))
+                Failure::other(format!("cannot {what} {location}: the bucket does not exist"))
             }
             error => {
                 // Report the root cause. The outer errors only repeat the request.
@@ -142,13 +142,13 @@ impl Bucket {
                 while let Some(inner) = cause.source() {
                     cause = inner;
                 }
-                let said = cause.to_string();
-                if said.contains("NoSuchBucket") {
-                    return Failure::other(format!("cannot {what} {place}: the bucket does not exist"));
+                let message = cause.to_string();
+                if message.contains("NoSuchBucket") {
+                    return Failure::other(format!("cannot {what} {location}: the bucket does not exist"));
                 }
                 // Keep only the first line: the response may be a whole HTML page.
-                let said = said.lines().next().unwrap_or_default();
-                Failure::unavailable(format!("cannot {what} {place}: {said}"))
+                let message = message.lines().next().unwrap_or_default();
+                Failure::unavailable(format!("cannot {what} {location}: {message}"))
             }
         }
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::commands::backup::objects::Archive;
 use crate::failure::{Failure, Outcome};
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 
 /// A backup store in a local directory.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ impl Directory {
         Directory { path: path.into(), lock: None }
     }
 
-    pub fn make(&self) -> Outcome {
+    pub fn create_all(&self) -> Outcome {
         std::fs::create_dir_all(&self.path).map_err(|error| self.failed("create", &error))
     }
 
@@ -63,7 +63,7 @@ impl Directory {
 
     pub fn put(&self, name: &str, bytes: &[u8]) -> Outcome {
         let target = self.path(name);
-        let mut partial = Partial::create(&target)?;
+        let mut partial = PartialFile::create(&target)?;
         let written = std::io::Write::write_all(&mut partial.file, bytes);
         written.map_err(|error| partial.failed(&error))?;
         partial.finish_new(&target).map(drop)
@@ -76,7 +76,7 @@ impl Directory {
         }
     }
 
-    pub fn place(&self) -> String {
+    pub fn location(&self) -> String {
         let whole = std::path::absolute(&self.path);
         whole.as_deref().unwrap_or(Path::new("")).display().to_string()
     }

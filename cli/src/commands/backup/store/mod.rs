@@ -11,16 +11,16 @@ use self::bucket::Bucket;
 use self::directory::Directory;
 use super::objects::{Archive, Object};
 use crate::failure::{Failure, Outcome};
-use crate::partial_file::Partial;
+use crate::partial_file::PartialFile;
 
 /// The storage location of one cluster's backup.
 #[derive(Debug)]
 pub struct Store {
-    place: Place,
+    location: Backend,
 }
 
 #[derive(Debug)]
-enum Place {
+enum Backend {
     Directory(Directory),
     #[cfg(feature = "s3")]
     Bucket(Box<Bucket>),
@@ -28,16 +28,16 @@ enum Place {
 
 /// A backup file in the store, with its size.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stored {
+pub struct StoredObject {
     pub object: Object,
     pub bytes: u64,
 }
 
 /// A backup file that is readable on the local file system.
-pub struct Local {
+pub struct LocalFile {
     pub path: PathBuf,
     /// The temporary download, if any. It is deleted on drop.
-    _copy: Option<Partial>,
+    _copy: Option<PartialFile>,
 }
 
 impl Store {
@@ -45,11 +45,13 @@ impl Store {
     ///
     /// # Errors
     /// Returns exit code 2 if the location contains no backup.
-    pub async fn open(place: &str) -> Outcome<(Store, Archive)> {
-        let store = Store::at(place)?;
+    pub async fn open(location: &str) -> Outcome<(Store, Archive)> {
+        let store = Store::at(location)?;
         match store.archive().await? {
             Some(archive) => Ok((store, archive)),
-            None => Err(Failure::usage(format!("no backup found in {place}: {} is missing", Archive::NAME))),
+            None => {
+                Err(Failure::usage(format!("no backup found in {location}: {} is missing", Archive::NAME)))
+            }
         }
     }
 
@@ -58,19 +60,19 @@ impl Store {
     /// # Errors
     /// Returns exit code 4 if the location contains another cluster's backup or unrelated files, or if
     /// another process is writing to it.
-    pub async fn prepare(place: &str, cluster_id: &str) -> Outcome<Store> {
-        let mut store = Store::at(place)?;
-        match &store.place {
-            Place::Directory(directory) => directory.make()?,
+    pub async fn prepare(location: &str, cluster_id: &str) -> Outcome<Store> {
+        let mut store = Store::at(location)?;
+        match &store.location {
+            Backend::Directory(directory) => directory.create_all()?,
             #[cfg(feature = "s3")]
-            Place::Bucket(_) => {}
+            Backend::Bucket(_) => {}
         }
         match store.archive().await? {
             Some(archive) if archive.cluster_id == cluster_id => {}
             Some(archive) => {
                 let held = archive.cluster_id;
                 return Err(Failure::conflict(format!(
-                    "{place} contains a backup of cluster {held}, but this is cluster {cluster_id}"
+                    "{location} contains a backup of cluster {held}, but this is cluster {cluster_id}"
                 ))
                 .with_hint("a restored cluster has a new id; back it up to a new location"));
             }
@@ -80,49 +82,51 @@ impl Store {
                 store.put(Archive::NAME, text).await?;
             }
             None => {
-                let what = format!("{place} contains unrelated files; use an empty location for the backup");
+                let what =
+                    format!("{location} contains unrelated files; use an empty location for the backup");
                 return Err(Failure::conflict(what));
             }
         }
-        match &mut store.place {
-            Place::Directory(directory) => directory.lock()?,
+        match &mut store.location {
+            Backend::Directory(directory) => directory.lock()?,
             // Buckets are not locked. Two writers would only store duplicate entries, which is harmless.
             #[cfg(feature = "s3")]
-            Place::Bucket(_) => {}
+            Backend::Bucket(_) => {}
         }
         Ok(store)
     }
 
-    fn at(place: &str) -> Outcome<Store> {
-        let place = match place.strip_prefix("s3://") {
+    fn at(location: &str) -> Outcome<Store> {
+        let location = match location.strip_prefix("s3://") {
             #[cfg(feature = "s3")]
-            Some(path) => Place::Bucket(Box::new(Bucket::new(place, path)?)),
+            Some(path) => Backend::Bucket(Box::new(Bucket::new(location, path)?)),
             #[cfg(not(feature = "s3"))]
             Some(_) => {
-                let failure = Failure::usage(format!("{place}: this build has no S3 support"));
+                let failure = Failure::usage(format!("{location}: this build has no S3 support"));
                 return Err(failure.with_hint(
                     "install a release package, or build with: cargo build --features quorate-cli/s3",
                 ));
             }
-            None => Place::Directory(Directory::new(place)),
+            None => Backend::Directory(Directory::new(location)),
         };
-        Ok(Store { place })
+        Ok(Store { location })
     }
 
     async fn archive(&self) -> Outcome<Option<Archive>> {
-        let text = match &self.place {
-            Place::Directory(directory) => directory.read(Archive::NAME)?,
+        let text = match &self.location {
+            Backend::Directory(directory) => directory.read(Archive::NAME)?,
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => bucket.read(Archive::NAME).await?,
+            Backend::Bucket(bucket) => bucket.read(Archive::NAME).await?,
         };
         let Some(text) = text else { return Ok(None) };
-        let place = self.place();
-        let archive: Archive = serde_json::from_slice(&text)
-            .map_err(|error| Failure::other(format!("{} in {place} is damaged: {error}", Archive::NAME)))?;
+        let location = self.location();
+        let archive: Archive = serde_json::from_slice(&text).map_err(|error| {
+            Failure::other(format!("{} in {location} is damaged: {error}", Archive::NAME))
+        })?;
         if archive.format > Archive::FORMAT {
             let known = Archive::FORMAT;
             let what = format!(
-                "{place} has unsupported format version {}; this release supports {known}",
+                "{location} has unsupported format version {}; this release supports {known}",
                 archive.format
             );
             return Err(
@@ -134,76 +138,79 @@ impl Store {
 
     /// Lists all file names with their sizes in bytes.
     async fn names(&self) -> Outcome<Vec<(String, u64)>> {
-        match &self.place {
-            Place::Directory(directory) => directory.names(),
+        match &self.location {
+            Backend::Directory(directory) => directory.names(),
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => bucket.names().await,
+            Backend::Bucket(bucket) => bucket.names().await,
         }
     }
 
     /// Lists the backup's snapshots and log segments in sorted order.
-    pub async fn list(&self) -> Outcome<Vec<Stored>> {
+    pub async fn list(&self) -> Outcome<Vec<StoredObject>> {
         let names = self.names().await?.into_iter();
-        let mut stored: Vec<Stored> =
-            names.filter_map(|(name, bytes)| Some(Stored { object: Object::parse(&name)?, bytes })).collect();
+        let mut stored: Vec<StoredObject> = names
+            .filter_map(|(name, bytes)| Some(StoredObject { object: Object::parse(&name)?, bytes }))
+            .collect();
         stored.sort();
         Ok(stored)
     }
 
     /// Writes a small file. An existing file with the same name is kept.
     pub async fn put(&self, name: &str, bytes: Vec<u8>) -> Outcome {
-        match &self.place {
-            Place::Directory(directory) => directory.put(name, &bytes),
+        match &self.location {
+            Backend::Directory(directory) => directory.put(name, &bytes),
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => bucket.put(name, bytes).await,
+            Backend::Bucket(bucket) => bucket.put(name, bytes).await,
         }
     }
 
     /// Creates a temporary file for a snapshot download.
-    pub fn begin(&self) -> Outcome<Partial> {
-        match &self.place {
-            Place::Directory(directory) => Partial::create(&directory.path("snapshot")),
+    pub fn begin(&self) -> Outcome<PartialFile> {
+        match &self.location {
+            Backend::Directory(directory) => PartialFile::create(&directory.path("snapshot")),
             #[cfg(feature = "s3")]
-            Place::Bucket(_) => Partial::create(&std::env::temp_dir().join("quorate-snapshot")),
+            Backend::Bucket(_) => PartialFile::create(&std::env::temp_dir().join("quorate-snapshot")),
         }
     }
 
     /// Moves a completed temporary file into the store as `object`.
-    pub async fn finish(&self, partial: Partial, object: &Object) -> Outcome {
-        match &self.place {
-            Place::Directory(directory) => partial.finish_new(&directory.path(&object.name())).map(drop),
+    pub async fn finish(&self, partial: PartialFile, object: &Object) -> Outcome {
+        match &self.location {
+            Backend::Directory(directory) => partial.finish_new(&directory.path(&object.name())).map(drop),
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => bucket.upload(&object.name(), partial.path()).await,
+            Backend::Bucket(bucket) => bucket.upload(&object.name(), partial.path()).await,
         }
     }
 
     /// Returns a local path for `object`, downloading it first if necessary.
-    pub async fn fetch(&self, object: &Object) -> Outcome<Local> {
-        match &self.place {
-            Place::Directory(directory) => Ok(Local { path: directory.path(&object.name()), _copy: None }),
+    pub async fn fetch(&self, object: &Object) -> Outcome<LocalFile> {
+        match &self.location {
+            Backend::Directory(directory) => {
+                Ok(LocalFile { path: directory.path(&object.name()), _copy: None })
+            }
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => {
-                let mut copy = Partial::create(&std::env::temp_dir().join(object.name()))?;
+            Backend::Bucket(bucket) => {
+                let mut copy = PartialFile::create(&std::env::temp_dir().join(object.name()))?;
                 bucket.download(&object.name(), &mut copy).await?;
-                Ok(Local { path: copy.path().to_owned(), _copy: Some(copy) })
+                Ok(LocalFile { path: copy.path().to_owned(), _copy: Some(copy) })
             }
         }
     }
 
     pub async fn remove(&self, object: &Object) -> Outcome {
-        match &self.place {
-            Place::Directory(directory) => directory.remove(&object.name()),
+        match &self.location {
+            Backend::Directory(directory) => directory.remove(&object.name()),
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => bucket.remove(&object.name()).await,
+            Backend::Bucket(bucket) => bucket.remove(&object.name()).await,
         }
     }
 
     /// Returns the location for display.
-    pub fn place(&self) -> String {
-        match &self.place {
-            Place::Directory(directory) => directory.place(),
+    pub fn location(&self) -> String {
+        match &self.location {
+            Backend::Directory(directory) => directory.location(),
             #[cfg(feature = "s3")]
-            Place::Bucket(bucket) => bucket.place(),
+            Backend::Bucket(bucket) => bucket.location(),
         }
     }
 }
