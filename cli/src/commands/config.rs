@@ -295,7 +295,7 @@ async fn history(context: &mut Context, name: &str) -> Outcome {
                 let line = excerpt(line.as_bytes(), 100);
                 text += &match line.starts_with('+') {
                     true => style.good(&line),
-                    false => style.to_failure(&line),
+                    false => style.bad(&line),
                 };
                 text.push('\n');
             }

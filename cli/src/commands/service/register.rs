@@ -226,8 +226,8 @@ async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest)
     }
 }
 
-/// Registers the instance, waiting up to [`STALE_REGISTRATION_TIMEOUT`] for an existing registration with the same id to
-/// expire.
+/// Registers the instance, waiting up to [`STALE_REGISTRATION_TIMEOUT`] for an existing registration with
+/// the same id to expire.
 ///
 /// A registration left by a killed process expires within that time. One that lasts longer belongs to a live
 /// process.

@@ -54,13 +54,13 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
     // For scripts, listen for signals throughout, so that one arriving between two lines is not lost.
     let mut signals = if is_interactive { None } else { Some(Signals::new()?) };
     loop {
-        let requests = tokio::select! {
+        let request = tokio::select! {
             biased;
             () = next_signal(&mut signals) => return Err(Failure::Silent(130)),
-            requests = requests.recv() => requests,
+            request = requests.recv() => request,
         };
-        let Some(requests) = requests else { break };
-        match requests {
+        let Some(request) = request else { break };
+        match request {
             ShellRequest::Complete { line, reply } => {
                 // The reader may have timed out.
                 let _ = reply.send(complete::candidates(context, &line).await);

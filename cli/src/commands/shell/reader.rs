@@ -123,8 +123,8 @@ impl Completer for Completions {
     fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<String>)> {
         let (reply, replies) = std::sync::mpsc::channel();
         let line = line[..at].to_string();
-        let requests = self.requests.blocking_send(ShellRequest::Complete { line, reply });
-        let candidates = match requests {
+        let sent = self.requests.blocking_send(ShellRequest::Complete { line, reply });
+        let candidates = match sent {
             Ok(()) => replies.recv_timeout(COMPLETION_TIMEOUT).unwrap_or_default(),
             Err(_) => Candidates::default(),
         };
