@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 
-use crate::commands::backup::moment::RestorePoint;
 use crate::commands::backup::objects::{Entries, Object};
+use crate::commands::backup::restore_point::RestorePoint;
 use crate::transaction_file;
 
 /// Returns whether `text` is valid input for `quorate txn`.

@@ -1,14 +1,14 @@
 //! `quorate backup`: continuous backup with point-in-time restore. Each subcommand has its own file.
 //!
 //! - [`archiver`] implements `run`, [`objects`] defines the backup files, and [`store`] stores them.
-//! - [`replay`] rebuilds the state at a restore point ([`moment`]).
+//! - [`replay`] rebuilds the state at a restore point ([`restore_point`]).
 
 mod archiver;
 mod list;
-pub mod moment;
 pub mod objects;
 mod replay;
 mod restore;
+pub mod restore_point;
 mod store;
 mod verify;
 

@@ -10,8 +10,8 @@ use quorate_core::batch::Batch;
 use quorate_core::command::{Command, Stamp};
 use quorate_core::state::State;
 
-use super::moment::RestorePoint;
 use super::objects::{Entries, Object};
+use super::restore_point::RestorePoint;
 use super::store::{Store, StoredObject};
 use crate::failure::{Failure, Outcome};
 use crate::output::human::instant;
@@ -110,10 +110,10 @@ fn gap(first: u64, last: u64) -> Failure {
 ///
 /// # Errors
 /// Returns exit code 3 if the backup does not cover that point.
-pub async fn state_at(store: &Store, moment: RestorePoint, bar: &ProgressBar) -> Outcome<Replay> {
+pub async fn state_at(store: &Store, point: RestorePoint, bar: &ProgressBar) -> Outcome<Replay> {
     let stored = store.list().await?;
     let snapshots = stored.iter().rev().map(|stored| &stored.object).filter(|object| object.is_snapshot());
-    let mut before = snapshots.filter(|object| moment.is_at_or_after(object));
+    let mut before = snapshots.filter(|object| point.is_at_or_after(object));
     let Some(snapshot) = before.next() else {
         let first = stored.iter().map(|stored| &stored.object).find(|object| object.is_snapshot());
         let begins = first.map_or("it has no snapshot".into(), |first| {
@@ -123,14 +123,14 @@ pub async fn state_at(store: &Store, moment: RestorePoint, bar: &ProgressBar) ->
                 instant(quorate_core::id::Timestamp(first.time_ms()))
             )
         });
-        return Err(Failure::not_found(format!("the backup does not cover {moment}: {begins}")));
+        return Err(Failure::not_found(format!("the backup does not cover {point}: {begins}")));
     };
     bar.set_message("reading a snapshot");
     let mut replay = Replay::begin(store, snapshot).await?;
     let later_files: Vec<&StoredObject> =
         stored.iter().filter(|stored| has_entries_after(&stored.object, replay.index)).collect();
     bar.set_length(later_files.iter().map(|stored| stored.bytes).sum());
-    let mut is_reached = moment.is_reached(&replay.state);
+    let mut is_reached = point.is_reached(&replay.state);
     for stored in later_files {
         if is_reached {
             break;
@@ -140,15 +140,15 @@ pub async fn state_at(store: &Store, moment: RestorePoint, bar: &ProgressBar) ->
         is_reached = replay.apply_segment(
             &Entries::read(&store.fetch(&stored.object).await?.path, &name)?,
             &name,
-            moment,
+            point,
         )?;
         bar.inc(stored.bytes);
     }
     bar.finish_and_clear();
-    if !is_reached && moment != RestorePoint::Newest && !moment.is_reached(&replay.state) {
+    if !is_reached && point != RestorePoint::Newest && !point.is_reached(&replay.state) {
         let (ends, zxid) = (instant(replay.state.time()), replay.state.zxid());
         return Err(Failure::not_found(format!(
-            "the backup does not cover {moment}: it ends at {ends} with transaction {zxid}"
+            "the backup does not cover {point}: it ends at {ends} with transaction {zxid}"
         )));
     }
     Ok(replay)

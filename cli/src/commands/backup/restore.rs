@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::PROGRESS_TEMPLATE;
-use super::moment::RestorePoint;
 use super::replay::{Replay, state_at};
+use super::restore_point::RestorePoint;
 use super::store::Store;
 use crate::commands::mirror;
 use crate::commands::snapshot::restore::run_server;

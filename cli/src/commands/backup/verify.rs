@@ -6,9 +6,9 @@ use serde::Serialize;
 
 use super::PROGRESS_TEMPLATE;
 use super::list::{Range, ranges};
-use super::moment::RestorePoint;
 use super::objects::Entries;
 use super::replay::Replay;
+use super::restore_point::RestorePoint;
 use super::store::{Store, StoredObject};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};

@@ -7,7 +7,7 @@ use futures_util::stream::FuturesUnordered;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::copy::{child, is_user_path};
-use super::side::{Node, TreeHandle};
+use super::tree_handle::{Node, TreeHandle};
 use crate::failure::{Failure, Outcome};
 
 /// The maximum number of concurrent node reads.

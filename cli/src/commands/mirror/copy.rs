@@ -9,7 +9,7 @@ use indicatif::ProgressBar;
 use quorate_core::change::EventKind;
 use serde::Serialize;
 
-use super::side::TreeHandle;
+use super::tree_handle::TreeHandle;
 use crate::failure::{Failure, Outcome};
 
 /// The maximum number of nodes copied concurrently.

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::compare::paths_of;
 use super::copy::{self, CopyStats, is_user_path};
-use super::side::TreeHandle;
+use super::tree_handle::TreeHandle;
 use crate::arguments::Format;
 use crate::failure::{Failure, Outcome};
 use crate::outage::Outage;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate::{AclEntry, Permissions};
 
-use super::side::Node;
+use super::tree_handle::Node;
 
 /// An in-memory tree. Clones share the same nodes.
 #[derive(Clone, Debug)]

@@ -1,19 +1,19 @@
 //! `quorate import` and `quorate export`: copy a tree from or to ZooKeeper and verify the copy. `quorate
 //! backup restore --subtree` uses the same code to copy from a backup.
 //!
-//! - [`side`] abstracts over the source and target trees, and [`copy`] copies one to the other.
+//! - [`tree_handle`] abstracts over the source and target trees, and [`copy`] copies one to the other.
 //! - [`compare`](mod@compare) compares the trees by hashing every node.
 //! - [`follow`] keeps copying while the source changes.
 //!
 //! Data and ACLs are copied. Ephemeral nodes, versions, sequence counters and `/zookeeper` are not.
 
+mod backup_tree;
 mod compare;
 mod copy;
 mod follow;
 #[cfg(test)]
 mod memory;
-mod past;
-mod side;
+mod tree_handle;
 
 use std::cell::Cell;
 
@@ -28,7 +28,7 @@ use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
 use crate::values::AuthArgument;
 use copy::CopyStats;
-use side::TreeHandle;
+use tree_handle::TreeHandle;
 
 /// The maximum number of compare-and-repair rounds while the source keeps changing.
 const REPAIR_ROUNDS_MAX: usize = 5;

@@ -6,7 +6,7 @@ use quorate_core::reply::{Child, ReadResult};
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 
-use super::side::Node;
+use super::tree_handle::Node;
 use crate::failure::{Failure, Outcome};
 
 /// The page size for listing children, because a response has a size limit.

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use quorate::{AclEntry, ErrorKind};
 use quorate_core::state::State;
 
+use super::backup_tree::{BackupTree, read_only_error};
 #[cfg(test)]
 use super::memory::MemoryTree;
-use super::past::{BackupTree, read_only_error};
 use crate::failure::{Failure, Outcome};
 use crate::values::AuthArgument;
 use crate::zookeeper;
