@@ -1,8 +1,8 @@
-/* Clocks that lie and disks that fail, inside a member: loaded before the C library (LD_PRELOAD).
+/* Injects clock and fsync faults into a member process. Loaded with LD_PRELOAD.
  *
- * It answers the calls below in the C library's place and does what the control file says: a page
- * shared with the harness (src/cluster/faults.rs writes it, field by field as here). Not a part of
- * the server: a member without it runs the same program.
+ * It intercepts clock_gettime, fsync and fdatasync, and applies the faults set in the control page:
+ * a file shared with the harness (src/cluster/faults.rs writes the same fields in the same order).
+ * It is not part of the server: the member runs the unmodified binary.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -15,18 +15,18 @@
 #include <unistd.h>
 
 struct control {
-    /* Odd while the harness writes. */
+    /* Seqlock counter: odd while the harness updates the page. */
     volatile int64_t sequence;
-    /* CLOCK_REALTIME runs so many nanoseconds ahead. */
+    /* Offset added to CLOCK_REALTIME, in nanoseconds. */
     volatile int64_t wall_ahead_ns;
-    /* Since `anchor_ns` (of the real monotonic clock) both clocks run so many millionths faster... */
+    /* Both clocks run this many parts per million faster since `anchor_ns` (real monotonic time). */
     volatile int64_t drift_ppm;
     volatile int64_t anchor_ns;
-    /* ...and at that moment earlier drifts had put both ahead by this. */
+    /* Offset of both clocks accumulated by earlier drift, as of `anchor_ns`. */
     volatile int64_t drifted_ns;
-    /* Every fsync takes so much longer. */
+    /* Delay added to every fsync, in microseconds. */
     volatile int64_t sync_delay_us;
-    /* Every fsync fails with this, if not 0. */
+    /* If not 0, every fsync fails with this errno. */
     volatile int64_t sync_errno;
     /* Every fsync blocks for as long as this is not 0. */
     volatile int64_t sync_hangs;
@@ -78,14 +78,14 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     struct timespec real;
     real_clock_gettime(CLOCK_MONOTONIC, &real);
     int64_t since = nanoseconds(&real) - anchor;
-    int64_t told = nanoseconds(time) + drifted + since / 1000000 * drift;
-    if (is_wall) told += ahead;
-    time->tv_sec = told / 1000000000;
-    time->tv_nsec = told % 1000000000;
+    int64_t skewed = nanoseconds(time) + drifted + since / 1000000 * drift;
+    if (is_wall) skewed += ahead;
+    time->tv_sec = skewed / 1000000000;
+    time->tv_nsec = skewed % 1000000000;
     return 0;
 }
 
-/* Whether this sync is to fail; waits first if it is to be slow. */
+/* Applies the configured hang and delay, then returns whether the sync must fail. */
 static int sync_fails(void) {
     if (control == NULL) return 0;
     while (control->sync_hangs != 0) usleep(5000);

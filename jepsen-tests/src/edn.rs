@@ -13,10 +13,10 @@ use serde_json::Value;
 
 use crate::history::{Entry, History, Kind, NEMESIS, Operation, Step};
 
-/// Writes a history.
+/// Writes a history to an EDN file, one entry per line.
 ///
 /// # Errors
-/// The file cannot be written.
+/// Fails if the file cannot be written.
 pub fn write(history: &History, path: &Path) -> std::io::Result<()> {
     let mut file = BufWriter::new(File::create(path)?);
     for (index, entry) in history.entries.iter().enumerate() {
@@ -25,7 +25,7 @@ pub fn write(history: &History, path: &Path) -> std::io::Result<()> {
     file.flush()
 }
 
-/// One entry.
+/// Formats one history entry as an EDN map.
 pub fn line(index: usize, entry: &Entry) -> String {
     let kind = match entry.kind {
         Kind::Invoke => "invoke",

@@ -1,12 +1,12 @@
-//! A history: what every process asked, what it was told, and when. Checkers see nothing else.
+//! A history: the timed record of every client request and response. It is the checkers' only input.
 //!
-//! It is kept as JSON lines, one [`Entry`] a line, in the order of time. An operation is an *invoke* entry
-//! and its completion, tied by `process`:
-//! - `ok`: it happened, and this is its result;
-//! - `fail`: it did not happen and never will;
-//! - `info`: unknown. It may have happened, may happen later, or never.
+//! It is stored as JSON lines, one [`Entry`] per line, in time order. An operation consists of an *invoke*
+//! entry and a completion with the same `process`:
+//! - `ok`: the operation was applied, and the entry has its result;
+//! - `fail`: it was not applied and never will be;
+//! - `info`: the outcome is unknown. It may have been applied, may be applied later, or never.
 //!
-//! An invocation without a completion is unknown too. Faults are entries of their own.
+//! An invocation without a completion also has an unknown outcome. Faults are separate entries.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,244 +20,245 @@ use serde::{Deserialize, Serialize};
 
 use crate::observation::{Impairment, Observation};
 
-/// Who asks: a client of the workload. One process has at most one operation under way.
+/// The id of a workload client. A process has at most one operation in flight.
 pub type Process = u32;
 
-/// The process that inflicts faults.
+/// The process that injects faults.
 pub const NEMESIS: Process = 1_000_000;
-/// The process that asks the cluster questions about itself when all is over.
+/// The process that records the harness's own checks of the cluster, such as the final digest comparison.
 pub const JUDGE: Process = 1_000_001;
 
-/// What an entry says about its operation.
+/// The type of a history entry: an invocation, or one of three outcomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// It begins.
+    /// The client invoked the operation.
     Invoke,
-    /// It happened.
+    /// The operation was applied.
     Ok,
-    /// It did not happen.
+    /// The operation was not applied.
     Fail,
-    /// Unknown; for faults: something was done.
+    /// The outcome is unknown. Also used for informational entries, such as faults.
     Info,
 }
 
-/// What a request of a pipeline was told: its transaction (what a read's member had applied) and, of a
-/// read, the number.
+/// The response to one pipelined request: (zxid, value). For a read, the zxid is the member's last applied
+/// one. For a write, the value is `None`.
 pub type Told = (u64, Option<u64>);
 
-/// What is asked; a completion carries the same with its result filled in.
+/// An operation in a history. The completion repeats the invocation's fields, with the result filled in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "f", rename_all = "kebab-case")]
 pub enum Operation {
     /// Reads a register. The result is its value and version.
     Read {
-        /// Which.
+        /// The register's key.
         key: u32,
-        /// The result.
+        /// The result: (value, version).
         value: Option<(u64, i32)>,
     },
     /// Writes a register unconditionally.
     Write {
-        /// Which.
+        /// The register's key.
         key: u32,
-        /// What.
+        /// The value to write.
         value: u64,
-        /// The result: the version that it made.
+        /// The result: the new version.
         version: Option<i32>,
     },
-    /// Writes a register if it has this version.
+    /// Writes a register if it has the expected version.
     CompareAndSet {
-        /// Which.
+        /// The register's key.
         key: u32,
-        /// The version that it must have.
+        /// The version that the register must have.
         expected: i32,
-        /// What.
+        /// The value to write.
         value: u64,
-        /// The result: whether it did.
+        /// The result: whether the version matched and the value was written.
         applied: Option<bool>,
     },
     /// Creates a sequential node.
     Sequence {
-        /// Names this attempt, and no other: the node's data.
+        /// A unique id of this create, stored as the node's data.
         tag: u64,
         /// The result: the number in the node's name.
         number: Option<u64>,
     },
-    /// Lists the sequential nodes: numbers and tags.
+    /// Lists the sequential nodes.
     ReadSequence {
-        /// The result.
+        /// The result: the (sequence number, tag) of each node.
         nodes: Option<Vec<(u64, u64)>>,
     },
     /// Adds an element to a set.
     Add {
-        /// Which; added only once.
+        /// The element. Each element is added only once.
         element: u64,
     },
-    /// Reads the set, or which nodes of one's own are there.
+    /// Reads the set or, in the exactly-once workload, lists the nodes that exist.
     ReadSet {
-        /// The result.
+        /// The result: the elements read.
         elements: Option<Vec<u64>>,
     },
-    /// Takes the lock.
+    /// Acquires the lock, or wins the election.
     Acquire {
         /// The result: the fencing token.
         token: Option<u64>,
     },
-    /// Acts under the lock, guarded by its token.
+    /// Performs a write that is guarded by a fencing token.
     UseLock {
-        /// The token.
+        /// The fencing token that guards the write.
         token: u64,
-        /// The result: whether the guard held.
+        /// The result: whether the token was still valid and the write was applied.
         accepted: Option<bool>,
     },
-    /// Gives the lock up.
+    /// Releases the lock, or resigns the leadership.
     Release {
-        /// The token.
+        /// The fencing token of the grant that is released.
         token: u64,
     },
     /// Changes a watched node.
     Change {
-        /// Which node.
+        /// The index of the changed node.
         node: u32,
-        /// The change's number.
+        /// The change's sequence number, which is written as the value.
         number: u64,
     },
-    /// A watcher starts; the result is the position behind which it hears everything.
+    /// A watcher starts watching.
     Watch {
-        /// Where it starts: the last transaction that it does not hear of.
+        /// The zxid after which the watcher must receive every change.
         since: Option<u64>,
     },
-    /// A watcher hears of a change.
+    /// A watcher received an event.
     Event {
-        /// Which node.
+        /// The index of the changed node.
         node: u32,
-        /// The change's number.
+        /// The change's sequence number, taken from the event's value.
         number: u64,
-        /// The event's place in its transaction.
+        /// The event's index within its transaction.
         ordinal: u32,
     },
-    /// A watcher is told that it missed something and where it goes on.
+    /// A watcher was notified that it missed events. It resumes after the entry's zxid.
     Gap,
-    /// A watcher has heard everything up to the last change.
+    /// A watcher has received the workload's last change.
     Caught,
     /// Reads lists and appends to some of them, in one transaction.
     Transaction {
-        /// What it does to each list; the result: what the lists were before.
+        /// One step per list. In the completion, each step also has the list's previous contents.
         steps: Vec<Step>,
     },
     /// Moves an amount between two accounts.
     Transfer {
-        /// From this account.
+        /// The account to debit.
         from: u32,
-        /// To this one.
+        /// The account to credit.
         to: u32,
-        /// So much.
+        /// The amount to transfer.
         amount: u64,
     },
-    /// Reads all accounts at once.
+    /// Reads all accounts atomically.
     ReadBalances {
-        /// The result.
+        /// The result: the balance of each account.
         balances: Option<Vec<i64>>,
     },
     /// Adds one to a counter.
     Increment {
-        /// The result: what it is then.
+        /// The result: the counter's new value.
         value: Option<u64>,
     },
     /// Reads the counter.
     ReadCounter {
-        /// The result.
+        /// The result: the counter's value.
         value: Option<u64>,
     },
-    /// Creates, sets or deletes a node that nobody else touches.
+    /// Creates, sets or deletes a node that no other process accesses.
     Own {
-        /// Which: nobody else's.
+        /// The node's unique number.
         node: u64,
-        /// What.
+        /// The kind of write.
         act: Act,
-        /// The result, of a set: the version that it made.
+        /// The result of a set: the new version.
         version: Option<i32>,
     },
-    /// Sends writes and reads of a node that nobody else touches, one behind the other, without
-    /// waiting.
+    /// Pipelines writes and reads of a node that no other process accesses, without waiting for responses.
     Pipeline {
-        /// The session.
+        /// The id of the session that sends the requests.
         session: u64,
-        /// What is sent, in order: a number to write, or nothing: a read.
+        /// The requests in order: `Some(value)` is a write, and `None` is a read.
         sent: Vec<Option<u64>>,
-        /// The result: what each was told. A read may be told nothing but that it was overtaken.
+        /// The result: the response to each request. It is `None` for a read that failed with
+        /// `Error::Overtaken`.
         told: Option<Vec<Option<Told>>>,
     },
     /// Creates an ephemeral node.
     CreateEphemeral {
-        /// Its name, used once.
+        /// The node's unique name.
         name: u64,
-        /// Its session.
+        /// The session that owns the node.
         session: u64,
     },
-    /// Lists the ephemeral nodes, in a session.
+    /// Lists the ephemeral nodes.
     ReadEphemerals {
-        /// Which session asks.
+        /// The session that sends the request.
         session: u64,
-        /// The result.
+        /// The result: the names of the nodes.
         names: Option<Vec<u64>>,
     },
-    /// Ends a session, by closing it, or by falling silent.
+    /// Ends a session, by closing it or by abandoning it so that it expires.
     EndSession {
-        /// Which.
+        /// The session that ends.
         session: u64,
-        /// Whether it says so.
+        /// Whether the client closes the session explicitly.
         closes: bool,
     },
-    /// Asks who leads.
+    /// Reads the current leader of the election.
     Observe {
-        /// The result: the leader's token; 0 is nobody.
+        /// The result: the leader's fencing token, or 0 if there is no leader.
         token: Option<u64>,
     },
     /// Registers an instance of a service.
     Register {
-        /// Which: its number.
+        /// The instance's number.
         instance: u64,
     },
-    /// Takes an instance out.
+    /// Deregisters an instance of a service.
     Deregister {
-        /// Which.
+        /// The instance's number.
         instance: u64,
     },
-    /// What a follower knows of a service when nothing changes any more.
+    /// Reports a client's view of a service's instances.
     Follow {
-        /// The result: the instances.
+        /// The result: the numbers of the instances.
         instances: Option<Vec<u64>>,
-        /// The result: a hash of which instance owns which key; `None` is the members' own list, which has no ring.
+        /// The result: a hash of the mapping from keys to instances. `None` if the list was read directly
+        /// from the members.
         ring: Option<u64>,
     },
-    /// A fault begins or ends.
+    /// A fault is injected or healed.
     Fault {
-        /// Which.
+        /// The name of the nemesis.
         nemesis: String,
-        /// Whether it ends.
+        /// `false` when the fault is injected, and `true` when it is healed.
         healed: bool,
-        /// Whom it concerns.
+        /// The ids of the affected members.
         members: Vec<u64>,
     },
     /// The effect of the fault that just began, if the harness knows it.
     Impair(Impairment),
     /// An observation of the `probes` workload.
     Probe(Observation),
-    /// The workers are told to stop: what is not answered behind this, nobody asked.
+    /// The harness signals the workers to stop. Availability is not checked after this entry.
     Stop,
-    /// The members' digests, recomputed from the records.
+    /// Compares the members' digests, recomputed from their records.
     Digest {
-        /// Whether all are equal.
+        /// The result: whether all digests are equal.
         agree: Option<bool>,
-        /// How many members answered.
+        /// The result: how many members reported a valid digest.
         members: Option<u32>,
     },
 }
 
 impl Operation {
-    /// The same without what it was told: what was asked.
+    /// Returns a copy with the result fields cleared, for comparing a completion with its invocation.
     fn asked(&self) -> Operation {
         let mut asked = self.clone();
         match &mut asked {
@@ -271,7 +272,8 @@ impl Operation {
             Operation::UseLock { accepted, .. } => *accepted = None,
             Operation::Watch { since } => *since = None,
             Operation::Transaction { steps } => steps.iter_mut().for_each(|step| step.before = None),
-            // A transfer for which there is not enough is told as one of nothing.
+            // A transfer with insufficient funds completes with an amount of 0, so the amount is not
+            // compared.
             Operation::Transfer { amount, .. } => *amount = 0,
             Operation::ReadBalances { balances } => *balances = None,
             Operation::Increment { value } | Operation::ReadCounter { value } => *value = None,
@@ -298,26 +300,26 @@ impl Operation {
     }
 }
 
-/// What a transaction does to one list: it reads it, and may append.
+/// One step of a transaction: reads a list, and optionally appends to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
-    /// The list.
+    /// The list's key.
     pub list: u32,
-    /// What it was before; the result.
+    /// The result: the list's contents before the transaction.
     pub before: Option<Vec<u64>>,
-    /// What is appended.
+    /// The element to append, if any.
     pub append: Option<u64>,
 }
 
-/// What is done to a node of one's own.
+/// The kind of write in an [`Operation::Own`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Act {
-    /// It is not there.
+    /// Creates the node, which must not exist.
     Create,
-    /// It is there.
+    /// Sets the data of the node, which must exist.
     Set,
-    /// It is there.
+    /// Deletes the node, which must exist.
     Delete,
 }
 
@@ -326,18 +328,18 @@ pub enum Act {
 pub struct Entry {
     /// Microseconds since the run began.
     pub time_us: u64,
-    /// Who.
+    /// The process that performed the operation.
     pub process: Process,
-    /// What the entry says.
+    /// Whether this is an invocation or a completion, and with which outcome.
     #[serde(rename = "type")]
     pub kind: Kind,
-    /// Of what.
+    /// The operation and, in a completion, its result.
     #[serde(flatten)]
     pub operation: Operation,
-    /// The transaction, where the answer named one.
+    /// The zxid in the response, if it had one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zxid: Option<u64>,
-    /// Why not.
+    /// The error message, if the operation failed or its outcome is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
@@ -345,48 +347,48 @@ pub struct Entry {
 /// An operation with its invocation and its completion, if it has one.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair<'a> {
-    /// Where in the history it began.
+    /// The history index of the invocation.
     pub begin: usize,
-    /// Where it ended; `None` is never.
+    /// The history index of the completion, or `None` if the operation never completed.
     pub end: Option<usize>,
-    /// The invocation.
+    /// The invocation entry.
     pub invoke: &'a Entry,
-    /// The completion.
+    /// The completion entry, if there is one.
     pub completion: Option<&'a Entry>,
 }
 
 impl Pair<'_> {
-    /// How it ended; no completion is unknown.
+    /// Returns the operation's outcome. Without a completion it is [`Kind::Info`] (unknown).
     pub fn kind(&self) -> Kind {
         self.completion.map_or(Kind::Info, |entry| entry.kind)
     }
 }
 
-/// A whole history.
+/// The complete history of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
-    /// In the order of time.
+    /// The entries in time order.
     pub entries: Vec<Entry>,
 }
 
-/// A file that is no history.
+/// An error in reading, validating or writing a history file.
 #[derive(Debug, thiserror::Error)]
 #[error("{path}{}: {reason}", line.map(|line| format!(":{line}")).unwrap_or_default())]
 pub struct HistoryError {
-    /// The file.
+    /// The path of the history file.
     pub path: PathBuf,
-    /// The line, from 1.
+    /// The one-based number of the invalid line, if the error concerns a line.
     pub line: Option<usize>,
-    /// What is wrong.
+    /// A description of the error.
     pub reason: String,
 }
 
 impl History {
-    /// Reads a file of JSON lines, in the order of time; a process has one operation under way, and what
-    /// completes it says what it asked.
+    /// Reads and validates a history file. Entries must be in time order, a process may have only one
+    /// operation in flight, and each completion must match its invocation.
     ///
     /// # Errors
-    /// [`HistoryError`] names the first line that is none or does not fit those before it.
+    /// [`HistoryError`] with the first line that is malformed or inconsistent with earlier lines.
     pub fn read(path: &Path) -> Result<History, HistoryError> {
         let error = |line, reason| HistoryError { path: path.into(), line, reason };
         let file = File::open(path).map_err(|source| error(None, source.to_string()))?;
@@ -401,10 +403,9 @@ impl History {
         Ok(History { entries })
     }
 
-    /// All operations, in the order of their beginnings, faults left out.
+    /// Pairs each invocation with its completion, and returns the pairs in invocation order. Omits faults.
     ///
-    /// An entry that is not an invocation and has none before it (an event, a gap) is an operation
-    /// that begins and ends there.
+    /// A completion without an invocation, such as a watch event or a gap, is paired with itself.
     pub fn pairs(&self) -> Vec<Pair<'_>> {
         let mut open: BTreeMap<Process, usize> = BTreeMap::new();
         let mut pairs: Vec<Pair<'_>> = Vec::new();
@@ -434,8 +435,8 @@ impl History {
         pairs
     }
 
-    /// From when to when each fault lasted, in microseconds; one that was never healed lasts to the
-    /// end.
+    /// Returns the time window of each fault. A fault that was never healed lasts until the end of the
+    /// history.
     pub fn faults(&self) -> Vec<FaultWindow> {
         let mut windows: Vec<FaultWindow> = Vec::new();
         let end = self.entries.last().map_or(0, |entry| entry.time_us);
@@ -452,7 +453,7 @@ impl History {
     }
 }
 
-/// What the lines up to here demand of the next one.
+/// Validates each entry of a history file against the entries before it.
 #[derive(Default)]
 struct Order {
     time_us: u64,
@@ -462,7 +463,7 @@ struct Order {
 impl Order {
     fn admits(&mut self, entry: &Entry) -> Result<(), String> {
         if entry.time_us < self.time_us {
-            return Err(format!("time_us goes back from {} to {}", self.time_us, entry.time_us));
+            return Err(format!("time_us decreases from {} to {}", self.time_us, entry.time_us));
         }
         self.time_us = entry.time_us;
         if entry.process == NEMESIS {
@@ -470,33 +471,33 @@ impl Order {
         }
         let process = entry.process;
         match (entry.kind, self.under_way.remove(&process)) {
-            (Kind::Invoke, Some(_)) => Err(format!("process {process} has an operation under way already")),
+            (Kind::Invoke, Some(_)) => Err(format!("process {process} already has an operation in flight")),
             (Kind::Invoke, None) => {
                 self.under_way.insert(process, entry.operation.asked());
                 Ok(())
             }
             (_, Some(asked)) if asked != entry.operation.asked() => {
-                Err(format!("process {process} asked something else: {asked:?}"))
+                Err(format!("completion of process {process} does not match its invocation: {asked:?}"))
             }
             _ => Ok(()),
         }
     }
 }
 
-/// A fault, from its beginning to its end.
+/// The time window in which a fault was active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultWindow {
-    /// Which.
+    /// The name of the nemesis.
     pub nemesis: String,
-    /// Whom it concerned.
+    /// The ids of the affected members.
     pub members: Vec<u64>,
-    /// From.
+    /// When the fault was injected, in microseconds since the run began.
     pub begin_us: u64,
-    /// To.
+    /// When the fault was healed, in microseconds since the run began.
     pub end_us: u64,
 }
 
-/// Writes a history down while it happens. Cheap to clone; for one thread.
+/// Records a history during a run. Clones share the same history. Not thread-safe.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     inner: Rc<RefCell<Inner>>,
@@ -511,10 +512,10 @@ struct Inner {
 }
 
 impl Recorder {
-    /// Starts a history now; into a file as well, if given.
+    /// Starts recording. If `path` is given, also writes each entry to that file.
     ///
     /// # Errors
-    /// [`HistoryError`]: the file cannot be made.
+    /// [`HistoryError`] if the file cannot be created.
     pub fn start(path: Option<&Path>) -> Result<Recorder, HistoryError> {
         let file = match path {
             Some(path) => Some(BufWriter::new(File::create(path).map_err(|source| HistoryError {
@@ -528,32 +529,32 @@ impl Recorder {
         Ok(Recorder { inner: Rc::new(RefCell::new(inner)), started: Instant::now() })
     }
 
-    /// How long this history has lasted.
+    /// Returns the time since recording started.
     pub fn elapsed(&self) -> Duration {
         self.started.elapsed()
     }
 
-    /// How many operations were completed with `ok`.
+    /// Returns how many operations have completed with `ok`.
     pub fn completed(&self) -> u64 {
         self.inner.borrow().completed
     }
 
-    /// An operation begins.
+    /// Records the invocation of an operation.
     pub fn invoke(&self, process: Process, operation: Operation) {
         self.note(process, Kind::Invoke, operation, None, None);
     }
 
-    /// It happened.
+    /// Records that an operation was applied.
     pub fn ok(&self, process: Process, operation: Operation, zxid: Option<u64>) {
         self.note(process, Kind::Ok, operation, zxid, None);
     }
 
-    /// It did not happen.
+    /// Records that an operation was not applied.
     pub fn fail(&self, process: Process, operation: Operation, zxid: Option<u64>, error: String) {
         self.note(process, Kind::Fail, operation, zxid, Some(error));
     }
 
-    /// Unknown.
+    /// Records an unknown outcome, or an informational entry such as a fault.
     pub fn info(&self, process: Process, operation: Operation, error: Option<String>) {
         self.note(process, Kind::Info, operation, None, error);
     }
@@ -567,24 +568,24 @@ impl Recorder {
         error: Option<String>,
     ) {
         let mut inner = self.inner.borrow_mut();
-        // The clock is read under the borrow: the order of entries is the order of times.
+        // Read the clock while holding the borrow, so that entries are in time order.
         let time_us = self.started.elapsed().as_micros() as u64;
         let entry = Entry { time_us, process, kind, operation, zxid, error };
         inner.completed += u64::from(kind == Kind::Ok);
         if let Some(file) = &mut inner.file {
             let line = serde_json::to_string(&entry).expect("an entry has only serialisable fields");
             if let Err(error) = writeln!(file, "{line}") {
-                // A history that is not whole proves nothing.
-                panic!("the history cannot be written: {error}");
+                // Checking an incomplete history would be meaningless, so abort the run.
+                panic!("failed to write the history file: {error}");
             }
         }
         inner.history.entries.push(entry);
     }
 
-    /// The history so far.
+    /// Flushes the file and returns a copy of the history so far.
     ///
     /// # Errors
-    /// [`HistoryError`]: its file could not be written to the end.
+    /// [`HistoryError`] if the file cannot be flushed.
     pub fn finish(&self) -> Result<History, HistoryError> {
         let mut inner = self.inner.borrow_mut();
         if let Some(file) = &mut inner.file {

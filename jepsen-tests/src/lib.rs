@@ -1,14 +1,15 @@
 //! Tests of the cluster under faults: traffic → faults → history → checks → report.
 //!
 //! - [`cluster`]: real `quorated` processes that can be killed, paused, wiped and restarted;
-//! - [`workloads`]: what clients do, one a file; [`nemesis`]: faults, one a file;
-//! - [`history`]: what every client asked and was told, as JSON lines; [`observation`]: what probes add to it;
-//! - [`checkers`]: judge a history, one property a file;
-//! - [`run`]: all of it together; [`report`]: a run as a page;
-//! - [`series`]: many runs: the matrix and soaks; [`edn`]: histories for other checkers;
-//! - [`scenarios`]: stories on real processes, one a file;
-//! - [`differential`]: the same requests to a real ZooKeeper and to Quorate;
-//! - [`zookeeper`]: a client of that protocol, and real ensembles for calibration;
+//! - [`workloads`]: client behaviour, one workload per file; [`nemesis`]: faults, one per file;
+//! - [`history`]: every client request and response, as JSON lines; [`observation`]: the entries that probes
+//!   add;
+//! - [`checkers`]: verify a history, one property per file;
+//! - [`run`]: runs one workload under faults and checks it; [`report`]: renders a run as HTML;
+//! - [`series`]: batches of runs (matrix and soak); [`edn`]: exports histories for external checkers;
+//! - [`scenarios`]: scripted tests on real processes, one per file;
+//! - [`differential`]: sends the same requests to a real ZooKeeper and to Quorate;
+//! - [`zookeeper`]: a ZooKeeper protocol client, and real ensembles for calibration;
 //! - [`simulation`]: the server's code in one thread, on simulated time, from one seed.
 //!
 //! Except for the simulation, tests use the server only from outside, as its users do.
@@ -28,20 +29,21 @@ pub mod simulation;
 pub mod workloads;
 pub mod zookeeper;
 
-/// Runs a future to its end on a runtime of its own. Tasks that share a history may be spawned beside it, on its thread. Clients
-/// have another one: their heartbeats go on while it waits for a program.
+/// Runs a future to completion in a `LocalSet` on a new runtime. Local tasks that share a history run on the
+/// calling thread. SDK clients run on a worker thread, so their heartbeats continue while the future blocks
+/// on a child process.
 ///
 /// # Errors
-/// The future's own.
+/// Returns the future's error, or an I/O error if the runtime cannot be created.
 pub fn run_local<T, E: From<std::io::Error>>(future: impl Future<Output = Result<T, E>>) -> Result<T, E> {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     tokio::task::LocalSet::new().block_on(&runtime, future)
 }
 
-/// `90s`, `1500ms`, `5m`, `1h`.
+/// Parses a duration such as `90s`, `1500ms`, `5m` or `1h`.
 ///
 /// # Errors
-/// Anything else.
+/// Fails if the text is not an integer followed by one of these units.
 pub fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = match &text[digits.len()..] {
@@ -49,8 +51,10 @@ pub fn parse_duration(text: &str) -> Result<std::time::Duration, String> {
         "s" => 1_000,
         "m" => 60_000,
         "h" => 3_600_000,
-        _ => return Err(format!("{text:?} is not like 500ms, 60s, 5m or 1h")),
+        _ => return Err(format!("invalid duration {text:?}: expected a value such as 500ms, 60s, 5m or 1h")),
     };
-    let count: u64 = digits.parse().map_err(|_| format!("{text:?} is not like 60s"))?;
+    let count: u64 = digits
+        .parse()
+        .map_err(|_| format!("invalid duration {text:?}: expected an integer and a unit, such as 60s"))?;
     Ok(std::time::Duration::from_millis(count * unit))
 }

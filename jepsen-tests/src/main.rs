@@ -1,4 +1,4 @@
-//! `jepsen-tests`: reads the command line, runs tests and shows the results.
+//! The `jepsen-tests` binary: parses the command line, runs tests and prints the results.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -14,12 +14,12 @@ use jepsen_tests::workloads::Door;
 use jepsen_tests::zookeeper::calibrate;
 use jepsen_tests::{differential, nemesis, parse_duration, run_local, series, simulation, workloads};
 
-/// Tests a cluster under faults: kills real members, and checks what clients saw.
+/// Inject faults into a cluster of real members, and check the client histories.
 #[derive(Parser)]
 #[command(name = "jepsen-tests", version, max_term_width = 100)]
 struct Arguments {
-    /// A folder with the last release's quorated and quorate, or the archive of both: for the nemesis versions and
-    /// the scenario rolling-upgrade.
+    /// Directory with the released quorated and quorate binaries, or their archive. Used by the `versions`
+    /// nemesis and the `rolling-upgrade` scenario.
     #[arg(long, global = true, env = cluster::RELEASED)]
     released: Option<PathBuf>,
     #[command(subcommand)]
@@ -28,83 +28,84 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a workload under faults and judge its history.
+    /// Run a workload under faults and check its history.
     Run {
-        /// The workload; `list` shows all.
+        /// Workload to run (see `list`).
         #[arg(long)]
         workload: String,
-        /// The faults, comma-separated; they take turns. `list` shows all.
+        /// Comma-separated nemeses, one of which is picked for each fault (see `list`).
         #[arg(long, value_delimiter = ',', default_value = "none")]
         nemesis: Vec<String>,
-        /// How many members.
+        /// Number of members.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=9))]
         members: u64,
-        /// How long the run lasts.
+        /// Duration of the run.
         #[arg(long, default_value = "60s", value_parser = parse_duration)]
         time: Duration,
-        /// The seed. The same seed gives the same operations and faults. By default a random one, which is
-        /// printed.
+        /// Random seed. The same seed gives the same operations and faults. By default a random seed is
+        /// chosen and printed.
         #[arg(long)]
         seed: Option<u64>,
-        /// How many clients.
+        /// Number of concurrent clients.
         #[arg(long, default_value_t = 6)]
         workers: u32,
-        /// Most operations a second, all clients together.
+        /// Maximum operations per second, across all clients.
         #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
         rate: u32,
-        /// The protocol of the clients: grpc or zookeeper.
+        /// Client protocol: grpc or zookeeper.
         #[arg(long, default_value = "grpc", value_parser = parse_door)]
         door: Door,
-        /// The minimum duration of each long fault.
+        /// Minimum duration of each long fault.
         #[arg(long, default_value = "15s", value_parser = parse_duration)]
         fault_time: Duration,
-        /// One bound for all checks during a fault. By default the product's targets apply.
+        /// Time limit for all checks during a fault. By default each check uses its own target.
         #[arg(long, value_parser = parse_duration)]
         bound: Option<Duration>,
-        /// Where to keep the history, the report and the members' logs.
+        /// Output directory for the history, the report and the members' logs.
         #[arg(long)]
         folder: Option<PathBuf>,
     },
-    /// Show the workloads, nemeses and scenarios.
+    /// List the workloads, nemeses and scenarios.
     List,
-    /// Judge a history again: that of a run, with its run.json beside it, or one of your own.
+    /// Check a saved history, using the run.json next to it or the checkers of --workload.
     Check {
-        /// history.jsonl.
+        /// Path of the history.jsonl file.
         history: PathBuf,
-        /// For a history of your own: use the checkers of this workload, except digest and availability.
+        /// Use this workload's checkers, without digest and availability. For histories that have no
+        /// run.json.
         #[arg(long)]
         workload: Option<String>,
     },
-    /// Judge a run's folder again and write its report.html.
+    /// Check a saved run again and regenerate its report.html.
     Report {
-        /// The folder.
+        /// Output directory of the run.
         folder: PathBuf,
     },
-    /// Run the workloads under the nemeses, pair by pair.
+    /// Run each combination of workload and nemesis.
     Matrix(series::matrix::Arguments),
-    /// Check the harness: it must find the stale reads and the locks without tokens of a real ZooKeeper.
+    /// Validate the harness: it must detect stale reads and unfenced locks in a real ZooKeeper.
     Calibrate {
-        /// How long each of the two runs lasts.
+        /// Duration of each of the two runs.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
-        /// Where the histories are kept.
+        /// Output directory for the histories.
         #[arg(long)]
         folder: Option<PathBuf>,
     },
-    /// Run workloads under faults drawn from seeds, for hours.
+    /// Run random combinations of workloads and faults for hours.
     Soak(series::soak::Arguments),
     /// Simulate clusters under faults: the real server code on simulated time, one cluster for each seed.
     Simulate {
-        /// Which seeds: 0..1000, 7, or 1,2,3.
+        /// Seeds to run: a range (0..1000), one seed (7), or a list (1,2,3).
         #[arg(long, value_parser = parse_seed_list, default_value = "0..100", conflicts_with = "seed")]
         seeds: std::sync::Arc<Vec<u64>>,
         /// Run one seed in this process, and print the end of its trace if it fails.
         #[arg(long)]
         seed: Option<u64>,
-        /// How many processes run at once.
+        /// Number of parallel processes.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Simulated time with faults for each seed, before healing.
+        /// Simulated duration of the fault phase for each seed.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
         /// Run each seed in two processes and compare the traces.
@@ -113,7 +114,7 @@ enum Command {
         /// Stop at the first seed that fails.
         #[arg(long)]
         fail_fast: bool,
-        /// With --seed: write the whole trace here.
+        /// With --seed: write the full trace to this file.
         #[arg(long)]
         trace: Option<PathBuf>,
         /// With --seed: print the outcome as one line of JSON.
@@ -123,33 +124,33 @@ enum Command {
         #[arg(long)]
         log: bool,
     },
-    /// Build members with bugs on purpose, and show which seed finds each.
+    /// Build the server with injected bugs, and show which seed detects each bug.
     Breaks {
-        /// The seeds to try for each.
+        /// Seeds to try for each injected bug.
         #[arg(long, value_parser = parse_seed_list, default_value = "0..2000")]
         seeds: std::sync::Arc<Vec<u64>>,
-        /// How many processes run at once.
+        /// Number of parallel processes.
         #[arg(long, default_value_t = 2)]
         jobs: usize,
-        /// Simulated time with faults, per seed.
+        /// Simulated duration of the fault phase for each seed.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
-        /// A program that was already built with bugs.
+        /// Use this binary, already built with injected bugs, instead of building one.
         #[arg(long)]
         program: Option<PathBuf>,
     },
     /// Send the same random requests to a real ZooKeeper and to Quorate, and show differences.
     Differential(differential::Plan),
-    /// Run a scenario. The tests run short forms.
+    /// Run a scripted scenario. The test suite runs shorter versions of these.
     Scenario {
-        /// Which.
+        /// Scenario to run.
         name: Scenario,
-        /// The size of the scenario: kills (failover, crash-recovery), idle connections (bad-input),
-        /// seconds (overload, high-latency), instances (many-services), orders
-        /// (rolling-upgrade), or cuts (linked).
+        /// Size of the scenario: kills (failover, crash-recovery), idle connections (bad-input), seconds
+        /// (overload, high-latency), instances (many-services), upgrade orders (rolling-upgrade), or
+        /// partitions (linked).
         #[arg(long)]
         times: Option<u32>,
-        /// The seed, for crash-recovery, and the first order of rolling-upgrade.
+        /// Random seed for crash-recovery, or the first seed for rolling-upgrade.
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
@@ -157,29 +158,29 @@ enum Command {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Scenario {
-    /// The leader is killed again and again under a write load.
+    /// Kill the leader repeatedly under write load.
     Failover,
-    /// A member is killed at random moments while it writes.
+    /// Kill a member at random moments while it writes.
     CrashRecovery,
-    /// A session outlives its member.
+    /// Check that a session survives the loss of its member.
     SessionMove,
-    /// A member that lost its disk is refused and replaced.
+    /// Check that a member that lost its disk is rejected and can be replaced.
     LostDisk,
-    /// A lagging member installs a snapshot under its clients.
+    /// Make a lagging member install a snapshot while it has clients.
     LaggingMember,
-    /// Far more writes than the members can do.
+    /// Send far more writes than the members can process.
     Overload,
-    /// 100 ms between members: no election and no disconnect.
+    /// Check that 100 ms of latency between members causes no election or disconnect.
     HighLatency,
-    /// Malformed, oversized, too many and too deep requests.
+    /// Send malformed, oversized, too many and too deeply nested requests.
     BadInput,
-    /// Thousands of instances and followers, through a rolling restart.
+    /// Run thousands of service instances and followers through a rolling restart.
     ManyServices,
-    /// Members of the last release become today's in random order, go back, and are raised.
+    /// Upgrade members from the last release in random order, roll back, and raise the cluster version.
     RollingUpgrade,
-    /// Three linked clusters, whose ways are cut again and again.
+    /// Partition the links between three clusters repeatedly.
     Linked,
-    /// A lagging member of either build takes a snapshot from a leader of the other.
+    /// Transfer snapshots between the released build and the current one, in both directions.
     MixedSnapshots,
 }
 
@@ -271,7 +272,7 @@ fn calibrate(time: Duration, folder: Option<PathBuf>) -> Result<bool, RunError> 
         show_finding(&Finding { checker: checker.into(), verdict: verdict.clone() });
     }
     let word = if found.is_passed() { "both found" } else { "NOT BOTH FOUND" };
-    println!("ZooKeeper's stale reads and its lock without tokens: {word}; {}", folder.display());
+    println!("expected ZooKeeper anomalies (stale reads, unfenced lock): {word}; {}", folder.display());
     Ok(found.is_passed())
 }
 
@@ -297,14 +298,15 @@ fn show_finding(finding: &Finding) {
     println!("  {:21} {word:8} {text}", finding.checker);
 }
 
-/// Judges a history of which only the workload is known.
+/// Checks a history that has no run.json, using the checkers of this workload. Returns whether it is valid.
 fn of_ones_own(path: &Path, workload: &str) -> Result<bool, RunError> {
     let findings = run::judge_alone(workload, &History::read(path)?)?;
     findings.iter().for_each(show_finding);
     Ok(findings.iter().all(|finding| finding.verdict.is_valid()))
 }
 
-/// Judges a kept history again.
+/// Checks the history of a saved run again, and optionally rewrites its report. Returns whether the run is
+/// valid.
 fn again(path: &Path, with_report: bool) -> Result<bool, RunError> {
     let folder = path.parent().unwrap_or(Path::new("."));
     let history = History::read(path)?;
@@ -379,18 +381,22 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
     }
 }
 
-/// One order after the other, each shown as soon as it is over; the first that fails ends it.
+/// Runs the rolling upgrade once per seed, and prints each result when it is ready. Stops at the first
+/// failure.
 fn rolling_upgrades(orders: u32, seed: u64) -> Result<Measured, Failure> {
     for seed in seed..seed + u64::from(orders) {
         println!("seed {seed}");
         print!("{}", run_local(scenarios::rolling_upgrade::run(Release::selected(), seed))?);
     }
-    Ok(Measured(vec![format!("{orders} orders")]))
+    Ok(Measured(vec![format!("{orders} upgrade orders tested")]))
 }
 
 fn parse_door(text: &str) -> Result<Door, String> {
     let known = [Door::Grpc, Door::Zookeeper];
-    known.into_iter().find(|door| door.name() == text).ok_or_else(|| format!("{text:?} is no door"))
+    known
+        .into_iter()
+        .find(|door| door.name() == text)
+        .ok_or_else(|| format!("unknown protocol {text:?}: use grpc or zookeeper"))
 }
 
 fn parse_seed_list(text: &str) -> Result<std::sync::Arc<Vec<u64>>, String> {

@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "probe", rename_all = "kebab-case")]
 pub enum Observation {
-    /// The process believed that it held a lock during this interval.
+    /// The process considered itself the holder of a lock during this interval.
     Held {
         /// The lock's path.
         lock: String,
         /// The start of the interval.
         from_us: u64,
-        /// Its end.
+        /// The end of the interval.
         until_us: u64,
     },
     /// A change that every stream must deliver. Numbers grow in the order of invocation.
@@ -32,12 +32,12 @@ pub enum Observation {
         /// The kind of stream and its member.
         stream: String,
     },
-    /// Its stream delivered a change.
+    /// The process's stream delivered a change.
     Delivered {
         /// The change's number.
         number: u64,
     },
-    /// Its stream ended.
+    /// The process's stream ended.
     Closed {
         /// The error, or `None` if the probe closed it.
         reason: Option<String>,
@@ -73,16 +73,16 @@ pub enum Observation {
     },
 }
 
-/// What the fault that just began does to one member. The other members are a connected, working majority.
+/// The effect of the current fault on one member. The other members form a connected, working majority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Impairment {
     /// The member's id.
     pub member: u64,
     /// Whether it was the leader when the fault began.
     pub was_leader: bool,
-    /// What it can still do.
+    /// Whether the member can still serve.
     pub impact: Impact,
-    /// The time that data in flight needs. It extends every bound.
+    /// The time needed to transfer the data in flight, in milliseconds. It is added to every bound.
     pub in_flight_ms: u64,
 }
 
@@ -90,10 +90,10 @@ pub struct Impairment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Impact {
-    /// It cannot serve until the fault is healed, and `cluster check` must name it.
+    /// The member cannot serve until the fault is healed, and `cluster check` must name it.
     Disabled,
-    /// It is no longer a member, and must not serve.
+    /// The member has been removed from the cluster, and must not serve.
     Removed,
-    /// It must recover while the fault lasts.
+    /// The member must recover while the fault is still active.
     Recoverable,
 }

@@ -1,4 +1,4 @@
-//! One run: a cluster, a workload, faults, a history, verdicts, a report.
+//! Executes one run: starts a cluster, runs a workload under faults, checks the history, and writes a report.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -18,31 +18,31 @@ use crate::workloads::probes::Topology;
 use crate::workloads::{self, Arena, Door, Workload};
 use crate::{edn, report};
 
-/// The history's name in a run's folder.
+/// The name of the history file in a run's directory.
 pub const HISTORY_FILE: &str = "history.jsonl";
-/// The plan's and the verdicts' name.
+/// The name of the file with a run's plan and verdicts.
 pub const RUN_FILE: &str = "run.json";
-/// How long nothing may succeed after a fault was healed.
+/// The maximum time from healing a fault to the next successful operation.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
-/// How long workers may take to end.
+/// How long each worker may take to finish after the stop signal.
 const END_PATIENCE: Duration = Duration::from_secs(120);
 
-/// What to run.
+/// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// The workload's name.
     pub workload: String,
-    /// The nemeses' names; several take turns.
+    /// The names of the nemeses. The schedule picks one of them for each fault.
     pub nemesis: Vec<String>,
-    /// How many members.
+    /// The number of members.
     pub members: u64,
-    /// How long, in milliseconds.
+    /// The duration of the run, in milliseconds.
     pub time_ms: u64,
-    /// Where all choices come from.
+    /// The seed for all random choices.
     pub seed: u64,
-    /// How many workers.
+    /// The number of concurrent workers.
     pub workers: u32,
-    /// Operations a second, all workers together, at most.
+    /// The maximum number of operations per second, across all workers.
     pub rate: u32,
     /// The protocol of the clients.
     #[serde(default)]
@@ -55,7 +55,8 @@ pub struct Plan {
 /// How long the long faults last, and which bounds the checkers apply during them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LongFaults {
-    /// The minimum duration of each. It lasts longer while the cluster has not reacted and a bound is pending.
+    /// The minimum duration of a long fault, in milliseconds. A fault is extended until the cluster has
+    /// reacted or all bounds have passed.
     pub fault_ms: u64,
     /// One bound for all checkers, instead of the product's targets.
     pub bound_ms: Option<u64>,
@@ -74,12 +75,12 @@ impl LongFaults {
 }
 
 impl Plan {
-    /// The command that repeats this run.
+    /// Returns the shell command that repeats this run.
     pub fn command(&self) -> String {
         format!("cargo run -p jepsen-tests --release -- {}", self.arguments().join(" "))
     }
 
-    /// The same, as arguments of the program.
+    /// Returns the `jepsen-tests` arguments that repeat this run.
     pub fn arguments(&self) -> Vec<String> {
         let values: [(&str, String); 8] = [
             ("--workload", self.workload.clone()),
@@ -100,76 +101,77 @@ impl Plan {
     }
 }
 
-/// A run that is over.
+/// The result of a completed run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outcome {
-    /// What was run.
+    /// The parameters of the run.
     pub plan: Plan,
-    /// What connected the members.
+    /// A description of the network between the members.
     #[serde(default)]
     pub wires: String,
-    /// What the checkers say.
+    /// The verdict of each checker.
     pub findings: Vec<Finding>,
-    /// What no member may do: panics that were logged, ends that nobody asked for.
+    /// The members' logged panics and unexpected exits. Any entry makes the run invalid.
     pub panics: Vec<String>,
     /// How many operations succeeded.
     #[serde(default)]
     pub operations: u64,
-    /// How many faults there were.
+    /// How many faults were injected.
     #[serde(default)]
     pub faults: u64,
 }
 
 impl Outcome {
-    /// Whether every checker said valid: unknown is no pass.
+    /// Returns whether no member crashed and every verdict is valid. An unknown verdict does not count as a
+    /// pass.
     pub fn is_valid(&self) -> bool {
         self.panics.is_empty() && self.findings.iter().all(|finding| finding.verdict.is_valid())
     }
 }
 
-/// Why a run came to nothing.
+/// An error that prevented a run from reaching a verdict.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// A name that nobody has.
-    #[error("no {kind} is called {name:?}; `jepsen-tests list` shows them")]
+    /// No workload or nemesis has this name.
+    #[error("unknown {kind} {name:?}; run `jepsen-tests list` to see the valid names")]
     Unknown {
-        /// Workload or nemesis.
+        /// Either "workload" or "nemesis".
         kind: &'static str,
-        /// The name.
+        /// The name that was not found.
         name: String,
     },
-    /// The workload's clients speak another protocol.
-    #[error("{workload} does not go through the {door} door")]
+    /// The workload does not support the requested protocol.
+    #[error("workload {workload} does not support the {door} protocol")]
     NoDoor {
-        /// The workload.
+        /// The workload's name.
         workload: String,
-        /// The protocol.
+        /// The name of the requested protocol.
         door: &'static str,
     },
-    /// The folder holds another run: its data would be taken for this one's.
-    #[error("{} holds a run already; name another folder", .0.display())]
+    /// The output directory already contains another run, whose data the members would load.
+    #[error("{} already contains a run; choose another directory with --folder", .0.display())]
     Used(PathBuf),
-    /// The fixture failed.
+    /// The cluster fixture failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The preparation or the last reads failed.
-    #[error("client: {0}")]
+    /// A client request failed during the workload's setup or final reads.
+    #[error("client request failed: {0}")]
     Client(#[from] quorate::Error),
-    /// The history cannot be kept.
+    /// The history file cannot be read or written.
     #[error(transparent)]
     History(#[from] HistoryError),
     /// A file cannot be written.
     #[error("{0}")]
     File(#[from] std::io::Error),
-    /// Workers did not end.
-    #[error("workers still wait after {END_PATIENCE:?}")]
+    /// The workers did not finish in time.
+    #[error("workers did not finish within {END_PATIENCE:?} of the stop signal")]
     WorkersHang,
 }
 
-/// Runs a plan; everything is kept in `folder`.
+/// Executes a plan and returns its outcome. Writes the history, report and member logs to `folder`.
 ///
 /// # Errors
-/// [`RunError`]: no verdict was reached.
+/// [`RunError`] if the run could not reach a verdict.
 pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     let workload: Rc<dyn Workload> = find_workload(&plan.workload)?.into();
     let nemeses = plan.nemesis.iter().map(|name| find_nemesis(name)).collect::<Result<Vec<_>, _>>()?;
@@ -181,7 +183,7 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     }
     std::fs::create_dir_all(folder)?;
     let options = Options::members(plan.members).folder(folder.join("members"));
-    // Checkpoints often and logs short, so that faults meet both.
+    // Checkpoint often and keep the log short, so that faults coincide with checkpoints and log purges.
     let options = options.flag("--checkpoint-seconds", 2).flag("--checkpoint-log-mb", 1);
     let guest = workload.needs_guest();
     let zookeeper = plan.door == Door::Zookeeper || workload.checks_during_faults();
@@ -216,7 +218,7 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     let length = Duration::from_millis(plan.time_ms);
     let _progress = Progress::start(recorder.clone(), length);
     let healed = hurt(&mut cluster, &arena, workload.as_ref(), &nemeses, plan).await?;
-    // However long the last fault's healing took, behind it there is time to judge.
+    // Extend the run if healing took long, so that recovery from the last fault can still be checked.
     let end = healed.map_or(length, |healed| length.max(healed + Schedule::calm_end(length.max(healed))));
     if let Some(left) = end.checked_sub(recorder.elapsed()) {
         tokio::time::sleep(left).await;
@@ -243,7 +245,7 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     };
     drop(cluster);
     if outcome.is_valid() {
-        // The data proves nothing more; the logs stay.
+        // The members' data is not needed after a valid run. Keep only their logs.
         for entry in std::fs::read_dir(folder.join("members"))? {
             let path = entry?.path();
             if path.is_dir() {
@@ -255,13 +257,13 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     Ok(outcome)
 }
 
-/// A progress bar in a task of its own, on a terminal.
+/// A background task that draws a progress bar on the terminal.
 struct Progress(tokio::task::JoinHandle<()>);
 
 impl Progress {
     fn start(recorder: Recorder, length: Duration) -> Progress {
         Progress(tokio::task::spawn_local(async move {
-            // Draws nothing where nobody looks.
+            // indicatif draws nothing if stderr is not a terminal.
             let bar = indicatif::ProgressBar::new(length.as_secs());
             loop {
                 bar.set_position(recorder.elapsed().as_secs());
@@ -278,7 +280,8 @@ impl Drop for Progress {
     }
 }
 
-/// Inflicts and heals what the seed says, until the time is nearly up; when the last was healed.
+/// Injects and heals the scheduled faults until the run is nearly over. Returns the time at which the last
+/// one was healed.
 async fn hurt(
     cluster: &mut Cluster,
     arena: &Arena,
@@ -296,13 +299,15 @@ async fn hurt(
     for (index, (pause, lasts, which)) in faults.into_iter().enumerate() {
         let nemesis = &nemeses[which];
         let lasts = if nemesis.is_long() { Duration::from_millis(plan.long.fault_ms) } else { lasts };
-        // Recovery takes its time too: what no longer fits is left out, but for a short run's only one.
+        // Skip faults that leave no time for recovery. The first fault is exempt, so that a short run has
+        // one.
         let calm_end = if index == 0 { Duration::ZERO } else { Schedule::calm_end(length) };
         if index >= required && recorder.elapsed() + pause + lasts + calm_end > length {
             break;
         }
         tokio::time::sleep(pause).await;
-        // Who ended by itself is noted, and the verdict clear; the run goes on with all members.
+        // Record unexpected exits, which make the run invalid, and restart those members so that it can
+        // continue.
         for id in cluster.notice_ends()? {
             cluster.restart(id).await?;
         }
@@ -311,7 +316,8 @@ async fn hurt(
         }
         arena.topology.begin_fault();
         let mut random = Schedule::choices(plan.seed, index);
-        // A victim is noted once it is hit: what succeeded before was not under the fault.
+        // Record the fault only after injection, so that earlier successes do not count as being under the
+        // fault.
         let members = nemesis.inflict(cluster, &mut random).await?;
         if members.is_empty() {
             arena.topology.update(cluster);
@@ -329,7 +335,8 @@ async fn hurt(
             wait_for_reaction(recorder, lasts, plan.long.bounds()).await?;
         }
         nemesis.heal(cluster, &members).await?;
-        // Noted before anybody waits: how long the cluster takes from here is what is judged.
+        // Record the healing before waiting for the cluster, because recovery time is measured from this
+        // entry.
         recorder.info(NEMESIS, note(true), None);
         last = Some(recorder.elapsed());
         nemesis.settle(cluster, &members).await?;
@@ -361,7 +368,7 @@ async fn wait_for_reaction(
     Ok(())
 }
 
-/// Asks until all members answer and agree, or patience ends; notes the last answer.
+/// Polls the members' digests until all agree or the retries run out, and records the last result.
 async fn ask_digests(cluster: &Cluster, recorder: &Recorder) {
     recorder.invoke(JUDGE, Operation::Digest { agree: None, members: None });
     let wanted = cluster.ids().len();
@@ -391,15 +398,15 @@ async fn ask_digests(cluster: &Cluster, recorder: &Recorder) {
         Some(answer) => recorder.ok(JUDGE, answer, None),
         None => {
             let asked = Operation::Digest { agree: None, members: None };
-            recorder.info(JUDGE, asked, Some("no member answered".into()));
+            recorder.info(JUDGE, asked, Some("no member responded to the digest request".into()));
         }
     }
 }
 
-/// Who judges a run of this plan.
+/// Returns the checkers for a plan: those of its workload, plus digest and availability.
 ///
 /// # Errors
-/// [`RunError::Unknown`].
+/// [`RunError::Unknown`] if the workload does not exist.
 pub fn checkers(plan: &Plan) -> Result<Vec<Box<dyn Checker>>, RunError> {
     let mut checkers = checkers_of(&plan.workload, plan.long.bounds())?;
     checkers.push(Box::new(Digest { members: plan.members as u32 }));
@@ -407,10 +414,10 @@ pub fn checkers(plan: &Plan) -> Result<Vec<Box<dyn Checker>>, RunError> {
     Ok(checkers)
 }
 
-/// What a workload's own checkers say of a history.
+/// Checks a history with only the workload's own checkers, and returns their verdicts.
 ///
 /// # Errors
-/// [`RunError::Unknown`].
+/// [`RunError::Unknown`] if the workload does not exist.
 pub fn judge_alone(workload: &str, history: &History) -> Result<Vec<Finding>, RunError> {
     Ok(judge(&checkers_of(workload, Bounds::TARGETS)?, history))
 }
@@ -424,10 +431,10 @@ fn checkers_of(workload: &str, bounds: Bounds) -> Result<Vec<Box<dyn Checker>>, 
     Ok(checkers)
 }
 
-/// Writes verdicts and report into a run's folder.
+/// Writes the verdicts, the HTML report and the EDN history into a run's directory.
 ///
 /// # Errors
-/// [`RunError::File`].
+/// [`RunError::File`] if a file cannot be written.
 pub fn save(folder: &Path, outcome: &Outcome, history: &History) -> Result<(), RunError> {
     let text = serde_json::to_string_pretty(outcome).map_err(std::io::Error::other)?;
     std::fs::write(folder.join(RUN_FILE), text + "\n")?;
@@ -436,15 +443,15 @@ pub fn save(folder: &Path, outcome: &Outcome, history: &History) -> Result<(), R
     Ok(())
 }
 
-/// Reads a run's plan and verdicts back.
+/// Reads a run's plan and verdicts from its directory.
 ///
 /// # Errors
-/// [`RunError::File`].
+/// [`RunError::File`] if run.json is missing or malformed.
 pub fn load(folder: &Path) -> Result<Outcome, RunError> {
     let path: PathBuf = folder.join(RUN_FILE);
     let text = std::fs::read_to_string(&path).map_err(|error| {
         std::io::Error::other(format!(
-            "{}: {error} (a history of your own: check --workload W)",
+            "{}: {error} (to check a history without run.json, use `check --workload <name>`)",
             path.display()
         ))
     })?;

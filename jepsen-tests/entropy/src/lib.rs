@@ -1,27 +1,28 @@
-//! Takes all random bytes of a process from one seed.
+//! Derives all random bytes of a process from one seed.
 //!
-//! A program that links this crate has its own `getrandom`, which replaces the C library's. Until [`seed`] is
-//! called it asks the kernel. From then on every random byte in the process comes from the seed, in our code
-//! and in every library: hash maps, tokio's choices, and every generator that seeds itself. Only jepsen-tests
-//! may link this crate, because a member must be unpredictable.
+//! A program that links this crate exports its own `getrandom`, which replaces the C library's. Until
+//! [`seed`] is called, it forwards to the kernel. After that, every random byte in the process comes from the
+//! seed, in our code and in every library: hash map keys, tokio's scheduling choices, and every self-seeding
+//! generator. Only jepsen-tests may link this crate, because a real member needs unpredictable randomness.
 //!
-//! Bytes drawn before the seed do not change. A simulation starts a new thread after [`seed`], because hash
+//! Bytes drawn before seeding are not affected. A simulation starts a new thread after [`seed`], because hash
+//! maps and generators cache their keys per thread. [`is_in_force`] checks that the override works.
 //! maps and generators keep their keys for each thread. [`is_in_force`] checks that it works.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
 use std::sync::Mutex;
 
-/// The generator's state; `None` is the kernel's.
+/// The generator's state. `None` until [`seed`] is called: bytes then come from the kernel.
 static STATE: Mutex<Option<u64>> = Mutex::new(None);
 
-/// From now on every random byte of this process comes from `seed`.
+/// Derives all further random bytes of this process from `seed`.
 pub fn seed(seed: u64) {
     *lock() = Some(seed);
 }
 
-/// Whether a new thread's hash maps follow the seed: equal seeds give equal keys, others others.
-/// Leaves the process seeded.
+/// Returns whether the seed determines the hash map keys of a new thread: equal seeds must give equal keys,
+/// and different seeds different keys. Leaves the process seeded.
 pub fn is_in_force() -> bool {
     let keys = |number| {
         seed(number);
@@ -36,7 +37,7 @@ fn lock() -> std::sync::MutexGuard<'static, Option<u64>> {
     STATE.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-/// SplitMix64: every state gives a number, and none repeats before all have been given.
+/// Advances the SplitMix64 generator and returns its next output. Its period is 2^64.
 fn next(state: &mut u64) -> u64 {
     *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mut mixed = *state;
@@ -65,16 +66,16 @@ fn fill(bytes: &mut [u8]) -> isize {
     filled as isize
 }
 
-/// Stands in for the C library's function of this name.
+/// Replaces the C library's `getrandom`.
 ///
 /// # Safety
-/// As there: `buffer` points to `length` bytes that may be written.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
     if buffer.is_null() || length == 0 {
         return 0;
     }
-    // SAFETY: the caller's duty, as for the function that this one stands in for.
+    // SAFETY: the caller guarantees that `buffer` is valid for writes of `length` bytes.
     fill(unsafe { std::slice::from_raw_parts_mut(buffer, length) })
 }
 

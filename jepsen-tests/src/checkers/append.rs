@@ -1,17 +1,17 @@
 //! Checks that transactions on lists are strictly serializable, as Elle does.
 //!
-//! Every element is appended once, so a list shows which transactions made it, and in which order. From this
-//! follow edges between transactions:
+//! Every element is appended only once, so a list shows which transactions wrote it and in which order. This
+//! yields dependency edges between transactions:
 //!
-//! - *ww*: an element directly after another: its transaction came after the other's;
-//! - *wr*: a list that ends with an element: its reader came after that element's transaction;
-//! - *rw*: a list without an element: its reader came before that element's transaction;
-//! - *time*: one was answered before the other was sent.
+//! - *ww*: if element B directly follows element A, A's writer precedes B's writer;
+//! - *wr*: if a read ends with an element, the element's writer precedes the reader;
+//! - *rw*: if a read lacks an element, the reader precedes the element's writer;
+//! - *time*: a transaction that completed precedes every transaction invoked later.
 //!
 //! A cycle is an anomaly: G0 with ww only, G1c with ww and wr, G-single with one rw, G2 with more. A cycle
-//! that needs time violates real time. Other anomalies are found first: an element read twice, an element of
-//! a refused transaction (G1a) or of none, two reads of which neither starts with the other (a lost update),
-//! and half a transaction.
+//! that needs a time edge violates real-time order. Other anomalies are checked first: a duplicate element,
+//! an element of a rejected transaction (G1a) or of no transaction, two reads of which neither is a prefix of
+//! the other (a lost update), and a partially applied transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ use super::cycles::{Edge, Graph};
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation, Pair, Step};
 
-/// See the file's comment.
+/// Checks list-append transactions for strict serializability.
 #[derive(Clone, Copy, Debug)]
 pub struct Append;
 
-/// A transaction as the checker sees it.
+/// A transaction with its outcome and the history indexes of its invocation and acknowledgement.
 struct Transaction<'a> {
     kind: Kind,
     begin: usize,
@@ -77,8 +77,8 @@ impl Judge<'_> {
         self.anomalies.push(Anomaly::new(what, entries.into_iter().collect::<Vec<_>>()));
     }
 
-    /// Each list as the longest read has it, what acknowledged transactions appended included. Reads
-    /// that do not begin alike are anomalies.
+    /// Returns the longest observed version of each list, including acknowledged appends. Reports an anomaly
+    /// for two reads of which neither is a prefix of the other.
     fn lists(&mut self) -> BTreeMap<u32, Vec<u64>> {
         let mut longest: BTreeMap<u32, (Vec<u64>, usize)> = BTreeMap::new();
         let transactions = self.transactions;
@@ -89,7 +89,8 @@ impl Judge<'_> {
                 let (list, reader) = longest.entry(step.list).or_insert_with(|| (Vec::new(), index));
                 let shared = list.len().min(seen.len());
                 if list[..shared] != seen[..shared] {
-                    let what = format!("list {}: two reads, and neither begins with the other", step.list);
+                    let what =
+                        format!("list {}: two reads diverge, neither is a prefix of the other", step.list);
                     let other = *reader;
                     self.anomaly(what, &[other, index]);
                 } else if seen.len() > list.len() {
@@ -100,7 +101,7 @@ impl Judge<'_> {
         longest.into_iter().map(|(list, (elements, _))| (list, elements)).collect()
     }
 
-    /// Who appended each element, and to which list.
+    /// Maps each (list, element) to the index of the transaction that appended it.
     fn writers(&self) -> BTreeMap<(u32, u64), usize> {
         let mut writers = BTreeMap::new();
         for (index, transaction) in self.transactions.iter().enumerate() {
@@ -118,12 +119,14 @@ impl Judge<'_> {
             for element in elements {
                 if !seen.insert(element) {
                     let known: Vec<usize> = writers.get(&(*list, *element)).copied().into_iter().collect();
-                    self.anomaly(format!("list {list}: element {element} is there twice"), &known);
+                    self.anomaly(format!("list {list}: element {element} appears twice"), &known);
                 }
                 match writers.get(&(*list, *element)) {
-                    None => self.anomaly(format!("list {list}: nobody appended {element}"), &[]),
+                    None => self.anomaly(format!("list {list}: no transaction appended {element}"), &[]),
                     Some(writer) if self.transactions[*writer].kind == Kind::Fail => {
-                        let what = format!("list {list}: {element} was refused and is there (G1a)");
+                        let what = format!(
+                            "list {list}: {element} is visible although its append was rejected (G1a)"
+                        );
                         self.anomaly(what, &[*writer]);
                     }
                     Some(_) => {}
@@ -132,7 +135,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Where it was first known of each element that it is there.
+    /// Maps each (list, element) to the history index of the first completed read that contains it.
     fn first_seen(&self) -> BTreeMap<(u32, u64), usize> {
         let mut first_seen = BTreeMap::new();
         for transaction in self.transactions {
@@ -147,8 +150,8 @@ impl Judge<'_> {
         first_seen
     }
 
-    /// A transaction of which something is there is there as a whole, as far as lists were read after
-    /// it was known: acknowledged, or seen in some list.
+    /// Checks that transactions are atomic. Once a transaction is acknowledged or one of its elements has
+    /// been read, later reads must contain all of its elements.
     fn halves(&mut self, lists: &BTreeMap<u32, Vec<u64>>) {
         let mut last_read: BTreeMap<u32, usize> = BTreeMap::new();
         for transaction in self.transactions.iter().filter(|transaction| transaction.kind == Kind::Ok) {
@@ -164,7 +167,7 @@ impl Judge<'_> {
                 step.append.map(|element| lists.get(&step.list).is_some_and(|list| list.contains(&element)))
             };
             let is_there = transaction.steps.iter().any(|step| there(step) == Some(true));
-            // An acknowledged one must be there; an unknown one at least as a whole.
+            // An acknowledged transaction must be visible. One of unknown outcome may be absent entirely.
             if !is_there && transaction.kind != Kind::Ok {
                 continue;
             }
@@ -174,7 +177,7 @@ impl Judge<'_> {
                 let was_read =
                     last_read.get(&step.list).is_some_and(|read| known.is_some_and(|known| *read > known));
                 if there(step) == Some(false) && was_read {
-                    let what = format!("list {}: of a transaction only a part is there", step.list);
+                    let what = format!("list {}: a transaction is only partially visible", step.list);
                     self.anomaly(what, &[index]);
                 }
             }
@@ -208,7 +211,7 @@ impl Judge<'_> {
         let times: Vec<(usize, Option<usize>)> =
             self.transactions.iter().map(|transaction| (transaction.begin, transaction.end)).collect();
         for (name, cycle) in graph.cycles(&times) {
-            self.anomaly(format!("{name}: {} transactions in a circle", cycle.len()), &cycle);
+            self.anomaly(format!("{name}: dependency cycle of {} transactions", cycle.len()), &cycle);
         }
     }
 }

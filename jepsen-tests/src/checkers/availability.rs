@@ -1,28 +1,28 @@
 //! Checks that after each fault an operation succeeds again in time.
 //!
-//! It reports how long nothing succeeded after each fault began, and after it was healed. Only the time after
-//! healing and before the next fault can make a run invalid: without a majority nothing may succeed, and a
-//! dead client's session holds its locks until its timeout. The time ends when the workers are told to stop.
-//! A run of a minute with less than the limit after its last fault is unknown.
+//! Reports the time without a successful operation after each fault began and after it was healed. Only the
+//! time between healing and the next fault can make a run invalid: without a majority no operation can
+//! succeed, and a dead client's session holds its locks until it expires. Measurement ends when the workers
+//! are stopped. If a run of a minute or more ends less than the limit after its last fault, the verdict is
+//! unknown.
 
 use std::time::Duration;
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{Entry, History, JUDGE, Kind, NEMESIS, Operation};
 
-/// A run of this length or more must end with enough time without faults to judge by.
+/// A run of at least this length must end with a fault-free period of at least `recovery_max`.
 const LONG: Duration = Duration::from_secs(60);
 
-/// See the file's comment.
+/// Checks that the cluster recovers in time after each fault is healed.
 #[derive(Clone, Copy, Debug)]
 pub struct Availability {
-    /// How long after healing, without a new fault, nothing may succeed.
+    /// The maximum time from healing a fault to the next successful operation.
     pub recovery_max: Duration,
 }
 
-/// Operations that succeeded, (begin, end) in microseconds, in the order of their beginnings. Those
-/// that began before a given time prove nothing about it: their answers may have been on their way. Nor
-/// does falling silent: a client does that without the cluster.
+/// Returns the (invocation, completion) times of successful operations in microseconds, sorted by invocation.
+/// Abandoning a session is excluded, because a client can do that without the cluster.
 fn successes(history: &History) -> Vec<(u64, u64)> {
     let mut successes: Vec<(u64, u64)> = history
         .pairs()
@@ -36,13 +36,14 @@ fn successes(history: &History) -> Vec<(u64, u64)> {
     successes
 }
 
-/// When the first success came of an operation that began at or after this time.
+/// Returns the earliest completion time among the operations invoked at or after `from`. Earlier operations
+/// prove nothing, because their responses may already have been in flight.
 fn first_from(successes: &[(u64, u64)], from: u64) -> Option<u64> {
     let behind = successes.partition_point(|(begin, _)| *begin < from);
     successes[behind..].iter().map(|(_, end)| *end).min()
 }
 
-/// For each fault, how long it took from its beginning to the next success.
+/// Returns, for each fault, the time from its start to the next successful operation.
 pub fn outages(history: &History) -> Vec<Duration> {
     let successes = successes(history);
     let begins = history.entries.iter().filter_map(|entry| match entry.operation {
@@ -52,7 +53,7 @@ pub fn outages(history: &History) -> Vec<Duration> {
     begins.filter_map(|begin| Some(Duration::from_micros(first_from(&successes, begin)? - begin))).collect()
 }
 
-/// The longest time without a success that touches this part of the history.
+/// Returns the longest gap between two successful operations that overlaps the interval `from..to`.
 pub fn longest_pause(history: &History, from: Duration, to: Duration) -> Duration {
     let (from, to) = (from.as_micros() as u64, to.as_micros() as u64);
     let mut ends: Vec<u64> = successes(history).into_iter().map(|(_, end)| end).collect();
@@ -61,7 +62,7 @@ pub fn longest_pause(history: &History, from: Duration, to: Duration) -> Duratio
     Duration::from_micros(pauses.map(|pair| pair[1] - pair[0]).max().unwrap_or(0))
 }
 
-/// When the last operation of the workload was begun.
+/// Returns the time of the workload's last invocation, in microseconds.
 fn last_invocation(history: &History) -> u64 {
     let asked = history
         .entries
@@ -79,11 +80,11 @@ impl Checker for Availability {
         let limit = self.recovery_max.as_micros() as u64;
         let successes = successes(history);
         if successes.is_empty() {
-            return Verdict::Invalid { anomalies: vec![Anomaly::new("nothing ever succeeded", [])] };
+            return Verdict::Invalid { anomalies: vec![Anomaly::new("no operation succeeded", [])] };
         }
         let stop = history.entries.iter().find(|entry| entry.operation == Operation::Stop);
         let stop = stop.map(|entry| entry.time_us);
-        // Histories of before have no stop: the last that was asked.
+        // Older histories have no `Stop` entry, so fall back to the last invocation.
         let work_end = stop.unwrap_or_else(|| last_invocation(history));
         let mut anomalies = Vec::new();
         let mut recoveries = Vec::new();
@@ -101,7 +102,7 @@ impl Checker for Availability {
             let waited = next.unwrap_or(u64::MAX).min(calm_end).saturating_sub(entry.time_us);
             if waited > limit {
                 anomalies.push(Anomaly::new(
-                    format!("nothing succeeded for {} ms after {nemesis} was healed", waited / 1000),
+                    format!("no operation succeeded for {} ms after {nemesis} was healed", waited / 1000),
                     [index],
                 ));
             }
@@ -122,7 +123,7 @@ impl Checker for Availability {
             show("from a fault to the next success", outages),
             show("from healing to the next success", recoveries)
         );
-        // The last fault's end, if it has one.
+        // The time at which the last fault was healed, if it was.
         let healed = history.entries.iter().rev().find_map(|entry| match entry.operation {
             Operation::Fault { healed, .. } => Some(healed.then_some(entry.time_us)),
             _ => None,
@@ -131,7 +132,7 @@ impl Checker for Availability {
             healed.is_none_or(|healed| healed.is_some_and(|healed| work_end.saturating_sub(healed) >= limit));
         let is_long = stop.is_some_and(|stop| stop >= LONG.as_micros() as u64);
         if anomalies.is_empty() && is_long && !is_judged {
-            let reason = format!("less than {:?} without faults at the end", self.recovery_max);
+            let reason = format!("the run ended less than {:?} after the last fault", self.recovery_max);
             return Verdict::Unknown { reason };
         }
         Verdict::of(anomalies, summary)
@@ -153,12 +154,13 @@ mod tests {
         entry(second, NEMESIS, Kind::Info, operation)
     }
 
-    /// An operation that is answered within its second.
+    /// Returns an operation that is invoked and completes at this second.
     fn success(second: u64) -> [Entry; 2] {
         [Kind::Invoke, Kind::Ok].map(|kind| entry(second, 1, kind, Operation::Add { element: second }))
     }
 
-    /// A fault from second 20 to `healed`, with successes before it and in these seconds.
+    /// Builds a history with a fault from second 20 to `healed`, and successes at second 1 and at the given
+    /// seconds.
     fn run(healed: u64, answered: &[u64], stop: Option<u64>) -> History {
         let mut entries: Vec<Entry> = success(1).into();
         entries.extend([fault(20, false), fault(healed, true)]);
@@ -174,14 +176,14 @@ mod tests {
         let pause = |from, to| longest_pause(&history, Duration::from_secs(from), Duration::from_secs(to));
         assert_eq!(pause(3, 14), Duration::from_secs(8));
         assert_eq!(pause(11, 14), Duration::from_secs(3));
-        assert_eq!(pause(41, 50), Duration::ZERO, "no success ends it");
+        assert_eq!(pause(41, 50), Duration::ZERO, "a gap counts only if a success ends it");
     }
 
     #[test]
     fn workers_that_wait_in_vain_do_not_shorten_the_judged_time() {
         let dead = run(45, &[], Some(60));
         assert!(matches!(CHECKER.check(&dead), Verdict::Invalid { .. }));
-        // A success behind the stop is the last read's, which came too late.
+        // The only success after healing comes later than the limit.
         let late = run(45, &[58], Some(60));
         assert!(matches!(CHECKER.check(&late), Verdict::Invalid { .. }));
         assert!(CHECKER.check(&run(45, &[46, 59], Some(60))).is_valid());
@@ -200,7 +202,7 @@ mod tests {
         let mut never_healed = run(45, &[46], Some(61));
         never_healed.entries.retain(|entry| entry.time_us != 45_000_000);
         assert!(matches!(CHECKER.check(&never_healed), Verdict::Unknown { .. }));
-        // Short runs, and those without faults, have their verdict.
+        // Short runs and runs without faults get a verdict regardless of how they end.
         assert!(CHECKER.check(&run(25, &[26], Some(30))).is_valid());
         let calm = History { entries: success(1).into() };
         assert!(CHECKER.check(&calm).is_valid());

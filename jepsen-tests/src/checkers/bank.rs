@@ -3,10 +3,10 @@
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks the total and the balances in every read of all accounts.
 #[derive(Clone, Copy, Debug)]
 pub struct Bank {
-    /// What all accounts together hold.
+    /// The expected sum of all balances.
     pub total: i64,
 }
 
@@ -38,7 +38,9 @@ impl Checker for Bank {
             }
         }
         if anomalies.is_empty() && (transfers == 0 || reads == 0) {
-            return Verdict::Unknown { reason: format!("{transfers} transfers and {reads} reads") };
+            return Verdict::Unknown {
+                reason: format!("too few operations: {transfers} transfers and {reads} reads"),
+            };
         }
         Verdict::of(anomalies, format!("{transfers} transfers, {reads} reads of all accounts"))
     }

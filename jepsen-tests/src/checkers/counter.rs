@@ -1,9 +1,9 @@
 //! Checks a counter: each increment counts once, and no read is stale.
 //!
-//! - no two increments lead to the same value, and one that began after another was known leads to a greater
-//!   one;
-//! - a read shows at least every value that was known before it began, and no more than the increments that
-//!   may have counted by then.
+//! - no two increments return the same value, and an increment invoked after a value was observed returns a
+//!   greater one;
+//! - a read returns at least every value observed before its invocation, and at most the number of increments
+//!   that may have been applied by then.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::known::Greatest;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks increments and reads of a single counter.
 #[derive(Clone, Copy, Debug)]
 pub struct Counter;
 
@@ -24,9 +24,9 @@ impl Checker for Counter {
         let pairs = history.pairs();
         let mut anomalies = Vec::new();
         let mut values: BTreeMap<u64, usize> = BTreeMap::new();
-        // Where increments began that may have happened, and what they came to, if that is known.
+        // (invocation index, returned value if known) of each increment that may have been applied.
         let mut begun: Vec<(usize, Option<u64>)> = Vec::new();
-        // (end, value) of everything that told a value.
+        // (completion index, value) of each operation that returned a value.
         let mut known: Vec<(usize, u64)> = Vec::new();
         let (mut increments, mut reads) = (0, 0);
         for pair in &pairs {
@@ -45,7 +45,7 @@ impl Checker for Counter {
                 Operation::Increment { value: Some(value) } => {
                     increments += 1;
                     if let Some(other) = values.insert(value, end) {
-                        let what = format!("two increments came to {value}");
+                        let what = format!("two increments returned {value}");
                         anomalies.push(Anomaly::new(what, [other, pair.begin, end]));
                     }
                     known.push((end, value));
@@ -72,29 +72,35 @@ impl Checker for Counter {
                 Operation::ReadCounter { value: Some(value) } => (value, 0),
                 _ => continue,
             };
-            // Nothing told is zero: what an increment comes to is more.
+            // If no value has been observed yet, the floor is zero. An increment must return more than the
+            // floor.
             let (floor, told) = known.before(pair.begin).unwrap_or((0, pair.begin));
             if value < floor.saturating_add(least) {
-                let what = format!("{value}, though {floor} was known before");
+                let what = format!("counter returned {value} after {floor} had been observed");
                 anomalies.push(Anomaly::new(what, [told, pair.begin, end]));
             }
             let possible = possible.up_to(value);
             if value > possible {
-                let what = format!("{value}, though only {possible} increments can have come to it");
+                let what = format!(
+                    "counter returned {value}, but at most {possible} increments can have been applied"
+                );
                 anomalies.push(Anomaly::new(what, [pair.begin, end]));
             }
         }
         if anomalies.is_empty() && (increments == 0 || reads == 0) {
-            return Verdict::Unknown { reason: format!("{increments} increments and {reads} reads") };
+            return Verdict::Unknown {
+                reason: format!("too few operations: {increments} increments and {reads} reads"),
+            };
         }
         Verdict::of(anomalies, format!("{increments} increments, {reads} reads"))
     }
 }
 
-/// The increments begun so far.
+/// The increments that have been invoked so far.
 #[derive(Default)]
 struct Possible {
-    /// What those came to that know it, in order. It grows with time, so each comes near the end.
+    /// The values that acknowledged increments returned, sorted. Values grow over time, so inserts are near
+    /// the end.
     told: Vec<u64>,
     others: usize,
 }
@@ -110,7 +116,7 @@ impl Possible {
         }
     }
 
-    /// How many may have happened when the counter was at this value.
+    /// Returns how many increments may have been applied when the counter had this value.
     fn up_to(&self, value: u64) -> u64 {
         (self.others + self.told.partition_point(|other| *other <= value)) as u64
     }

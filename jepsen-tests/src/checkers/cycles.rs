@@ -1,24 +1,25 @@
-//! Finds cycles among transactions and names them.
+//! Finds and classifies cycles in the dependency graph of transactions.
 //!
-//! Real time needs few edges: the ends of all transactions form a chain in their order. Each transaction
-//! leads to its end, and the last end before a transaction's beginning leads to that transaction.
+//! Real-time order is encoded with a linear number of edges: all completions form a chain of extra nodes.
+//! Each transaction has an edge to its completion, and an edge from the last completion before its
+//! invocation.
 
 use std::collections::BTreeMap;
 
-/// Why one transaction came before another.
+/// The kind of dependency that orders a source transaction before a target transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Edge {
-    /// It wrote what the other wrote over.
+    /// The target overwrote the source's write.
     WriteWrite,
-    /// It wrote what the other read.
+    /// The target read the source's write.
     WriteRead,
-    /// It read what the other then wrote over.
+    /// The target overwrote what the source read (an anti-dependency).
     ReadWrite,
-    /// It was over before the other began.
+    /// The source completed before the target was invoked.
     Time,
 }
 
-/// Transactions and edges between them.
+/// A dependency graph whose nodes are transaction indexes.
 pub(super) struct Graph {
     count: usize,
     edges: BTreeMap<usize, Vec<(usize, Edge)>>,
@@ -29,15 +30,15 @@ impl Graph {
         Graph { count, edges: BTreeMap::new() }
     }
 
-    /// Nobody comes before itself.
+    /// Adds an edge. Self-loops are ignored.
     pub(super) fn edge(&mut self, from: usize, to: usize, edge: Edge) {
         if from != to {
             self.edges.entry(from).or_default().push((to, edge));
         }
     }
 
-    /// The circles, one for each knot of transactions, by the least that explains it. `times` are the
-    /// beginnings and ends.
+    /// Returns the anomaly name and the transactions of each strongly connected component, using the smallest
+    /// set of edge kinds that yields a cycle. `times` has each transaction's invocation and completion index.
     pub(super) fn cycles(mut self, times: &[(usize, Option<usize>)]) -> Vec<(&'static str, Vec<usize>)> {
         let kinds: [(&'static str, &[Edge]); 3] = [
             ("G0", &[Edge::WriteWrite]),
@@ -60,12 +61,12 @@ impl Graph {
         knots
             .map(|mut knot| {
                 knot.retain(|node| *node < self.count);
-                ("against real time", knot)
+                ("real-time order violation", knot)
             })
             .collect()
     }
 
-    /// Adds the chain of ends; returns how many nodes that took.
+    /// Adds the chain of completions that encodes real-time order. Returns the number of nodes added.
     fn add_time(&mut self, times: &[(usize, Option<usize>)]) -> usize {
         let mut ends: Vec<(usize, usize)> =
             times.iter().enumerate().filter_map(|(index, (_, end))| Some(((*end)?, index))).collect();
@@ -85,7 +86,8 @@ impl Graph {
         ends.len()
     }
 
-    /// With one edge of a read that was written over the rest of the circle needs none: G-single.
+    /// Classifies a component with rw edges: G-single if it has a cycle with exactly one rw edge, otherwise
+    /// G2.
     fn name_with_reads(&self, knot: &[usize]) -> &'static str {
         let others = [Edge::WriteWrite, Edge::WriteRead];
         for from in knot {
@@ -114,8 +116,8 @@ impl Graph {
         false
     }
 
-    /// Nodes that all lead to each other, in groups of two or more (Tarjan's search, with a stack of
-    /// its own: circles may be as long as the history).
+    /// Returns the strongly connected components with two or more nodes. Uses Tarjan's algorithm with an
+    /// explicit stack, because a cycle may be as long as the history.
     fn knots(&self, allowed: &[Edge], nodes: usize) -> Vec<Vec<usize>> {
         const UNSEEN: usize = usize::MAX;
         let mut order = vec![UNSEEN; nodes];
@@ -141,7 +143,7 @@ impl Graph {
                     Some((to, edge)) => {
                         *next += 1;
                         if !allowed.contains(edge) {
-                            // Counted, so that the node is not begun again.
+                            // Skip the edge. `next` has advanced, so the node is not initialized again.
                         } else if order[*to] == UNSEEN {
                             path.push((*to, 0));
                         } else if is_open[*to] {

@@ -3,10 +3,10 @@
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks the last digest comparison in a history.
 #[derive(Clone, Copy, Debug)]
 pub struct Digest {
-    /// How many members must have answered.
+    /// How many members must have reported a digest.
     pub members: u32,
 }
 
@@ -26,14 +26,14 @@ impl Checker for Digest {
                 _ => None,
             });
         match last {
-            None => Verdict::Unknown { reason: "nobody asked for the digests".into() },
+            None => Verdict::Unknown { reason: "the history contains no digest comparison".into() },
             Some((index, false, _)) => {
-                let what = "the members' contents differ at one place of the log";
+                let what = "the members' digests differ at the same log index";
                 Verdict::Invalid { anomalies: vec![Anomaly::new(what, [index])] }
             }
-            Some((_, true, members)) if members < self.members => {
-                Verdict::Unknown { reason: format!("only {members} of {} members answered", self.members) }
-            }
+            Some((_, true, members)) if members < self.members => Verdict::Unknown {
+                reason: format!("only {members} of {} members reported a digest", self.members),
+            },
             Some((_, true, members)) => Verdict::Valid { summary: format!("{members} members agree") },
         }
     }

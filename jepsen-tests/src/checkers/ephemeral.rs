@@ -1,11 +1,11 @@
 //! Checks that ephemeral nodes live exactly as long as their sessions.
 //!
-//! - a node is in every read that begins after its creation is known and ends before its session's last
-//!   answer;
-//! - a node is in no read that begins after its session's close was acknowledged;
-//! - a node whose session ended more than [`LAST_PATIENCE`] before the last read is not in that read. If a
-//!   session ended later, there is no verdict;
-//! - no read shows a node that no client created.
+//! - a node appears in every read that starts after its creation was observed and completes before its
+//!   session's last successful request;
+//! - a node appears in no read that starts after its session's close was acknowledged;
+//! - a node whose session ended more than [`LAST_PATIENCE`] before the final read does not appear in that
+//!   read. If a session ended later, the verdict is unknown;
+//! - no read contains a node that no client created.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,31 +14,32 @@ use super::known::note;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// How long the nodes of a session may stay that has ended: some timeouts, as elections restart them.
+/// How long the nodes of an ended session may remain. Spans several session timeouts, because each election
+/// restarts the session timers.
 pub const LAST_PATIENCE: Duration = Duration::from_secs(40);
 
-/// See the file's comment.
+/// Checks the lifetime of ephemeral nodes against their sessions.
 #[derive(Clone, Copy, Debug)]
 pub struct Ephemeral;
 
-/// One node.
+/// What the history shows about one ephemeral node.
 struct Node {
     session: u64,
     begin: usize,
-    /// Where its creation was known first: acknowledged or read.
+    /// The history index at which its creation was first acknowledged or seen in a read.
     made: Option<usize>,
-    /// Whether it may be there at all.
+    /// Whether its creation was rejected, in which case no read may contain it.
     is_refused: bool,
 }
 
-/// One session.
+/// What the history shows about one session.
 #[derive(Default)]
 struct Session {
-    /// Where the last request began that was answered in it.
+    /// The history index at which its last successful request was invoked.
     alive: usize,
-    /// Where its close was acknowledged.
+    /// The history index at which its close was acknowledged.
     closed: Option<usize>,
-    /// Where its end, of either kind, was begun.
+    /// The history index at which the client began to close or abandon it.
     ended: Option<usize>,
 }
 
@@ -92,23 +93,24 @@ impl Checker for Ephemeral {
                     && *end < session.alive
                     && !is_there
                 {
-                    let what = format!("node {name} is gone, though its session lived");
+                    let what = format!("node {name} is missing while its session is alive");
                     anomalies.push(Anomaly::new(what, [made, *begin, *end, session.alive]));
                 }
                 if let Some(closed) = session.closed
                     && closed < *begin
                     && is_there
                 {
-                    let what = format!("node {name} is there, though its session was closed");
+                    let what = format!("node {name} exists after its session was closed");
                     anomalies.push(Anomaly::new(what, [closed, *begin, *end]));
                 }
                 if is_there && (node.is_refused || node.begin > *end) {
-                    let what = format!("node {name} is there, though it was refused or not made yet");
+                    let what =
+                        format!("node {name} exists although its create was rejected or not yet invoked");
                     anomalies.push(Anomaly::new(what, [node.begin, *begin, *end]));
                 }
             }
             for name in names.iter().filter(|name| !nodes.contains_key(name)) {
-                anomalies.push(Anomaly::new(format!("nobody made node {name}"), [*begin, *end]));
+                anomalies.push(Anomaly::new(format!("no client created node {name}"), [*begin, *end]));
             }
         }
         let Some((begin, end, last)) = reads.last() else {
@@ -122,18 +124,17 @@ impl Checker for Ephemeral {
             if ended > *begin || is_there && time(*begin).saturating_sub(time(ended)) < LAST_PATIENCE {
                 unjudged = Some(name);
             } else if is_there {
-                let what = format!("node {name} is there at the end, though its session has ended");
+                let what = format!("node {name} is in the final read although its session has ended");
                 anomalies.push(Anomaly::new(what, [ended, *begin, *end]));
             }
         }
         let made = nodes.values().filter(|node| node.made.is_some()).count();
         if anomalies.is_empty() {
             if made == 0 {
-                return Verdict::Unknown { reason: "no node was made".into() };
+                return Verdict::Unknown { reason: "no node was created".into() };
             }
             if let Some(name) = unjudged {
-                let reason =
-                    format!("the nodes were not read long enough after the end of node {name}'s session");
+                let reason = format!("the final read came too soon after the session of node {name} ended");
                 return Verdict::Unknown { reason };
             }
         }

@@ -1,30 +1,30 @@
 //! Finds retries that took effect twice, on nodes that only one client touches.
 //!
-//! - a create of a new name is not refused because the node exists, and succeeds only if the node does not; a
-//!   set or delete succeeds only if it does;
-//! - a set or delete of a created node is not refused because the node is gone, unless a delete has an
-//!   unknown outcome;
-//! - versions grow by one with every set, and by at most one more for each set of unknown outcome;
-//! - at the end a node exists if and only if it was created and not deleted, unless one of these has an
-//!   unknown outcome.
+//! - a create of a new name is never rejected with `NodeExists`, and succeeds only if the node does not
+//!   exist; a set or delete succeeds only if the node exists;
+//! - a set or delete of a created node is never rejected with `NoNode`, unless a delete has an unknown
+//!   outcome;
+//! - the version grows by one with every set, and by at most one more for each set of unknown outcome;
+//! - at the end a node exists if and only if it was created and not deleted, unless its create or delete has
+//!   an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{Act, History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks that each create, set and delete is applied at most once.
 #[derive(Clone, Copy, Debug)]
 pub struct ExactlyOnce;
 
-/// What is known of one node.
+/// The expected state of one node.
 #[derive(Default)]
 struct Node {
     created: bool,
-    /// A create or delete of unknown outcome: nothing more can be said.
+    /// Whether a create or delete had an unknown outcome. If so, the node can no longer be checked.
     is_unknown: bool,
     version: i32,
-    /// Sets of unknown outcome since the version was known.
+    /// The number of sets with unknown outcome since `version` was last observed.
     unknown: i32,
     last: usize,
 }
@@ -38,7 +38,8 @@ impl Checker for ExactlyOnce {
         let mut anomalies = Vec::new();
         let mut nodes: BTreeMap<u64, Node> = BTreeMap::new();
         let mut judged = 0;
-        // Where the last act ended, and what was there at the end: from where to where it was read.
+        // The history index of the last write, and the final read as (invocation index, completion index,
+        // nodes).
         let mut acted = 0;
         let mut last: Option<(usize, usize, BTreeSet<u64>)> = None;
         for pair in history.pairs() {
@@ -57,18 +58,18 @@ impl Checker for ExactlyOnce {
             match (pair.kind(), act) {
                 (Kind::Ok, Act::Create) => {
                     if node.created && !node.is_unknown {
-                        anomaly("created, though it was there".into());
+                        anomaly("Create acknowledged although the node existed".into());
                     }
                     (node.created, node.version, node.unknown) = (true, 0, 0);
                 }
                 (Kind::Ok, Act::Set | Act::Delete) if !node.created && !node.is_unknown => {
-                    anomaly(format!("{act:?} acknowledged, though it was not there"));
+                    anomaly(format!("{act:?} acknowledged although the node did not exist"));
                 }
                 (Kind::Ok, Act::Set) => {
                     if let (Some(version), false) = (version, node.is_unknown) {
                         let least = node.version + 1;
                         if !(least..=least + node.unknown).contains(&version) {
-                            anomaly(format!("version {version} after {}", node.version));
+                            anomaly(format!("unexpected version {version} after version {}", node.version));
                         }
                         (node.version, node.unknown) = (version, 0);
                     }
@@ -78,11 +79,12 @@ impl Checker for ExactlyOnce {
                 (Kind::Info | Kind::Invoke, _) => node.is_unknown = true,
                 (Kind::Fail, _) => {
                     let why = entry.error.as_deref().unwrap_or_default();
-                    // What was never sent was not refused by anybody.
+                    // Only these two errors indicate a duplicate. A request that was never sent also counts
+                    // as failed.
                     let was_there = act == Act::Create && why.contains("NodeExists");
                     let was_gone = act != Act::Create && node.created && why.contains("NoNode");
                     if (was_there || was_gone) && !node.is_unknown {
-                        anomaly(format!("{act:?} refused: {why}"));
+                        anomaly(format!("{act:?} rejected: {why}"));
                     }
                 }
             }
@@ -93,22 +95,22 @@ impl Checker for ExactlyOnce {
         if let Some((begin, end, there)) = &last {
             for (number, node) in nodes.iter().filter(|(_, node)| !node.is_unknown) {
                 let what = match (node.created, there.contains(number)) {
-                    (true, false) => "was created, not deleted, and is gone at the end",
-                    (false, true) => "is there at the end, though it was deleted or never created",
+                    (true, false) => "is missing from the final read although it was created and not deleted",
+                    (false, true) => "is in the final read although it was deleted or never created",
                     _ => continue,
                 };
                 anomalies.push(Anomaly::new(format!("node {number}: {what}"), [node.last, *begin, *end]));
             }
             for number in there.iter().filter(|number| !nodes.contains_key(number)) {
-                anomalies.push(Anomaly::new(format!("nobody made node {number}"), [*begin, *end]));
+                anomalies.push(Anomaly::new(format!("no client created node {number}"), [*begin, *end]));
             }
         }
         if anomalies.is_empty() {
             if judged == 0 {
-                return Verdict::Unknown { reason: "nothing was acknowledged".into() };
+                return Verdict::Unknown { reason: "no write was acknowledged".into() };
             }
             if last.is_none() {
-                return Verdict::Unknown { reason: "the nodes were not read at the end".into() };
+                return Verdict::Unknown { reason: "the nodes were not read after the last write".into() };
             }
         }
         Verdict::of(anomalies, format!("{judged} acknowledged writes on {} nodes", nodes.len()))

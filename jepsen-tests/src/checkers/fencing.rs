@@ -1,11 +1,12 @@
 //! Checks fencing: a holder that has lost the lock without noticing never writes.
 //!
-//! - every grant has its own token, and a grant that began after another was known has a greater one;
-//! - in the order of transactions, the tokens of accepted writes never decrease;
-//! - no write is accepted after its token's release was acknowledged, or if it began after a greater token
-//!   was known.
+//! - every grant has a unique token, and a grant invoked after another token was observed has a greater one;
+//! - in zxid order, the tokens of accepted writes never decrease;
+//! - no write is accepted after its token's release was acknowledged, or if it was invoked after a greater
+//!   token was observed.
 //!
-//! Two holders may *believe* that they hold the lock at once. That is no anomaly, and the reason for tokens.
+//! Two clients may both *assume* that they hold the lock. That is not an anomaly: it is why fencing tokens
+//! exist.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use super::known::Greatest;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks lock grants and guarded writes against their fencing tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Fencing;
 
@@ -27,7 +28,7 @@ impl Checker for Fencing {
         let mut grants: Vec<(usize, usize, u64)> = Vec::new();
         let mut owners: BTreeMap<u64, usize> = BTreeMap::new();
         let mut released: BTreeMap<u64, usize> = BTreeMap::new();
-        // (zxid, token, begin, end) of every accepted use.
+        // (zxid, token, invocation index, completion index) of every accepted guarded write.
         let mut uses: Vec<(Option<u64>, u64, usize, usize)> = Vec::new();
         let mut refused = 0;
         for pair in history.pairs() {
@@ -86,7 +87,7 @@ impl Checker for Fencing {
                     [*release, *begin, *end],
                 ));
             }
-            // Whoever was granted the lock has it: nobody before holds it any more.
+            // Granting a greater token invalidates all earlier tokens.
             if let Some((greater, known)) = greatest.before(*begin)
                 && greater > *token
             {
@@ -97,11 +98,11 @@ impl Checker for Fencing {
             }
         }
         if anomalies.is_empty() && uses.is_empty() {
-            return Verdict::Unknown { reason: "nothing was done under the lock".into() };
+            return Verdict::Unknown { reason: "no guarded write was accepted".into() };
         }
         Verdict::of(
             anomalies,
-            format!("{} grants, {} uses accepted, {refused} refused", grants.len(), uses.len()),
+            format!("{} grants, {} guarded writes accepted, {refused} rejected", grants.len(), uses.len()),
         )
     }
 }

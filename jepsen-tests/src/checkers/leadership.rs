@@ -1,5 +1,4 @@
-//! Checks leaders as observers see them: no observer sees an old leader after a new one was seen or knew that
-//! it leads.
+//! Checks the election recipe: no client observes an old leader after a newer one was observed or elected.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +6,7 @@ use super::known::Greatest;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks that observed leader tokens never decrease.
 #[derive(Clone, Copy, Debug)]
 pub struct Leadership;
 
@@ -18,7 +17,7 @@ impl Checker for Leadership {
 
     fn check(&self, history: &History) -> Verdict {
         let mut anomalies = Vec::new();
-        // (end, token) of everything that told who leads.
+        // (completion index, token) of each operation that returned a leader's token.
         let mut known: Vec<(usize, u64)> = Vec::new();
         let mut observed = BTreeSet::new();
         let mut observations = 0;
@@ -43,12 +42,12 @@ impl Checker for Leadership {
                 && token > 0
                 && token < newest
             {
-                let what = format!("leader {token} was told after leader {newest} was known");
+                let what = format!("leader {token} was observed after leader {newest}");
                 anomalies.push(Anomaly::new(what, [told, pair.begin, end]));
             }
         }
         if anomalies.is_empty() && observed.is_empty() {
-            return Verdict::Unknown { reason: "nobody was told of a leader".into() };
+            return Verdict::Unknown { reason: "no client observed a leader".into() };
         }
         Verdict::of(anomalies, format!("{} leaders observed {observations} times", observed.len()))
     }

@@ -1,44 +1,44 @@
-//! Checks that versioned registers are linearizable, each key by itself.
+//! Checks that versioned registers are linearizable. Each key is checked independently.
 //!
-//! The search is Wing and Gong's, with Lowe's memoisation. It goes through the beginnings and ends of
-//! operations in the order of time. It takes any operation that has begun and whose result fits the register,
-//! removes it and starts over. At the end of an operation that it has not taken, it goes back to the last
-//! choice. A set of (taken operations, register) avoids repeating a search.
+//! The search is Wing and Gong's algorithm with Lowe's memoization. It walks invocations and completions in
+//! time order. It picks an invoked operation whose result is consistent with the register, linearizes it, and
+//! starts over. When it reaches the completion of an operation that it has not linearized, it backtracks. A
+//! cache of (linearized operations, register state) avoids repeated work.
 //!
 //! ```text
-//!   p1  |--- write 1 ---|            taken: write 1, read 1, write 2, read 2: linearizable
+//!   p1  |--- write 1 ---|            order: write 1, read 1, write 2, read 2: linearizable
 //!   p2        |--- write 2 ---|
 //!   p3            |read 1|   |read 2|
 //! ```
 //!
-//! An operation of unknown outcome never ends: it may be taken anywhere or nowhere. Beyond [`STEPS_MAX`] and
-//! [`SEEN_BYTES_MAX`] the search stops and the verdict is unknown.
+//! An operation of unknown outcome has no completion: it may be linearized at any later point or not at all.
+//! Beyond [`STEPS_MAX`] or [`SEEN_BYTES_MAX`] the search stops and the verdict is unknown.
 
 use std::collections::{BTreeMap, HashSet};
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation, Pair};
 
-/// Steps of the search a key; beyond it the verdict is unknown. About ten seconds.
+/// The maximum number of search steps per key, about ten seconds of work. Beyond it the verdict is unknown.
 const STEPS_MAX: u64 = 20_000_000;
-/// What the ways gone already may take, a key; beyond it the verdict is unknown, too.
+/// The maximum size of the cache of visited states per key, in bytes. Beyond it the verdict is unknown.
 const SEEN_BYTES_MAX: usize = 2 << 30;
 
-/// See the file's comment.
+/// Checks reads, writes and compare-and-sets of registers for linearizability.
 #[derive(Clone, Copy, Debug)]
 pub struct Linearizable {
     /// Every register's value and version before the first operation.
     pub initial: (u64, i32),
 }
 
-/// One operation as the search sees it.
+/// One register operation to be linearized.
 #[derive(Clone, Debug)]
 struct Call {
     action: Action,
-    /// Entries of the history.
+    /// The history index of the invocation. `end` is that of the completion.
     begin: usize,
     end: Option<usize>,
-    /// Whether its outcome is known; then it must be taken.
+    /// Whether the operation was acknowledged. If so, every linearization must include it.
     is_known: bool,
 }
 
@@ -49,11 +49,12 @@ enum Action {
     CompareAndSet { expected: i32, value: u64, applied: Option<bool> },
 }
 
-/// A register: value and version.
+/// A register's state: (value, version).
 type Register = (u64, i32);
 
 impl Action {
-    /// The register afterwards; `None` if the result does not fit.
+    /// Returns the register's state after this action, or `None` if the recorded result is impossible in this
+    /// state.
     fn apply(self, (value, version): Register) -> Option<Register> {
         match self {
             Action::Read { value: seen, version: at } => {
@@ -96,14 +97,14 @@ impl Checker for Linearizable {
             match search(calls, self.initial) {
                 Search::Linearizable => {}
                 Search::Stuck(entries) => anomalies.push(Anomaly::new(
-                    format!("register {key}: no order of its operations explains what was seen"),
+                    format!("register {key}: no order of its operations is a valid linearization"),
                     entries,
                 )),
-                // An anomaly of another key is still one.
+                // An anomaly already found for another key takes precedence over an unknown verdict.
                 Search::TooLong if anomalies.is_empty() => {
                     return Verdict::Unknown {
                         reason: format!(
-                            "register {key}: more than {STEPS_MAX} steps, or {SEEN_BYTES_MAX} bytes of them"
+                            "register {key}: search exceeded {STEPS_MAX} steps or {SEEN_BYTES_MAX} bytes"
                         ),
                     };
                 }
@@ -114,7 +115,7 @@ impl Checker for Linearizable {
     }
 }
 
-/// A pair as the search sees it; `None` if it is no register's or cannot matter.
+/// Converts an operation to its key and [`Call`]. Returns `None` if it cannot affect or constrain a register.
 fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
     let kind = pair.kind();
     if kind == Kind::Fail {
@@ -129,9 +130,10 @@ fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
         Operation::Read { key, value } => {
             let (value, version) = match value {
                 Some(seen) => seen,
-                // No register is ever like that.
+                // An acknowledged read without a value is an anomaly, so use a state that no register can
+                // have.
                 None if is_known => (u64::MAX, i32::MIN),
-                // A read without an answer constrains nothing.
+                // A read without a response constrains nothing.
                 None => return None,
             };
             (key, Action::Read { value, version })
@@ -148,12 +150,12 @@ fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
 
 enum Search {
     Linearizable,
-    /// The entries around the place that the search could not pass.
+    /// No linearization exists. Holds the history indexes around the farthest point that the search reached.
     Stuck(Vec<usize>),
     TooLong,
 }
 
-/// A beginning or an end of a call, in a doubly linked list over the history's order.
+/// An invocation or completion of a call, in a doubly linked list in history order.
 #[derive(Clone, Copy, Debug)]
 struct Node {
     call: usize,
@@ -162,10 +164,10 @@ struct Node {
     next: usize,
 }
 
-/// The list: node 0 is its head and its end.
+/// A circular list of invocations and completions. Node 0 is the sentinel.
 struct List {
     nodes: Vec<Node>,
-    /// Each call's nodes: its beginning and, if it has one, its end.
+    /// For each call, the index in `nodes` of its invocation and of its completion, if any.
     places: Vec<(usize, Option<usize>)>,
 }
 
@@ -218,7 +220,7 @@ impl List {
         }
     }
 
-    /// Undoes [`List::lift`]; must be called in the reverse order.
+    /// Undoes [`List::lift`]. Calls must be restored in the reverse order of their removal.
     fn put_back(&mut self, call: usize) {
         let (begin, end) = self.places[call];
         if let Some(end) = end {
@@ -228,7 +230,7 @@ impl List {
     }
 }
 
-/// Which calls have been taken.
+/// A bit set of the calls that have been linearized.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Taken(Vec<u64>);
 
@@ -271,7 +273,7 @@ fn search(calls: &[Call], initial: Register) -> Search {
             place = node.next;
             continue;
         }
-        // The end of a call that was not taken (or of the history): the last choice was wrong.
+        // Reached the end of the history or the completion of a call that is not linearized: backtrack.
         if place != 0 {
             farthest = farthest.max(calls[node.call].end.unwrap_or(0));
         }
@@ -287,7 +289,8 @@ fn search(calls: &[Call], initial: Register) -> Search {
     Search::Linearizable
 }
 
-/// The entries of the calls under way at, and just before, the place that could not be passed.
+/// Returns the history indexes of the calls that were in flight at, or completed just before, index
+/// `farthest`.
 fn around(calls: &[Call], farthest: usize) -> Vec<usize> {
     let mut near: Vec<&Call> = calls.iter().filter(|call| call.begin <= farthest).collect();
     near.sort_by_key(|call| call.end.unwrap_or(usize::MAX).min(farthest + 1));

@@ -1,14 +1,16 @@
-//! Checks that a linked cluster's instances are shown as they were there at some moment, and never as at an earlier one than
-//! before. At the end they are as they are there.
+//! Checks the instances imported from a linked cluster. Each read must return a state that the remote cluster
+//! really had, and never an older one than an earlier read. The final read must return the final remote
+//! state.
 //!
-//! One worker changes them. All reads are linearizable, so one that begins after another's end shows no earlier moment.
+//! A single worker changes the instances. All reads are linearizable, so a read invoked after another
+//! completed must not return an older state.
 
 use std::collections::BTreeSet;
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks that imported instances follow the linked cluster's states in order.
 #[derive(Clone, Copy, Debug)]
 pub struct Mirror;
 
@@ -18,7 +20,7 @@ impl Checker for Mirror {
     }
 
     fn check(&self, history: &History) -> Verdict {
-        // What stood there after each change, and when it was asked for.
+        // The remote instances after each change, with the history index of the change's invocation.
         let mut states: Vec<(Vec<u64>, usize)> = vec![(Vec::new(), 0)];
         let mut now = BTreeSet::new();
         let mut reads = Vec::new();
@@ -40,7 +42,8 @@ impl Checker for Mirror {
             }
         }
         let mut anomalies = Vec::new();
-        // The earliest state that a read can show, by where reads ended that came before it.
+        // (completion index, earliest matching state) of each read. Later reads must not return an earlier
+        // state.
         let mut shown: Vec<(usize, usize)> = Vec::new();
         reads.sort_by_key(|(begin, ..)| *begin);
         for (begin, end, seen) in &reads {
@@ -51,19 +54,23 @@ impl Checker for Mirror {
                 Some(state) => shown.push((*end, *state)),
                 None => {
                     let ever = states.iter().any(|(state, _)| state == seen);
-                    let what = if ever { "is older than what was shown before" } else { "never was there" };
-                    anomalies.push(Anomaly::new(format!("{seen:?} {what}"), [*begin, *end]));
+                    let what = if ever {
+                        "is older than the result of an earlier read"
+                    } else {
+                        "never existed in the linked cluster"
+                    };
+                    anomalies.push(Anomaly::new(format!("instance list {seen:?} {what}"), [*begin, *end]));
                 }
             }
         }
         match (reads.last(), states.last()) {
-            (None, _) => return Verdict::Unknown { reason: "nobody looked".into() },
+            (None, _) => return Verdict::Unknown { reason: "no client read the imported instances".into() },
             (Some((begin, end, seen)), Some((last, _))) if seen != last => {
-                let what = format!("at the end {seen:?} is shown, and {last:?} is there");
+                let what = format!("the final read returned {seen:?}, but the linked cluster has {last:?}");
                 anomalies.push(Anomaly::new(what, [*begin, *end]));
             }
             _ => {}
         }
-        Verdict::of(anomalies, format!("{} changes there, {} looks here", states.len() - 1, reads.len()))
+        Verdict::of(anomalies, format!("{} remote changes, {} local reads", states.len() - 1, reads.len()))
     }
 }

@@ -1,7 +1,7 @@
-//! Checkers: each judges one property of a history. One property a file.
+//! Checkers. Each verifies one property of a history and has its own file.
 //!
 //! - [`linearizable`]: each register behaves as one copy;
-//! - [`set`]: acknowledged elements are there;
+//! - [`set`]: no acknowledged element is lost;
 //! - [`sequence`]: sequential numbers are unique and grow, and no create is lost or repeated;
 //! - [`fencing`]: no former holder of a lock can write;
 //! - [`watch`]: no event is lost, repeated or out of order;
@@ -9,15 +9,15 @@
 //! - [`bank`]: the total never changes;
 //! - [`counter`]: each increment counts once;
 //! - [`exactly_once`]: no retry takes effect twice;
-//! - [`session_order`]: a session's requests keep their order, and its reads never go back;
+//! - [`session_order`]: a session's requests keep their order, and its reads are monotonic;
 //! - [`ephemeral`]: ephemeral nodes live as long as their sessions;
-//! - [`leadership`]: leaders follow each other; [`registry`]: followers agree;
+//! - [`leadership`]: observed leaders never go backwards; [`registry`]: service followers converge;
 //! - [`digest`]: the members have equal contents at the end;
 //! - [`availability`]: the cluster works again after each fault;
 //! - [`during_fault`]: locks, streams, writes and health reports while a fault lasts.
 //!
-//! A checker that has nothing to judge returns [`Verdict::Unknown`]. An operation of unknown outcome may have
-//! happened or not: a history is rejected only if neither explains it.
+//! A checker with too little data returns [`Verdict::Unknown`]. An operation of unknown outcome may or may
+//! not have been applied: a history is rejected only if it is invalid in both cases.
 
 pub mod append;
 pub mod availability;
@@ -43,74 +43,74 @@ use serde::{Deserialize, Serialize};
 
 use crate::history::History;
 
-/// What a checker concludes.
+/// The result of checking one property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verdict", rename_all = "lowercase")]
 pub enum Verdict {
-    /// The property holds; a sentence with figures.
+    /// The property holds.
     Valid {
-        /// What was seen.
+        /// One line of statistics about what was checked.
         summary: String,
     },
-    /// It does not; what contradicts it.
+    /// The property is violated.
     Invalid {
-        /// Each contradiction.
+        /// The violations found.
         anomalies: Vec<Anomaly>,
     },
-    /// It could not be judged. Never counts as a pass.
+    /// The history is insufficient to check the property. Never counts as a pass.
     Unknown {
-        /// Why.
+        /// Why the property could not be checked.
         reason: String,
     },
 }
 
 impl Verdict {
-    /// Whether the property holds.
+    /// Returns whether the property holds.
     pub fn is_valid(&self) -> bool {
         matches!(self, Verdict::Valid { .. })
     }
 
-    /// Invalid if there are anomalies, else valid.
+    /// Returns `Invalid` if there are anomalies, otherwise `Valid` with this summary.
     pub fn of(anomalies: Vec<Anomaly>, summary: String) -> Verdict {
         if anomalies.is_empty() { Verdict::Valid { summary } } else { Verdict::Invalid { anomalies } }
     }
 }
 
-/// One contradiction: what, and the entries of the history that show it.
+/// One violation of a property, with the history entries that show it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Anomaly {
-    /// A sentence.
+    /// A one-line description of the violation.
     pub what: String,
-    /// Indexes into the history.
+    /// The indexes of the history entries involved.
     pub entries: Vec<usize>,
 }
 
 impl Anomaly {
-    /// An anomaly shown by these entries.
+    /// Creates an anomaly from a description and the indexes of the history entries that show it.
     pub fn new(what: impl Into<String>, entries: impl Into<Vec<usize>>) -> Anomaly {
         Anomaly { what: what.into(), entries: entries.into() }
     }
 }
 
-/// Judges one property.
+/// Verifies one property of a history.
 pub trait Checker {
-    /// Its name, as in reports.
+    /// Returns the checker's name as shown in reports.
     fn name(&self) -> &'static str;
-    /// Judges a whole history.
+    /// Checks a complete history and returns the verdict.
     fn check(&self, history: &History) -> Verdict;
 }
 
-/// A checker's name and what it concluded.
+/// A checker's name and verdict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Finding {
-    /// The checker.
+    /// The checker's name.
     pub checker: String,
-    /// Its conclusion.
+    /// The checker's verdict.
     #[serde(flatten)]
     pub verdict: Verdict,
 }
 
-/// Lets all judge.
+/// Runs every checker on the history and returns their verdicts.
 pub fn judge(checkers: &[Box<dyn Checker>], history: &History) -> Vec<Finding> {
     let judge = |checker: &dyn Checker| Finding {
         checker: checker.name().to_owned(),

@@ -1,14 +1,16 @@
-//! Checks that a service's followers agree. When nothing changes any more, all know the same instances as the
-//! members, and name the same owners of keys. Lasting instances are among them, and removed ones are not.
+//! Checks that the clients following a service converge. Once changes stop, all of them have the same
+//! instances as the members, and map each key to the same owner. Persistent instances are present, and
+//! deregistered ones are absent.
 //!
-//! A list without a ring is the members' own. With fewer than two followers there is no verdict.
+//! A `Follow` entry without a ring hash holds the members' instance list. With fewer than two followers the
+//! verdict is unknown.
 
 use std::collections::BTreeMap;
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks that service followers converge on the members' instance list.
 #[derive(Clone, Copy, Debug)]
 pub struct Registry;
 
@@ -18,7 +20,7 @@ impl Checker for Registry {
     }
 
     fn check(&self, history: &History) -> Verdict {
-        // How each instance stands, by its last operation, and where that ended.
+        // For each instance: its last operation, the outcome, and the completion index.
         let mut instances: BTreeMap<u64, (Operation, Kind, usize)> = BTreeMap::new();
         let mut views: Vec<(usize, &Vec<u64>, u64)> = Vec::new();
         let mut truths: Vec<(usize, &Vec<u64>)> = Vec::new();
@@ -39,19 +41,19 @@ impl Checker for Registry {
         }
         let mut anomalies = Vec::new();
         let Some((first, known, ring)) = views.first() else {
-            return Verdict::Unknown { reason: "no follower told what it knows".into() };
+            return Verdict::Unknown { reason: "no follower reported its instances".into() };
         };
         for (end, other, other_ring) in &views[1..] {
             if other != known {
-                let what = format!("followers know different instances: {known:?} and {other:?}");
+                let what = format!("followers have different instances: {known:?} and {other:?}");
                 anomalies.push(Anomaly::new(what, [*first, *end]));
             } else if other_ring != ring {
-                anomalies.push(Anomaly::new("followers disagree which owns which key", [*first, *end]));
+                anomalies.push(Anomaly::new("followers map keys to different instances", [*first, *end]));
             }
         }
         for (end, held) in &truths {
             if held != known {
-                let what = format!("a follower knows {known:?}, the members have {held:?}");
+                let what = format!("a follower has {known:?}, but the members have {held:?}");
                 anomalies.push(Anomaly::new(what, [*first, *end]));
             }
         }
@@ -59,31 +61,32 @@ impl Checker for Registry {
             let is_there = known.contains(instance);
             match (operation, kind) {
                 (Operation::Deregister { .. }, Kind::Ok) if is_there => {
-                    let what = format!("instance {instance} was taken out and is there");
+                    let what = format!("instance {instance} is listed after it was deregistered");
                     anomalies.push(Anomaly::new(what, [*end, *first]));
                 }
                 (Operation::Register { .. }, Kind::Fail) if is_there => {
-                    let what = format!("instance {instance} was refused and is there");
+                    let what =
+                        format!("instance {instance} is listed although its registration was rejected");
                     anomalies.push(Anomaly::new(what, [*end, *first]));
                 }
                 _ => {}
             }
         }
         for instance in known.iter().filter(|instance| !instances.contains_key(instance)) {
-            anomalies.push(Anomaly::new(format!("nobody registered instance {instance}"), [*first]));
+            anomalies.push(Anomaly::new(format!("no client registered instance {instance}"), [*first]));
         }
-        // The lasting one belongs to no session: it must be there whatever happened.
+        // Instance 0 is persistent and belongs to no session, so it must survive every fault.
         if let Some((_, Kind::Ok, end)) = instances.get(&0)
             && !known.contains(&0)
         {
-            anomalies.push(Anomaly::new("the lasting instance is gone", [*end, *first]));
+            anomalies.push(Anomaly::new("the persistent instance is missing", [*end, *first]));
         }
         if anomalies.is_empty() {
             if views.len() < 2 {
-                return Verdict::Unknown { reason: "only one follower told what it knows".into() };
+                return Verdict::Unknown { reason: "only one follower reported its instances".into() };
             }
             if truths.is_empty() {
-                return Verdict::Unknown { reason: "the members were not asked what they have".into() };
+                return Verdict::Unknown { reason: "the members' instance list was not read".into() };
             }
         }
         Verdict::of(

@@ -1,9 +1,9 @@
-//! Checks sequential creates: every acknowledged one is there once with its number, and numbers are unique
-//! and grow with time.
+//! Checks sequential creates: every acknowledged node exists exactly once with the returned number, and
+//! numbers are unique and increase over time.
 //!
-//! The node's data names the create, so a retry that took effect twice shows as a second node with the same
-//! data. If a listing shows a create of unknown outcome, the create has happened: its number is checked too,
-//! and the node must not vanish later.
+//! A node's data is a tag that identifies its create, so a retry that was applied twice appears as a second
+//! node with the same tag. If a listing contains a create of unknown outcome, that create was applied: its
+//! number is checked too, and the node must not disappear later.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,23 +11,23 @@ use super::known::{Greatest, note};
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks that sequential nodes are created exactly once, with increasing numbers.
 #[derive(Clone, Copy, Debug)]
 pub struct Sequence;
 
-/// One create.
+/// What the history shows about one sequential create.
 struct Attempt {
     kind: Kind,
     begin: usize,
-    /// Where it was acknowledged.
+    /// The history index at which the create was acknowledged.
     acknowledged: Option<usize>,
-    /// Where it was known first: acknowledged or listed.
+    /// The history index at which the node was first acknowledged or listed.
     known: Option<usize>,
-    /// What it was told or, of unknown outcome, is listed as.
+    /// The sequence number from the response or, if the outcome is unknown, from a listing.
     number: Option<u64>,
 }
 
-/// One listing.
+/// One read of all sequential nodes, as (sequence number, tag) pairs.
 struct Listing<'a> {
     begin: usize,
     end: usize,
@@ -94,7 +94,7 @@ impl Checker for Sequence {
 }
 
 impl Listing<'_> {
-    /// What is there and should not be, or not so.
+    /// Returns anomalies for listed nodes that are duplicated, should not exist, or have the wrong number.
     fn strange(&self, attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
         let mut anomalies = Vec::new();
         let mut by_tag: BTreeMap<u64, u64> = BTreeMap::new();
@@ -108,18 +108,18 @@ impl Listing<'_> {
             if let Some(first) = by_tag.insert(*tag, *number) {
                 anomaly(format!("create {tag} was applied twice, as numbers {first} and {number}"));
             } else if let Some(other) = by_number.insert(*number, *tag) {
-                anomaly(format!("number {number} is there twice, of creates {other} and {tag}"));
+                anomaly(format!("number {number} is listed twice, for creates {other} and {tag}"));
             }
             match attempt {
-                None => anomaly(format!("nobody created {tag}")),
+                None => anomaly(format!("no client created a node with tag {tag}")),
                 Some(Attempt { kind: Kind::Fail, .. }) => {
-                    anomaly(format!("create {tag} was refused and is there"));
+                    anomaly(format!("create {tag} was rejected, but its node is listed"));
                 }
                 Some(Attempt { begin, .. }) if *begin > self.end => {
-                    anomaly(format!("create {tag} is there before it was asked for"));
+                    anomaly(format!("create {tag} was listed before it was invoked"));
                 }
                 Some(Attempt { number: Some(told), .. }) if told != number => {
-                    anomaly(format!("create {tag} was told number {told} and is there as {number}"));
+                    anomaly(format!("create {tag} returned number {told}, but is listed as {number}"));
                 }
                 Some(_) => {}
             }
@@ -127,7 +127,7 @@ impl Listing<'_> {
         anomalies
     }
 
-    /// What was known before it began, and is not there.
+    /// Returns anomalies for nodes that were observed before this listing began but are missing from it.
     fn lost(&self, attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
         let present: BTreeSet<u64> = self.nodes.iter().map(|(_, tag)| *tag).collect();
         let mut anomalies = Vec::new();
@@ -142,20 +142,20 @@ impl Listing<'_> {
     }
 }
 
-/// No two creates have one number.
+/// Returns an anomaly for each sequence number that was assigned to two creates.
 fn given_twice(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
     let mut by_number: BTreeMap<u64, usize> = BTreeMap::new();
     let mut anomalies = Vec::new();
     for attempt in attempts.values() {
         let (Some(number), Some(end)) = (attempt.number, attempt.acknowledged) else { continue };
         if let Some(other) = by_number.insert(number, end) {
-            anomalies.push(Anomaly::new(format!("number {number} was given twice"), [other, end]));
+            anomalies.push(Anomaly::new(format!("number {number} was assigned twice"), [other, end]));
         }
     }
     anomalies
 }
 
-/// A create that began after another was known must have a greater number.
+/// Returns an anomaly for each create whose number is lower than one observed before its invocation.
 fn out_of_order(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
     let known = |attempt: &Attempt| Some((attempt.known?, attempt.number?));
     let greatest = Greatest::of(attempts.values().filter_map(known));
@@ -166,7 +166,7 @@ fn out_of_order(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
             && other > number
         {
             anomalies.push(Anomaly::new(
-                format!("number {number} was given after {other} had been acknowledged or listed"),
+                format!("number {number} was assigned after {other} had been acknowledged or listed"),
                 [before, attempt.begin, end],
             ));
         }

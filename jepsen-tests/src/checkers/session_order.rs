@@ -1,19 +1,19 @@
-//! Checks a session's guarantees: requests take effect in the order sent, a read sees the session's own
-//! writes, and no answer is older than an earlier one.
+//! Checks session guarantees: requests are applied in the order sent, a read sees the session's own writes,
+//! and no response is older than an earlier one.
 //!
-//! A process' next session continues from all answers of the one before, because opening a session is a
-//! transaction that the member has applied. An acknowledged write is never forgotten: only a write of unknown
-//! outcome explains another number.
+//! The guarantees carry over to a process's next session, because opening a session is a transaction that the
+//! member has applied. An acknowledged write is never lost: only a write of unknown outcome can explain
+//! reading another value.
 //!
-//! A read may have no answer, if its connection was lost and later writes have taken effect. An answered
-//! write always has one.
+//! A read may lack a response if its connection was lost and later writes have been applied. In an
+//! acknowledged pipeline, every write must have a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation, Process};
 
-/// See the file's comment.
+/// Checks FIFO order, read-your-writes and monotonic reads within sessions.
 #[derive(Clone, Copy, Debug)]
 pub struct SessionOrder;
 
@@ -24,12 +24,12 @@ impl Checker for SessionOrder {
 
     fn check(&self, history: &History) -> Verdict {
         let mut anomalies = Vec::new();
-        // The last transaction that a session was told of.
+        // Per session: the highest zxid in a response, and the history index of that response.
         let mut reached: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
-        // The number that a process' node has by all that it was told.
+        // Per process: the value that its node must have, given its responses so far.
         let mut written: BTreeMap<Process, u64> = BTreeMap::new();
-        // Numbers whose outcome a process was not told: each may still take effect, once. A client that
-        // was cut off takes its session for over before the members do, and goes on in another.
+        // Writes of unknown outcome, by process and session. Each may still be applied once, because a
+        // partitioned client gives up its session and opens a new one before the cluster expires the old one.
         let mut late: BTreeMap<(Process, u64), BTreeSet<u64>> = BTreeMap::new();
         let (mut judged, mut overtaken) = (0, 0);
         for pair in history.pairs() {
@@ -37,21 +37,21 @@ impl Checker for SessionOrder {
             let Operation::Pipeline { session, sent, told } = &entry.operation else { continue };
             let process = pair.invoke.process;
             let (Kind::Ok, Some(told), Some(end)) = (pair.kind(), told, pair.end) else {
-                // Each part of it may have happened, or may still.
+                // Each write of this pipeline may have been applied, or may be applied later.
                 late.entry((process, *session)).or_default().extend(sent.iter().flatten());
                 continue;
             };
             let mut last = written.get(&process).copied().unwrap_or(0);
             let (mut before, mut place) = reached.get(session).copied().unwrap_or((0, pair.begin));
             if sent.len() != told.len() {
-                let what = format!("{} requests had {} answers", sent.len(), told.len());
+                let what = format!("{} requests had {} responses", sent.len(), told.len());
                 anomalies.push(Anomaly::new(what, [pair.begin, end]));
             }
             for (number, answer) in sent.iter().zip(told) {
                 let Some((zxid, read)) = answer else {
                     match number {
                         Some(number) => {
-                            let what = format!("process {process} heard nothing of its write of {number}");
+                            let what = format!("process {process} got no response to its write of {number}");
                             anomalies.push(Anomaly::new(what, [pair.begin, end]));
                             late.entry((process, *session)).or_default().insert(*number);
                         }
@@ -65,7 +65,9 @@ impl Checker for SessionOrder {
                     None => ("read", *zxid < before),
                 };
                 if is_late {
-                    let what = format!("session {session:x}: a {word} at zxid {zxid} behind one at {before}");
+                    let what = format!(
+                        "session {session:x}: a {word} at zxid {zxid} followed a response at zxid {before}"
+                    );
                     anomalies.push(Anomaly::new(what, [place, pair.begin, end]));
                 }
                 (before, place) = (before.max(*zxid), end);
@@ -73,7 +75,7 @@ impl Checker for SessionOrder {
                 if let Some(seen) = read
                     && let Some(late) = own.find(|late| late.contains(seen))
                 {
-                    // It has taken effect, and with it all that its session had sent before.
+                    // The late write was applied, so all earlier writes of its session were too.
                     late.retain(|number| number > seen);
                     last = *seen;
                 }
@@ -90,7 +92,7 @@ impl Checker for SessionOrder {
             reached.insert(*session, (before, place));
         }
         if anomalies.is_empty() && judged == 0 {
-            return Verdict::Unknown { reason: "no pipeline was answered".into() };
+            return Verdict::Unknown { reason: "no pipeline was acknowledged".into() };
         }
         let facts = format!("{judged} requests in {} sessions, {overtaken} reads overtaken", reached.len());
         Verdict::of(anomalies, facts)

@@ -1,5 +1,5 @@
-//! Checks a set: every element whose addition was acknowledged, or that was read, is in every later read, and
-//! no others are.
+//! Checks a grow-only set: an element that was acknowledged or read appears in every later read, and no read
+//! contains an element that was not added.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use super::known::note;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// See the file's comment.
+/// Checks a grow-only set for lost, duplicate and unexpected elements.
 #[derive(Clone, Copy, Debug)]
 pub struct Set;
 
@@ -15,9 +15,9 @@ pub struct Set;
 struct Attempt {
     kind: Kind,
     begin: usize,
-    /// Where it was acknowledged.
+    /// The history index at which the add was acknowledged.
     acknowledged: Option<usize>,
-    /// Where it was known first: acknowledged or read.
+    /// The history index at which the element was first acknowledged or read.
     known: Option<usize>,
 }
 
@@ -37,7 +37,7 @@ impl Checker for Set {
                 attempts.insert(element, attempt);
             }
         }
-        // (begin, end, elements) of every read, in the order of beginnings.
+        // (invocation index, completion index, elements) of every read, in invocation order.
         let mut reads: Vec<(usize, usize, &[u64])> = Vec::new();
         for pair in pairs.iter().filter(|pair| pair.kind() == Kind::Ok) {
             let (Some(completion), Some(end)) = (pair.completion, pair.end) else { continue };
@@ -65,9 +65,11 @@ impl Checker for Set {
             }
             for element in &present {
                 match attempts.get(element) {
-                    None => anomalies.push(Anomaly::new(format!("nobody added element {element}"), [*end])),
+                    None => {
+                        anomalies.push(Anomaly::new(format!("no client added element {element}"), [*end]))
+                    }
                     Some(attempt) if attempt.kind == Kind::Fail => anomalies.push(Anomaly::new(
-                        format!("element {element} was refused and is there"),
+                        format!("element {element} was rejected but is in the set"),
                         [attempt.begin, *end],
                     )),
                     Some(attempt) if attempt.begin > *end => anomalies.push(Anomaly::new(

@@ -1,26 +1,26 @@
-//! Checks that a watcher gets every change once and in order, from its start to its end.
+//! Checks that a watcher receives every change exactly once and in order.
 //!
-//! - positions (zxid, ordinal) grow from event to event;
-//! - every acknowledged change after the watcher's start has its event, with its number;
-//! - every event belongs to a change that was attempted and not refused;
-//! - a change has one transaction, whoever saw it;
-//! - a change that one watcher saw, every other watcher with later events saw too. So a change of unknown
-//!   outcome happened for all watchers or for none;
-//! - after a gap, the watcher is judged from there on.
+//! - positions (zxid, ordinal) increase from event to event;
+//! - every change acknowledged after the watch started has an event with its number;
+//! - every event belongs to a change that was invoked and not rejected;
+//! - all watchers see a change at the same zxid;
+//! - if one watcher saw a change, every watcher with later events saw it too. So a change of unknown outcome
+//!   is delivered to all watchers or to none;
+//! - after a gap, the watcher is checked from the gap's position on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation, Process};
 
-/// See the file's comment.
+/// Checks watch events for loss, duplication and reordering.
 #[derive(Clone, Copy, Debug)]
 pub struct Watch;
 
-/// By transaction and node: the number and the entry that tells it.
+/// Maps (zxid, node) to the change's number and the index of the history entry that reports it.
 type Events = BTreeMap<(u64, u32), (u64, usize)>;
 
-/// What one watcher heard.
+/// The events that one watcher received.
 #[derive(Default)]
 struct Heard {
     since: Option<(u64, usize)>,
@@ -61,7 +61,7 @@ impl Checker for Watch {
                 }
             }
         }
-        // Where each change took effect, and the entry that tells it.
+        // Maps each (node, change number) to its zxid and the index of the history entry that reports it.
         let mut places: BTreeMap<(u32, u64), (u64, usize)> =
             changes.iter().map(|((zxid, node), (number, end))| ((*node, *number), (*zxid, *end))).collect();
         let mut all_heard = Events::new();
@@ -78,7 +78,7 @@ impl Checker for Watch {
                     let zxid = entry.zxid.unwrap_or(0);
                     heard.since = Some((zxid, index));
                     heard.last = None;
-                    // What was heard before the gap is judged by the order alone.
+                    // Events before the gap are checked only for their order, not for completeness.
                     heard.events.clear();
                 }
                 Operation::Event { node, number, ordinal } => {
@@ -90,7 +90,7 @@ impl Checker for Watch {
                     if place != zxid {
                         anomalies.push(Anomaly::new(
                             format!(
-                                "watcher {} heard of change {number} of node {node} at zxid {zxid}, which took effect at {place}",
+                                "watcher {} received change {number} of node {node} at zxid {zxid}, but it was applied at {place}",
                                 entry.process
                             ),
                             [told, index],
@@ -99,7 +99,7 @@ impl Checker for Watch {
                     if !attempted.contains(&(node, number)) {
                         anomalies.push(Anomaly::new(
                             format!(
-                                "watcher {} heard of change {number} of node {node}, which nobody made",
+                                "watcher {} received change {number} of node {node}, which no client made",
                                 entry.process
                             ),
                             [index],
@@ -108,7 +108,7 @@ impl Checker for Watch {
                     if let Some(begin) = refused.get(&(node, number)) {
                         anomalies.push(Anomaly::new(
                             format!(
-                                "watcher {} heard of change {number} of node {node}, which was refused",
+                                "watcher {} received change {number} of node {node}, which was rejected",
                                 entry.process
                             ),
                             [*begin, index],
@@ -123,7 +123,8 @@ impl Checker for Watch {
         for (process, heard) in &watchers {
             events += heard.events.len();
             let (since, started) = heard.since.unwrap_or_default();
-            // Of what is not acknowledged, others' events tell, as far as this watcher has come.
+            // Also expect the unacknowledged changes that other watchers saw, up to this watcher's last
+            // event.
             let reached = heard.events.keys().next_back().map_or(since, |(zxid, _)| *zxid);
             let behind = (since.saturating_add(1), 0)..;
             let told = all_heard.range(behind.clone()).take_while(|((zxid, _), _)| *zxid <= reached);
@@ -133,12 +134,12 @@ impl Checker for Watch {
                     Some((heard_number, _)) if heard_number == number => {}
                     Some((other, index)) => anomalies.push(Anomaly::new(
                         format!(
-                            "watcher {process} heard of change {other} of node {node} at zxid {zxid}, which made change {number}"
+                            "watcher {process} received change {other} of node {node} at zxid {zxid}, expected change {number}"
                         ),
                         [*end, *index],
                     )),
                     None => anomalies.push(Anomaly::new(
-                        format!("watcher {process} never heard of change {number} of node {node} (zxid {zxid})"),
+                        format!("watcher {process} never received change {number} of node {node} (zxid {zxid})"),
                         [started, *end],
                     )),
                 }
@@ -146,17 +147,19 @@ impl Checker for Watch {
         }
         if anomalies.is_empty() {
             if events == 0 || changes.is_empty() {
-                return Verdict::Unknown { reason: "no watcher heard of any change".into() };
+                return Verdict::Unknown { reason: "no watcher received an event".into() };
             }
             if let Some((process, _)) = watchers.iter().find(|(_, heard)| !heard.caught) {
-                return Verdict::Unknown { reason: format!("watcher {process} did not hear to the end") };
+                return Verdict::Unknown {
+                    reason: format!("watcher {process} did not reach the last change"),
+                };
             }
         }
         let gaps: usize = watchers.values().map(|heard| heard.gaps).sum();
         Verdict::of(
             anomalies,
             format!(
-                "{} changes, {} watchers, {events} events, {gaps} gaps told",
+                "{} changes, {} watchers, {events} events, {gaps} gaps reported",
                 changes.len(),
                 watchers.len()
             ),
@@ -165,14 +168,15 @@ impl Checker for Watch {
 }
 
 impl Heard {
-    /// Judges an event's place behind the one before.
+    /// Records an event's position. Returns an anomaly unless it is after the start of the watch and the
+    /// previous event.
     fn event(&mut self, zxid: u64, ordinal: u32, index: usize) -> Option<Anomaly> {
         let before = self.last.replace((zxid, ordinal, index));
         if let Some((since, started)) = self.since
             && zxid <= since
         {
             return Some(Anomaly::new(
-                format!("an event of zxid {zxid} came although the watch began behind {since}"),
+                format!("an event at zxid {zxid} arrived although the watch started after zxid {since}"),
                 [started, index],
             ));
         }
@@ -180,7 +184,7 @@ impl Heard {
         let what = match (last, last_ordinal).cmp(&(zxid, ordinal)) {
             std::cmp::Ordering::Less => return None,
             std::cmp::Ordering::Equal => "was repeated",
-            std::cmp::Ordering::Greater => "came out of order",
+            std::cmp::Ordering::Greater => "arrived out of order",
         };
         Some(Anomaly::new(
             format!("the event at {zxid}.{ordinal} {what} (after {last}.{last_ordinal})"),

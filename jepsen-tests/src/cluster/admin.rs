@@ -1,6 +1,6 @@
-//! Asks members for their readiness by HTTP, and for status and digests by gRPC.
+//! Queries members for readiness over HTTP, and for status and digests over gRPC.
 //!
-//! It uses plain generated clients with deadlines, because the SDK is under test itself.
+//! Uses the generated gRPC clients with deadlines, because the SDK is itself under test.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a member may take to answer a question of the fixture.
+/// How long a member may take to respond to a request of the harness.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// Fetches a page of the HTTP port: status and body.
+/// Sends an HTTP GET request and returns the status code and body.
 pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String> {
     let fetch = async {
         let mut stream = TcpStream::connect(address).await?;
@@ -25,14 +25,14 @@ pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String
     };
     let text = tokio::time::timeout(PATIENCE, fetch)
         .await
-        .map_err(|_| format!("{address}{page}: no answer in {PATIENCE:?}"))?
+        .map_err(|_| format!("{address}{page}: no response within {PATIENCE:?}"))?
         .map_err(|error| format!("{address}{page}: {error}"))?;
     let status = text.split(' ').nth(1).and_then(|word| word.parse().ok());
     let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
-    status.zip(body).ok_or_else(|| format!("{address}{page}: no HTTP answer"))
+    status.zip(body).ok_or_else(|| format!("{address}{page}: invalid HTTP response"))
 }
 
-/// A channel to one member.
+/// Opens a gRPC channel to one member.
 pub async fn channel(address: &str) -> Result<Channel, String> {
     Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| format!("{address}: {error}"))?
@@ -43,17 +43,19 @@ pub async fn channel(address: &str) -> Result<Channel, String> {
         .map_err(|error| format!("{address}: {error}"))
 }
 
-/// A member's view of the cluster.
+/// Fetches a member's view of the cluster status.
 pub async fn status(address: &str) -> Result<v1::StatusResponse, String> {
     let ask = async {
         let mut client = ClusterClient::new(channel(address).await?);
         let answer = client.status(v1::StatusRequest {}).await;
         answer.map(tonic::Response::into_inner).map_err(|status| format!("{address}: {status}"))
     };
-    tokio::time::timeout(PATIENCE, ask).await.map_err(|_| format!("{address}: no status in {PATIENCE:?}"))?
+    tokio::time::timeout(PATIENCE, ask)
+        .await
+        .map_err(|_| format!("{address}: status request timed out after {PATIENCE:?}"))?
 }
 
-/// All members' digests at one place of the log, recomputed from the records.
+/// Fetches all members' digests at the same log index, recomputed from their records.
 pub async fn digest(address: &str) -> Result<v1::DigestResponse, String> {
     let mut client = ClusterClient::new(channel(address).await?);
     let answer = client.digest(v1::DigestRequest { verify: true }).await;

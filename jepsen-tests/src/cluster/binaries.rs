@@ -1,7 +1,7 @@
-//! Finds the programs `quorated` and `quorate`.
+//! Locates the `quorated` and `quorate` binaries.
 //!
-//! In this order: the environment (QUORATED, QUORATE), the folder of the running executable's profile
-//! (target/debug or target/release), and, if they are missing there, one `cargo build`.
+//! The environment variables QUORATED and QUORATE take precedence. The default is the running executable's
+//! profile directory (target/debug or target/release). If a binary is missing, `cargo build` runs once.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,20 +9,20 @@ use std::sync::OnceLock;
 
 use super::ClusterError;
 
-/// Both programs.
+/// The paths of the server and CLI binaries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binaries {
-    /// The server.
+    /// The path of the server binary.
     pub quorated: PathBuf,
-    /// The command line.
+    /// The path of the CLI binary.
     pub quorate: PathBuf,
 }
 
 impl Binaries {
-    /// Finds the programs, or builds them once.
+    /// Locates the binaries, and builds them if they are missing. The result is cached.
     ///
     /// # Errors
-    /// [`ClusterError::Binaries`]: neither found nor built; says where it looked.
+    /// [`ClusterError::Binaries`] if they can be neither found nor built.
     pub fn find() -> Result<Binaries, ClusterError> {
         static FOUND: OnceLock<Result<Binaries, String>> = OnceLock::new();
         FOUND.get_or_init(find_or_build).clone().map_err(ClusterError::Binaries)
@@ -30,9 +30,10 @@ impl Binaries {
 }
 
 fn find_or_build() -> Result<Binaries, String> {
-    let executable = std::env::current_exe().map_err(|error| format!("the running executable: {error}"))?;
+    let executable =
+        std::env::current_exe().map_err(|error| format!("cannot locate the running executable: {error}"))?;
     let profile = profile_folder(&executable).ok_or_else(|| {
-        format!("{} is in no target folder; set QUORATED and QUORATE", executable.display())
+        format!("{} is not in a Cargo target directory; set QUORATED and QUORATE", executable.display())
     })?;
     let locate = |variable: &str, name: &str| match std::env::var_os(variable) {
         Some(path) => PathBuf::from(path),
@@ -45,20 +46,20 @@ fn find_or_build() -> Result<Binaries, String> {
     }
     for path in [&binaries.quorated, &binaries.quorate] {
         if !path.is_file() {
-            return Err(format!("{} is missing, and `cargo build` did not make it", path.display()));
+            return Err(format!("{} is missing, and `cargo build` did not produce it", path.display()));
         }
     }
     Ok(binaries)
 }
 
-/// target/debug for target/debug/deps/some_test and for target/debug/jepsen-tests.
+/// Returns an executable's profile directory, such as target/debug for target/debug/deps/some_test.
 pub(super) fn profile_folder(executable: &Path) -> Option<&Path> {
     let folder = executable.parent()?;
     if folder.ends_with("deps") { folder.parent() } else { Some(folder) }
 }
 
 fn build(profile: &Path) -> Result<(), String> {
-    let target = profile.parent().ok_or("the profile's folder has no parent")?;
+    let target = profile.parent().ok_or("the profile directory has no parent")?;
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command

@@ -1,8 +1,8 @@
-//! A small disk for each member, so that it can fill up without filling the machine's: a file system in
-//! memory, mounted where the member keeps its data.
+//! Mounts a small tmpfs on each member's data directory, so that a test can fill it without filling the
+//! host's disk.
 //!
-//! It cannot show the effects of a power failure; the simulation does. Its name in the list of mounts has the
-//! cluster's port block, so that the next run can find what a killed harness left.
+//! A tmpfs cannot reproduce a power failure; the simulation covers that. The mount's name contains the
+//! cluster's port block, so that the next run can find mounts that a killed harness left behind.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -11,10 +11,10 @@ use std::process::Command;
 use super::{ClusterError, ports};
 
 const PREFIX: &str = "quorate-jepsen-";
-/// The file that fills a disk.
+/// The name of the file that [`fill`] writes to use up all free space.
 const BALLAST: &str = "ballast";
 
-/// Mounts a disk of so many megabytes.
+/// Mounts a tmpfs of `megabytes` MiB on a member's data directory.
 pub(super) fn mount(block: u16, id: u64, folder: &Path, megabytes: u64) -> Result<(), ClusterError> {
     std::fs::create_dir_all(folder).map_err(|source| ClusterError::Files { path: folder.into(), source })?;
     let output = Command::new("mount")
@@ -30,8 +30,8 @@ pub(super) fn mount(block: u16, id: u64, folder: &Path, megabytes: u64) -> Resul
     }
 }
 
-/// Unmounts what harnesses left that were killed: whatever carries a block that nobody has locked,
-/// and everything of `own`, which the caller has locked.
+/// Unmounts file systems left by killed harnesses: those of every unlocked port block, and those of block
+/// `own`, which the caller has locked.
 pub(super) fn sweep(own: u16) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {
@@ -43,19 +43,19 @@ pub(super) fn sweep(own: u16) {
         if block == own || lock.is_some() {
             let unmounted = Command::new("umount").args(["-l", folder]).status();
             if !unmounted.is_ok_and(|status| status.success()) {
-                eprintln!("{folder} could not be unmounted");
+                eprintln!("failed to unmount {folder}");
             }
         }
     }
 }
 
-/// Fills the disk on which `folder` is until nothing more fits.
+/// Fills the file system that contains `folder` until no space is left.
 ///
 /// # Errors
-/// Anything but "no space left".
+/// Returns any I/O error other than "no space left".
 pub fn fill(folder: &Path) -> io::Result<()> {
     let mut file = std::fs::File::create(folder.join(BALLAST))?;
-    // Large pieces first, then small ones: nothing is left over.
+    // Write large chunks first and then smaller ones, so that no free space remains.
     for piece in [1 << 20, 4096, 64] {
         let bytes = vec![0x5a; piece];
         loop {
@@ -69,15 +69,15 @@ pub fn fill(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Gives the space back that [`fill`] took.
+/// Frees the space that [`fill`] used.
 ///
 /// # Errors
-/// The file cannot be removed.
+/// Fails if the ballast file cannot be removed.
 pub fn relieve(folder: &Path) -> io::Result<()> {
     std::fs::remove_file(folder.join(BALLAST))
 }
 
-/// Removes all that is in a folder, if it is there; it goes too unless something is mounted on it.
+/// Removes a directory and its contents, if it exists. A mount point is only emptied.
 pub(super) fn empty(folder: &Path) -> io::Result<()> {
     match std::fs::remove_dir_all(folder) {
         Err(error) if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::NotFound) => Ok(()),

@@ -3,70 +3,70 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Why the fixture could not do something.
+/// An error of the test cluster fixture.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// The programs were neither found nor built.
-    #[error("binaries: {0}")]
+    /// The binaries could be neither found nor built.
+    #[error("cannot find or build the binaries: {0}")]
     Binaries(String),
-    /// There are no released programs to upgrade from.
-    #[error("no released programs ({0}); name a folder with them by --released or QUORATE_RELEASED")]
+    /// The binaries of the release to upgrade from were not found.
+    #[error("released binaries not found ({0}); specify their directory with --released or QUORATE_RELEASED")]
     NoReleased(String),
-    /// No ports.
-    #[error("ports: {0}")]
+    /// No block of ports could be reserved.
+    #[error("cannot reserve ports: {0}")]
     Ports(String),
-    /// The kernel did not give us a network, or a fault needs one that this cluster does not have.
-    #[error("network: {0}")]
+    /// The virtual network could not be set up, or a fault needs one and this cluster has none.
+    #[error("test network error: {0}")]
     Network(String),
-    /// A fault needs what this machine, or this cluster, does not have.
-    #[error("not possible here: {0}")]
+    /// A fault needs a capability that this machine or cluster lacks.
+    #[error("fault injection is unavailable: {0}")]
     Impossible(String),
-    /// A file or folder could not be made or removed.
+    /// A file or directory could not be created, written or removed.
     #[error("{path}: {source}")]
     Files {
-        /// Which.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// A process could not be started.
-    #[error("{program}: {source}")]
+    #[error("cannot run {program}: {source}")]
     Spawn {
-        /// Which.
+        /// The program that failed to start.
         program: String,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// A signal could not be sent.
-    #[error("member {member}: signal: {reason}")]
+    #[error("cannot signal member {member}: {reason}")]
     Signal {
-        /// To whom.
+        /// The id of the target member.
         member: u64,
-        /// Why.
+        /// The operating system's error message.
         reason: String,
     },
-    /// The member's process has ended already.
-    #[error("member {member} does not run")]
+    /// The member's process has already exited.
+    #[error("member {member} is not running")]
     NotRunning {
-        /// Which.
+        /// The member's id.
         member: u64,
     },
-    /// The process did not end in time.
-    #[error("member {member} still runs after {patience:?}")]
+    /// The member's process did not exit in time.
+    #[error("member {member} is still running after {patience:?}")]
     StillRuns {
-        /// Which.
+        /// The member's id.
         member: u64,
-        /// How long was waited.
+        /// How long the harness waited.
         patience: Duration,
     },
-    /// What was waited for did not come about.
-    #[error("not in {patience:?}: {what}; {detail}")]
+    /// An expected condition was not met in time.
+    #[error("timed out after {patience:?} waiting for {what}; {detail}")]
     TooLate {
-        /// What was waited for.
+        /// The expected condition, as a phrase that follows "waiting for".
         what: String,
-        /// How long.
+        /// How long the harness waited.
         patience: Duration,
-        /// What was seen last.
+        /// The last observed state or error.
         detail: String,
     },
 }

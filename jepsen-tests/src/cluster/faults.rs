@@ -1,5 +1,5 @@
-//! Faults of a member's clocks and fsyncs: a page of memory that shim/faults.c, loaded into the member's
-//! process, reads at every call.
+//! Injects clock and fsync faults through a shared control page. The shim (shim/faults.c), preloaded into the
+//! member's process, reads the page on every intercepted call.
 //!
 //! Drift changes both the wall clock and the monotonic clock. Jumps change only the wall clock, because the
 //! kernel's monotonic clock never jumps.
@@ -13,12 +13,12 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::ClusterError;
 
-/// The library, as compiled by build.rs; empty if there was no compiler.
+/// The shim library that build.rs compiled. Empty if no C compiler was available.
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/faults.so"));
-/// Fields of the page, each of eight bytes.
+/// The number of eight-byte fields in the control page.
 const FIELDS: usize = 8;
 
-/// One member's page.
+/// Controls the clock and fsync faults of one member.
 #[derive(Debug)]
 pub struct Faults {
     page: PathBuf,
@@ -27,7 +27,7 @@ pub struct Faults {
     told: Told,
 }
 
-/// What the page says, but for its sequence; see shim/faults.c.
+/// The fields of the control page, except its sequence counter. shim/faults.c documents them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Told {
     wall_ahead_ns: i64,
@@ -40,12 +40,12 @@ struct Told {
 }
 
 impl Faults {
-    /// Whether there is a library to load.
+    /// Returns whether the shim library was built.
     pub fn are_possible() -> bool {
         !LIBRARY.is_empty()
     }
 
-    /// Writes the library into a folder; returns where it is.
+    /// Writes the shim library into a directory and returns its path.
     pub(super) fn install(folder: &Path) -> Result<PathBuf, ClusterError> {
         let path = folder.join("faults.so");
         std::fs::write(&path, LIBRARY)
@@ -53,7 +53,7 @@ impl Faults {
         Ok(path)
     }
 
-    /// A page on which everything is right.
+    /// Creates a control page with no faults set.
     pub(super) fn create(page: PathBuf) -> Result<Faults, ClusterError> {
         let failed = |source| ClusterError::Files { path: page.clone(), source };
         let file = File::options().create(true).truncate(true).write(true).open(&page).map_err(failed)?;
@@ -61,47 +61,48 @@ impl Faults {
         Ok(Faults { page, file, sequence: 0, told: Told::default() })
     }
 
-    /// Where the page is.
+    /// Returns the path of the control page.
     pub(super) fn page(&self) -> &Path {
         &self.page
     }
 
-    /// Sets the wall clock wrong by so much, in seconds, either way.
+    /// Sets the offset of the member's wall clock in seconds. The offset may be negative.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn jump(&mut self, seconds: i64) -> Result<(), ClusterError> {
         self.told.wall_ahead_ns = seconds * 1_000_000_000;
         self.write()
     }
 
-    /// Lets both clocks run so many millionths faster from now on.
+    /// Makes the member's wall and monotonic clocks run `ppm` parts per million faster from now on.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn drift(&mut self, ppm: i64) -> Result<(), ClusterError> {
         let now = clock_gettime(ClockId::Monotonic);
         let now = now.tv_sec * 1_000_000_000 + i64::from(now.tv_nsec as i32);
-        // What has drifted so far stays: a monotonic clock may change its pace, never go back.
+        // Keep the drift accumulated so far: a monotonic clock may change its rate, but must never go
+        // backwards.
         self.told.drifted_ns += (now - self.told.anchor_ns) / 1_000_000 * self.told.drift_ppm;
         self.told.anchor_ns = now;
         self.told.drift_ppm = ppm;
         self.write()
     }
 
-    /// Lets every fsync take so much longer.
+    /// Adds `delay` to every fsync of the member.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn slow_sync(&mut self, delay: Duration) -> Result<(), ClusterError> {
         self.told.sync_delay_us = delay.as_micros() as i64;
         self.write()
     }
 
-    /// Lets every fsync fail with EIO, or none.
+    /// Sets whether every fsync of the member fails with EIO.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn fail_sync(&mut self, fails: bool) -> Result<(), ClusterError> {
         self.told.sync_errno = if fails { rustix::io::Errno::IO.raw_os_error().into() } else { 0 };
         self.write()
@@ -110,16 +111,16 @@ impl Faults {
     /// Blocks every fsync, or releases those that are blocked.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn hang_sync(&mut self, hangs: bool) -> Result<(), ClusterError> {
         self.told.sync_hangs = hangs.into();
         self.write()
     }
 
-    /// Ends all of it. What the clocks have drifted so far stays.
+    /// Clears all clock and fsync faults. The drift accumulated so far remains.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn calm(&mut self) -> Result<(), ClusterError> {
         self.jump(0)?;
         self.drift(0)?;
@@ -142,7 +143,8 @@ impl Faults {
         ];
         let bytes: Vec<u8> = fields.iter().flat_map(|field| field.to_ne_bytes()).collect();
         self.sequence += 2;
-        // Odd first, then the fields, then even: a reader in between asks again.
+        // Seqlock protocol: write an odd counter, then the fields, then an even counter. A concurrent reader
+        // retries.
         self.file
             .write_all_at(&bytes[..8], 0)
             .and_then(|()| self.file.write_all_at(&bytes[8..], 8))

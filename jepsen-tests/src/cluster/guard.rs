@@ -1,9 +1,9 @@
-//! The guard: a small shell that kills the members if their harness has died.
+//! The cleanup guard: a small shell process that kills the members if the harness dies.
 //!
-//! It reads the ids of the processes from a pipe whose other end only the harness holds. When the harness
-//! ends, even by a panic or `kill -9`, the pipe closes. The guard then kills what is left, unmounts the
-//! disks, and removes namespaces and the folder. It has its own process group, so that Ctrl-C reaches the
-//! harness first.
+//! The shell reads process ids from a pipe whose write end only the harness holds. When the harness exits,
+//! even by a panic or `kill -9`, the pipe closes. The guard then kills the remaining processes, unmounts the
+//! disks, and removes the network namespaces and the directory. It has its own process group, so that Ctrl-C
+//! reaches the harness first.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -30,7 +30,7 @@ while read -r word what; do
   esac
 done
 for pid in $pids; do kill -9 "$pid" 2>/dev/null; done
-# One that was started and not told of yet: it serves from our folder.
+# Also kill members that were started but not yet registered: their data is in our directory.
 [ -n "$1" ] && for process in /proc/[0-9]*; do
   if tr '\0' '\n' 2>/dev/null < "$process/cmdline" | grep -q -F -- "$1/member-"; then
     kill -9 "${process#/proc/}" 2>/dev/null
@@ -44,7 +44,7 @@ for namespace in $namespaces; do ip netns del "$namespace" 2>/dev/null; done
 exit 0
 "#;
 
-/// See the file's comment.
+/// A handle to the cleanup shell. Dropping it runs the cleanup and waits for it.
 #[derive(Debug)]
 pub(crate) struct Guard {
     shell: Child,
@@ -52,8 +52,8 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Starts a guard. What serves from `folder`, if one is given, does not outlive it even if it was never
-    /// told of; the folder is removed at the end if so wanted.
+    /// Starts the cleanup shell. If `folder` is given, the shell also kills unregistered members whose data
+    /// is in that directory, and deletes the directory if `removes` is set.
     pub(crate) fn start(folder: Option<&Path>, removes: bool) -> Result<Guard, ClusterError> {
         let folder = folder.map(Path::as_os_str).unwrap_or_default();
         let mut shell = Command::new("/bin/sh")
@@ -70,22 +70,22 @@ impl Guard {
         Ok(Guard { shell, pipe })
     }
 
-    /// This process must not outlive the harness.
+    /// Registers a process to be killed when the harness exits.
     pub(crate) fn add(&mut self, pid: u32) -> Result<(), ClusterError> {
         self.tell("add", pid)
     }
 
-    /// This process has been waited for: its number may soon be somebody else's.
+    /// Unregisters a process that has been reaped, because the kernel may reuse its pid.
     pub(crate) fn forget(&mut self, pid: u32) -> Result<(), ClusterError> {
         self.tell("forget", pid)
     }
 
-    /// This network namespace must not outlive the harness.
+    /// Registers a network namespace to be deleted when the harness exits.
     pub(super) fn namespace(&mut self, name: &str) -> Result<(), ClusterError> {
         self.tell("namespace", name)
     }
 
-    /// What is mounted here must not outlive the harness.
+    /// Registers a mount point to be unmounted when the harness exits.
     pub(super) fn mount(&mut self, folder: &Path) -> Result<(), ClusterError> {
         self.tell("mount", folder.display())
     }
@@ -93,16 +93,16 @@ impl Guard {
     fn tell(&mut self, word: &str, what: impl std::fmt::Display) -> Result<(), ClusterError> {
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
         writeln!(pipe, "{word} {what}")
-            .map_err(|source| ClusterError::Spawn { program: "the guard".into(), source })
+            .map_err(|source| ClusterError::Spawn { program: "the cleanup guard".into(), source })
     }
 }
 
 impl Drop for Guard {
     fn drop(&mut self) {
         drop(self.pipe.take());
-        // It ends when its pipe closes; not waiting would leave a zombie.
+        // The shell exits when its pipe closes. Wait for it, so that it does not become a zombie.
         if let Err(error) = self.shell.wait() {
-            eprintln!("the guard could not be waited for: {error}");
+            eprintln!("failed to wait for the cleanup guard: {error}");
         }
     }
 }

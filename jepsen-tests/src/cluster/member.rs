@@ -1,4 +1,4 @@
-//! One member: a real `quorated serve` process, its addresses, its folder, its log file.
+//! One member: a real `quorated serve` process with its addresses, data directory and log file.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt;
@@ -12,25 +12,26 @@ use super::{Build, ClusterError, Faults};
 /// One member of a [`super::Cluster`].
 #[derive(Debug)]
 pub struct Member {
-    /// Its id.
+    /// The member id.
     pub id: u64,
-    /// Where its clients connect.
+    /// The address that gRPC clients connect to.
     pub client: String,
-    /// Where its peers connect.
+    /// The address that other members connect to.
     pub peer: String,
-    /// Where metrics and health are.
+    /// The HTTP address for metrics and health checks.
     pub http: String,
-    /// Where ZooKeeper's clients connect, if they may.
+    /// The address that ZooKeeper clients connect to, if that frontend is enabled.
     pub zookeeper: String,
-    /// Its data.
+    /// The member's data directory.
     pub data_dir: PathBuf,
-    /// What it logged, all its lives.
+    /// The file with the member's log output, across all restarts.
     pub log: PathBuf,
-    /// Whether it joined a running cluster.
+    /// Whether it joined a running cluster instead of being an initial member.
     pub join: bool,
-    /// What it runs, or will run when it is started.
+    /// The build that the member runs, or will run on its next start.
     pub build: Build,
-    /// Where it listens itself: clients, peers, ZooKeeper's clients.
+    /// The listen addresses for clients, peers and ZooKeeper clients. Behind a proxy they differ from the
+    /// advertised ones.
     pub(super) listens: [String; 3],
     pub(super) namespace: Option<String>,
     pub(super) library: Option<PathBuf>,
@@ -42,22 +43,22 @@ pub struct Member {
 }
 
 impl Member {
-    /// Its process, if one runs.
+    /// Returns the process id, if the member has a process.
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Whether its process runs and is not stopped.
+    /// Returns whether the member has a process that is not paused.
     pub fn is_running(&self) -> bool {
         self.child.is_some() && !self.paused
     }
 
     pub(super) fn spawn(&mut self, program: &Path, arguments: &[String]) -> Result<u32, ClusterError> {
-        assert!(self.child.is_none(), "member {} runs already", self.id);
+        assert!(self.child.is_none(), "member {} is already running", self.id);
         let failed = |source| ClusterError::Spawn { program: program.display().to_string(), source };
         let log = File::options().create(true).append(true).open(&self.log).map_err(failed)?;
         let mut command = match &self.namespace {
-            // It becomes the member: the process that is started is the one that is killed.
+            // nsenter execs the program, so the child's pid is the member's pid.
             Some(namespace) => {
                 let mut command = Command::new("nsenter");
                 command.arg(format!("--net=/run/netns/{namespace}")).arg(program);
@@ -89,7 +90,7 @@ impl Member {
             .map_err(|error| ClusterError::Signal { member: self.id, reason: error.to_string() })
     }
 
-    /// How the process ended, if it has; then it is forgotten.
+    /// Returns the exit status if the process has exited, and then releases the child handle.
     pub(super) fn try_wait(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
         let id = self.id;
         let Some(child) = &mut self.child else { return Err(ClusterError::NotRunning { member: id }) };
@@ -103,14 +104,14 @@ impl Member {
         Ok(status)
     }
 
-    /// The last lines of its log, for messages.
+    /// Returns the last lines of the member's log, for error messages.
     pub fn log_tail(&self, lines: usize) -> String {
         let text = std::fs::read_to_string(&self.log).unwrap_or_default();
         let all: Vec<&str> = text.lines().collect();
         all[all.len().saturating_sub(lines)..].join("\n")
     }
 
-    /// Resident memory, in KiB.
+    /// Returns the process's resident memory in KiB.
     pub fn resident_kib(&self) -> Option<u64> {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid()?)).ok()?;
         let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;

@@ -1,13 +1,14 @@
-//! A cluster of real processes: starts members, inflicts faults, heals them, and cleans up.
+//! A test cluster of real processes: starts members, injects and heals faults, and cleans up.
 //!
-//! - [`Cluster`]: used by tests and nemeses; its `Drop` kills what it started. processes.rs starts and kills,
-//!   operator.rs changes the members by command, waiting.rs waits for a state of the cluster,
-//!   partial.rs injects partial failures;
+//! - [`Cluster`]: the fixture for tests and nemeses; its `Drop` kills what it started. processes.rs starts
+//!   and kills members, operator.rs changes the membership through the CLI, waiting.rs waits for cluster
+//!   states, and partial.rs injects partial failures;
 //! - [`Member`]: one process and its files;
-//! - [`Binaries`]: the programs, and [`Released`]: those of the last release; [`PortBlock`]: the ports;
-//! - guard: cleans up if the harness itself is killed;
-//! - [`Network`]: a network for the members, with faults; [`Faults`]: clocks and fsyncs that misbehave;
-//! - [`admin`]: questions to members.
+//! - [`Binaries`]: the binaries of this checkout; [`Released`]: those of a release; [`PortBlock`]: reserved
+//!   ports;
+//! - guard.rs: cleans up if the harness itself is killed;
+//! - [`Network`]: a virtual network with fault injection; [`Faults`]: clock and fsync faults;
+//! - [`admin`]: status requests to members.
 //!
 //! workloads/ and nemesis/ decide what happens to the cluster.
 
@@ -45,50 +46,53 @@ pub use released::{Build, Release, Released, VARIABLE as RELEASED};
 
 pub(crate) use guard::Guard;
 
-/// Names a folder where data and logs of clusters are kept that would else be temporary.
+/// The environment variable that names a directory in which to keep the data and logs of temporary clusters.
 const KEEP: &str = "QUORATE_JEPSEN_KEEP";
 /// How long members may take to become ready. Debug builds on a busy machine are slow.
 const READY_PATIENCE: Duration = Duration::from_secs(60);
-/// The id of a member that is a cluster of its own, for links. No fault of the cluster under test hurts it.
+/// The id of the guest: a separate single-member cluster for testing links. Faults are never injected into
+/// it.
 pub const GUEST: u64 = 100;
-/// Pause between two questions whether something has come about.
+/// The interval between two polls while waiting for a condition.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
 
-/// Real members on loopback. Dropping it kills them.
+/// A cluster of real `quorated` processes. Dropping it kills them.
 #[derive(Debug)]
 pub struct Cluster {
     members: Vec<Member>,
     flags: Vec<String>,
-    /// Of each site.
+    /// The `--initial-cluster` value of each site.
     founders: BTreeMap<u64, String>,
-    /// How many members found a cluster together.
+    /// The number of initial members per site.
     site: u64,
     binaries: Binaries,
     folder: PathBuf,
-    /// How many of its members' ports have been given away.
+    /// How many slots of the port block have been assigned to members.
     slots: u16,
-    /// The highest id that a member has had.
+    /// The highest member id assigned so far.
     highest: u64,
-    /// Before the guard: it looks after what is left.
+    /// Declared before `guard`, so that it is dropped first and the guard cleans up what remains.
     network: Option<Network>,
     library: Option<PathBuf>,
     disk_mb: Option<u64>,
     zookeeper: bool,
-    /// Who ended unasked, or otherwise than asked, and how; in the order in which it was noticed.
+    /// Descriptions of unexpected member exits, in the order in which they were detected.
     ended: Vec<String>,
-    /// Ids and logs of those who are members no more.
+    /// The ids and log files of former members.
     retired: Vec<(u64, PathBuf)>,
     guard: Guard,
     _temporary: Option<TempDir>,
-    /// Last: whoever takes this block next names its networks alike, and the guard would remove those.
+    /// Dropped last: the next owner of this block uses the same namespace names, which our guard would
+    /// delete.
     ports: PortBlock,
 }
 
 impl Cluster {
-    /// Starts the founders and waits until all are ready.
+    /// Starts the initial members and waits until all are ready.
     ///
     /// # Errors
-    /// [`ClusterError`]; the members' last lines of log are in its text.
+    /// Fails if setup fails or a member does not become ready. The message includes the end of that member's
+    /// log.
     pub async fn start(options: Options) -> Result<Cluster, ClusterError> {
         let mut cluster = Cluster::prepare(options)?;
         for id in cluster.ids() {
@@ -102,10 +106,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Chooses ports and folders; starts nothing.
+    /// Reserves ports and creates directories, without starting any member.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// Fails if the binaries, ports, directories or requested fault injection are unavailable.
     pub fn prepare(options: Options) -> Result<Cluster, ClusterError> {
         let binaries = Binaries::find()?;
         if let Build::Released(release) = options.build {
@@ -114,7 +118,7 @@ impl Cluster {
         let ports = PortBlock::take()?;
         let kept = std::env::var_os(KEEP).map(|folder| {
             let folder = PathBuf::from(folder).join(format!("cluster-{}", ports.member(0).0));
-            eprintln!("data and logs stay in {}", folder.display());
+            eprintln!("keeping data and logs in {}", folder.display());
             folder
         });
         let (folder, temporary) = match options.folder.or(kept) {
@@ -136,7 +140,9 @@ impl Cluster {
         };
         let library = match options.faults {
             true if !Faults::are_possible() => {
-                return Err(ClusterError::Impossible("there was no C compiler".into()));
+                return Err(ClusterError::Impossible(
+                    "no C compiler was found to build the fault shim".into(),
+                ));
             }
             true => Some(Faults::install(&folder)?),
             false => None,
@@ -183,51 +189,52 @@ impl Cluster {
         self.founders = sites.into_iter().map(|(site, addresses)| (site, addresses.join(","))).collect();
     }
 
-    /// Which of the clusters on this network a founder belongs to.
+    /// Returns the site of an initial member. Each site is a separate cluster on the same network.
     fn site_of(&self, id: u64) -> u64 {
         (id - 1) / self.site
     }
 
-    /// All members but the guest and removed ones.
+    /// Returns all members except the guest and removed members.
     fn own(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.id != GUEST && !member.is_removed)
     }
 
-    /// The member that is another cluster.
+    /// Returns the guest, a separate single-member cluster, if there is one.
     pub fn guest(&self) -> Option<&Member> {
         self.members.iter().find(|member| member.id == GUEST)
     }
 
-    /// Installs another build on a member's machine; it runs when the member is started again.
+    /// Sets the build that a member runs from its next start.
     ///
     /// # Panics
-    /// If it runs.
+    /// If the member is running.
     pub fn install(&mut self, id: u64, build: Build) {
         let member = self.member_mut(id);
-        assert!(member.child.is_none(), "member {id} runs");
+        assert!(member.child.is_none(), "member {id} must be stopped first");
         member.build = build;
     }
 
-    /// Configures all members anew: each goes by it when it is started again.
+    /// Changes the value of a server flag for all members. It takes effect when a member is restarted.
     ///
     /// # Panics
-    /// The cluster was started without this flag.
+    /// If the cluster was started without this flag.
     pub fn set_flag(&mut self, name: &str, value: impl ToString) {
-        let place = self.flags.iter().position(|flag| flag == name).expect("a flag of this cluster");
+        let place =
+            self.flags.iter().position(|flag| flag == name).expect("the cluster was started with this flag");
         self.flags[place + 1] = value.to_string();
     }
 
-    /// Gives members that do not run other ports on loopback. They are told of them when they start; those that
-    /// run are not.
+    /// Assigns new loopback ports to stopped members. Members learn the new addresses on their next start;
+    /// running members are not notified.
     ///
     /// # Panics
-    /// If one of them runs.
+    /// If one of these members is running.
     pub fn relocate(&mut self, ids: &[u64]) {
         for id in ids {
             self.slots += 1;
             let (client, peer, http, zookeeper) = self.ports.member(self.slots - 1);
             let member = self.member_mut(*id);
-            assert!(member.child.is_none(), "member {id} runs");
+            assert!(member.child.is_none(), "member {id} must be stopped first");
             let [client, peer, http, zookeeper] =
                 [client, peer, http, zookeeper].map(|port| format!("127.0.0.1:{port}"));
             member.listens = [client.clone(), peer.clone(), zookeeper.clone()];
@@ -236,14 +243,14 @@ impl Cluster {
         self.name_founders();
     }
 
-    /// Gives a new member ports, a folder and what else this cluster's members have; it is started
-    /// by [`Cluster::launch`].
+    /// Allocates ports, a data directory and fault injection resources for a new member. [`Cluster::launch`]
+    /// starts it.
     ///
     /// # Errors
-    /// [`ClusterError`]: no namespace, disk or page could be made.
+    /// Fails if the namespace, disk or control page cannot be created.
     pub fn add_slot(&mut self, id: u64, join: bool) -> Result<&Member, ClusterError> {
-        // Members of clusters that were replaced again and again have addresses of their own; on
-        // loopback there is a slot for each of the first ten.
+        // A member in its own namespace has its own IP address and uses the default ports. On loopback, each
+        // member takes a slot of the port block.
         let loopback = || Hosts { told: "127.0.0.1".into(), own: "127.0.0.1".into(), is_alone: false };
         let hosts = self.network.as_ref().map_or_else(loopback, |network| network.hosts_of(id));
         let (client, peer, http, zookeeper) = match hosts.is_alone {
@@ -291,34 +298,34 @@ impl Cluster {
         Ok(self.member(id))
     }
 
-    /// The members' own network.
+    /// Returns the members' virtual network.
     ///
     /// # Errors
-    /// [`ClusterError::Network`] if they are on loopback.
+    /// [`ClusterError::Network`] if the cluster was started without one.
     pub fn network(&self) -> Result<&Network, ClusterError> {
         self.network
             .as_ref()
-            .ok_or_else(|| ClusterError::Network("the members are on loopback: nothing to cut".into()))
+            .ok_or_else(|| ClusterError::Network("the cluster was started without a virtual network".into()))
     }
 
-    /// What connects the members, for people.
+    /// Returns a human-readable description of the network between the members.
     pub fn wires(&self) -> &str {
-        self.network.as_ref().map_or("loopback (none of the faults is the network's)", Network::about)
+        self.network.as_ref().map_or("loopback (no network faults requested)", Network::about)
     }
 
-    /// What a member's clocks and fsyncs do wrong.
+    /// Returns the handle for injecting clock and fsync faults into a member.
     ///
     /// # Errors
-    /// [`ClusterError::Impossible`] if this cluster's members have nothing loaded.
+    /// [`ClusterError::Impossible`] if the members run without the fault shim.
     pub fn faults(&mut self, id: u64) -> Result<&mut Faults, ClusterError> {
         let faults = self.member_mut(id).faults.as_mut();
-        faults.ok_or_else(|| ClusterError::Impossible("members without the library for faults".into()))
+        faults.ok_or_else(|| ClusterError::Impossible("the members run without the fault shim".into()))
     }
 
-    /// Lets the network, and these members' clocks and fsyncs, do right again.
+    /// Clears all network faults, and the clock and fsync faults of these members.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if a control page cannot be written.
     pub fn calm(&mut self, members: &[u64]) -> Result<(), ClusterError> {
         if let Some(network) = &self.network {
             network.calm();
@@ -331,39 +338,39 @@ impl Cluster {
         Ok(())
     }
 
-    /// All ids, in the order of their slots.
+    /// Returns the ids of the current members, in the order in which they were added.
     pub fn ids(&self) -> Vec<u64> {
         self.own().map(|member| member.id).collect()
     }
 
-    /// The ids of the members that run and are not stopped.
+    /// Returns the ids of the members that are running and not paused.
     pub fn running(&self) -> Vec<u64> {
         self.own().filter(|member| member.is_running()).map(|member| member.id).collect()
     }
 
-    /// One member.
+    /// Returns the member with this id.
     ///
     /// # Panics
-    /// If there is none with this id.
+    /// If there is no such member.
     pub fn member(&self, id: u64) -> &Member {
-        self.members.iter().find(|member| member.id == id).expect("a test names members that it has")
+        self.members.iter().find(|member| member.id == id).expect("the cluster has a member with this id")
     }
 
     fn member_mut(&mut self, id: u64) -> &mut Member {
-        self.members.iter_mut().find(|member| member.id == id).expect("a test names members that it has")
+        self.members.iter_mut().find(|member| member.id == id).expect("the cluster has a member with this id")
     }
 
-    /// All members' client addresses.
+    /// Returns the gRPC client addresses of all members.
     pub fn endpoints(&self) -> Vec<String> {
         self.own().map(|member| member.client.clone()).collect()
     }
 
-    /// All members' addresses for ZooKeeper's clients.
+    /// Returns the ZooKeeper client addresses of all members.
     pub fn zookeeper_endpoints(&self) -> Vec<String> {
         self.own().map(|member| member.zookeeper.clone()).collect()
     }
 
-    /// Where data and logs are.
+    /// Returns the directory with the members' data and logs.
     pub fn folder(&self) -> &Path {
         &self.folder
     }

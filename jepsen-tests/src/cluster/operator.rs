@@ -1,4 +1,4 @@
-//! Adds, removes and replaces members with the commands that the members' messages name.
+//! Adds, removes and replaces members through the `quorate cluster` commands, as an operator would.
 
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use super::{Cluster, ClusterError, READY_PATIENCE};
 
 impl Cluster {
-    /// Replaces a dead member whose disk is lost or of no more use: an empty disk at the same address
-    /// and a new id, by the operator's command. Does not wait until it is ready.
+    /// Replaces a member using `cluster replace`, and returns the new id. The new member has the same address
+    /// and an empty disk. Does not wait until it is ready.
     ///
     /// # Errors
-    /// [`ClusterError`], with what the command said last.
+    /// [`ClusterError`], with the command's last error message.
     pub async fn replace(&mut self, old: u64) -> Result<u64, ClusterError> {
         self.kill(old)?;
         self.wipe(old)?;
@@ -30,10 +30,10 @@ impl Cluster {
         Ok(new)
     }
 
-    /// Starts a new member and gives it a vote, by the operator's commands.
+    /// Starts a new member, adds it to the cluster and promotes it to voter. Returns its id once it is ready.
     ///
     /// # Errors
-    /// [`ClusterError`], with what a command said last.
+    /// [`ClusterError`], with the failing command's last error message.
     pub async fn join(&mut self) -> Result<u64, ClusterError> {
         let id = self.new_id();
         let member = self.add_slot(id, true)?;
@@ -46,10 +46,10 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Takes a member out of the cluster for good, by the operator's command.
+    /// Removes a member with `cluster remove`, and kills its process.
     ///
     /// # Errors
-    /// [`ClusterError`], with what the command said last.
+    /// [`ClusterError`], with the command's last error message.
     pub async fn take_out(&mut self, id: u64) -> Result<(), ClusterError> {
         self.remove_running(id).await?;
         self.retire(id)
@@ -66,10 +66,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Forgets a member that is no longer one: it is not started again.
+    /// Kills a removed member and drops it from the fixture, so that it is never restarted.
     ///
     /// # Errors
-    /// [`ClusterError`]: it could not be killed.
+    /// Fails if the process cannot be killed.
     pub fn retire(&mut self, id: u64) -> Result<(), ClusterError> {
         self.kill(id)?;
         let retired = self.members.extract_if(.., |member| member.id == id);
@@ -77,13 +77,14 @@ impl Cluster {
         Ok(())
     }
 
-    /// An id that no member has or had.
+    /// Returns a member id that has never been used.
     fn new_id(&mut self) -> u64 {
         self.highest += 1;
         self.highest
     }
 
-    /// An operator's command, repeated for as long as the cluster is busy with its faults.
+    /// Runs a `quorate cluster` subcommand, and retries it until it succeeds or times out, because faults may
+    /// make it fail.
     async fn command(&self, arguments: &[&str]) -> Result<(), ClusterError> {
         let started = Instant::now();
         loop {
@@ -94,7 +95,7 @@ impl Cluster {
             }
             if started.elapsed() > READY_PATIENCE {
                 return Err(ClusterError::TooLate {
-                    what: format!("quorate cluster {}", arguments.join(" ")),
+                    what: format!("`quorate cluster {}` to succeed", arguments.join(" ")),
                     patience: READY_PATIENCE,
                     detail: String::from_utf8_lossy(&output.stderr).into_owned(),
                 });
@@ -103,10 +104,10 @@ impl Cluster {
         }
     }
 
-    /// Runs the command line against the members that run.
+    /// Runs the CLI with the running members as endpoints, and returns its output.
     ///
     /// # Errors
-    /// [`ClusterError::Spawn`]; a refusal is in the output.
+    /// [`ClusterError::Spawn`] if the CLI cannot be started. A non-zero exit status is not an error.
     pub async fn quorate(&self, arguments: &[&str]) -> Result<Output, ClusterError> {
         let program = self.binaries.quorate.clone();
         let running: Vec<&str> = self.own().filter(|m| m.is_running()).map(|m| m.client.as_str()).collect();
@@ -115,7 +116,7 @@ impl Cluster {
             command.args(["--endpoints", &running.join(",")]);
         }
         command.args(arguments).stdin(Stdio::null());
-        // On a thread of its own: clients of this runtime must go on with their heartbeats.
+        // Run on a blocking thread, so that clients on this runtime keep sending heartbeats.
         let run = tokio::task::spawn_blocking(move || command.output());
         let output = run.await.unwrap_or_else(|error| Err(std::io::Error::other(error)));
         output.map_err(|source| ClusterError::Spawn { program: program.display().to_string(), source })

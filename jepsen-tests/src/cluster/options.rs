@@ -1,36 +1,37 @@
-//! How to start a cluster.
+//! The options for starting a test cluster.
 
 use std::path::PathBuf;
 
 use super::Build;
 
-/// How to start a cluster.
+/// The size, flags and fault injection capabilities of a test cluster.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// How many founders.
+    /// The number of initial members.
     pub members: u64,
-    /// Into how many clusters they are divided, which share nothing but the network.
+    /// The number of separate clusters into which the members are divided. They share only the network.
     pub sites: u64,
-    /// Another cluster of one member runs beside: [`GUEST`](super::GUEST).
+    /// Whether to also start a separate single-member cluster, the [`GUEST`](super::GUEST).
     pub guest: bool,
-    /// Further flags of `quorated serve`, such as `--checkpoint-log-mb 1`.
+    /// Extra flags for `quorated serve`, such as `--checkpoint-log-mb 1`.
     pub flags: Vec<String>,
-    /// Keep data and logs here instead of in a temporary folder that is removed at the end.
+    /// The directory in which to keep data and logs. The default is a temporary directory that is removed at
+    /// the end.
     pub folder: Option<PathBuf>,
-    /// A network of the members' own, for network faults.
+    /// Whether to put the members on a virtual network, which network faults require.
     pub network: bool,
-    /// Load what makes clocks and fsyncs misbehave into the members.
+    /// Whether to preload the shim that injects clock and fsync faults.
     pub faults: bool,
-    /// A disk of the members' own of so many megabytes each, for filling it up.
+    /// The size in MiB of a tmpfs for each member's data, for disk-full tests.
     pub disk_mb: Option<u64>,
-    /// Serve ZooKeeper clients too.
+    /// Whether to enable the ZooKeeper frontend.
     pub zookeeper: bool,
-    /// What the founders run at first.
+    /// The build that the initial members start with.
     pub build: Build,
 }
 
 impl Options {
-    /// So many founders, everything else as configured by default.
+    /// Returns the default options for a cluster with this many initial members.
     pub fn members(members: u64) -> Options {
         Options {
             members,
@@ -46,43 +47,43 @@ impl Options {
         }
     }
 
-    /// On a network of their own, with clocks and fsyncs that can be made to misbehave.
+    /// Enables the injection of network, clock and fsync faults.
     pub fn hurtable(mut self) -> Options {
         (self.network, self.faults) = (true, true);
         self
     }
 
-    /// With the ZooKeeper frontend enabled.
+    /// Enables the ZooKeeper frontend.
     pub fn zookeeper(mut self) -> Options {
         self.zookeeper = true;
         self
     }
 
-    /// Divided into so many clusters, on a network.
+    /// Divides the members into this many clusters on one virtual network.
     pub fn sites(mut self, sites: u64) -> Options {
         (self.sites, self.network) = (sites, true);
         self
     }
 
-    /// With a small disk each.
+    /// Gives each member a tmpfs of this size in MiB for its data.
     pub fn disk_mb(mut self, megabytes: u64) -> Options {
         self.disk_mb = Some(megabytes);
         self
     }
 
-    /// With a further flag and its value.
+    /// Adds a flag and its value to every member's command line.
     pub fn flag(mut self, name: &str, value: impl ToString) -> Options {
         self.flags.extend([name.to_owned(), value.to_string()]);
         self
     }
 
-    /// With founders of this build.
+    /// Sets the build that the initial members start with.
     pub fn build(mut self, build: Build) -> Options {
         self.build = build;
         self
     }
 
-    /// With data and logs kept in `folder`.
+    /// Keeps data and logs in this directory.
     pub fn folder(mut self, folder: impl Into<PathBuf>) -> Options {
         self.folder = Some(folder.into());
         self

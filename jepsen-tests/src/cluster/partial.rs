@@ -60,7 +60,7 @@ impl Cluster {
         Err(ClusterError::TooLate {
             what: format!("a connection of kind {kind:?} from member {from} to member {to}"),
             patience: READY_PATIENCE,
-            detail: "none was open".into(),
+            detail: "no such connection was open".into(),
         })
     }
 
@@ -83,7 +83,7 @@ impl Cluster {
     /// Blocks every fsync of a member until the cluster is healed.
     ///
     /// # Errors
-    /// [`ClusterError::Impossible`] if the members run without the fault library.
+    /// [`ClusterError::Impossible`] if the members run without the fault shim.
     pub fn hang_fsync(&mut self, id: u64) -> Result<(), ClusterError> {
         self.faults(id)?.hang_sync(true)
     }
@@ -99,10 +99,10 @@ impl Cluster {
         self.kill(id)
     }
 
-    /// Ends all faults of the network, the clocks and the fsyncs. Starts no member.
+    /// Clears all network, clock and fsync faults. Does not restart any member.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if a control page cannot be written.
     pub fn heal(&mut self) -> Result<(), ClusterError> {
         let all: Vec<u64> = self.members.iter().map(|member| member.id).collect();
         self.calm(&all)

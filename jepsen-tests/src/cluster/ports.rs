@@ -1,8 +1,7 @@
-//! Loopback ports that belong to a cluster for as long as it lives, over restarts of its members.
+//! Reserves loopback ports for the lifetime of a cluster, across restarts of its members.
 //!
-//! They are below the range from which the kernel takes ports for outgoing connections. Otherwise such a
-//! connection could use a killed member's port when the member comes back. A locked file for each block keeps
-//! clusters of simultaneous tests apart.
+//! The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could occupy a killed
+//! member's port before the member restarts. A lock file per block keeps concurrent tests apart.
 
 use std::fs::{File, TryLockError};
 use std::net::Ipv4Addr;
@@ -14,12 +13,12 @@ use super::ClusterError;
 
 const FIRST: u16 = 11_000;
 const LAST: u16 = 31_000;
-/// Ports a member: for clients, peers, HTTP, and ZooKeeper's clients.
+/// The number of ports per member: client, peer, HTTP and ZooKeeper.
 const PORTS: u16 = 4;
-/// Ports a block: for 32 members, those who come and go in a long run included.
+/// The number of ports per block. Enough for 32 members, including those added during a long run.
 const BLOCK: u16 = 32 * PORTS;
 
-/// A block of ports, ours until dropped.
+/// A block of ports that is reserved until this value is dropped.
 #[derive(Debug)]
 pub struct PortBlock {
     first: u16,
@@ -27,15 +26,15 @@ pub struct PortBlock {
 }
 
 impl PortBlock {
-    /// Takes a block that nobody uses.
+    /// Reserves a free block of ports.
     ///
     /// # Errors
-    /// [`ClusterError::Ports`] if there is none.
+    /// [`ClusterError::Ports`] if no block is free.
     pub fn take() -> Result<PortBlock, ClusterError> {
         let folder = folder();
         std::fs::create_dir_all(&folder).map_err(|error| ClusterError::Ports(error.to_string()))?;
         let blocks = (LAST - FIRST) / BLOCK;
-        // Start anywhere: two harnesses then seldom meet.
+        // Start at a random block, so that concurrent harnesses rarely contend.
         let start = fastrand::u16(..blocks);
         for index in 0..blocks {
             let first = FIRST + (start + index) % blocks * BLOCK;
@@ -44,39 +43,40 @@ impl PortBlock {
                 return Ok(PortBlock { first, _lock: lock });
             }
         }
-        Err(ClusterError::Ports(format!("no free block of {BLOCK} between {FIRST} and {LAST}")))
+        Err(ClusterError::Ports(format!("no free block of {BLOCK} ports between {FIRST} and {LAST}")))
     }
 
-    /// The block's name: its first port.
+    /// Returns the block's first port, which also identifies the block.
     pub fn first(&self) -> u16 {
         self.first
     }
 
-    /// Which block it is, from 0: below 1,024.
+    /// Returns the block's zero-based index, which is below 1,024.
     pub fn number(&self) -> u16 {
         (self.first - FIRST) / BLOCK
     }
 
-    /// The ports of the member in this slot: clients, peers, HTTP, ZooKeeper's clients.
+    /// Returns the client, peer, HTTP and ZooKeeper ports of the member in this slot.
     ///
     /// # Panics
-    /// Beyond 32 slots: a block has no more.
+    /// If `slot` is 32 or greater.
     pub fn member(&self, slot: u16) -> (u16, u16, u16, u16) {
-        assert!(slot < BLOCK / PORTS, "a block has ports for {} members", BLOCK / PORTS);
+        assert!(slot < BLOCK / PORTS, "a block has ports for only {} members", BLOCK / PORTS);
         let port = self.first + slot * PORTS;
         (port, port + 1, port + 2, port + 3)
     }
 }
 
-/// Fails if the port is taken. It does not listen: a child that is being started would keep the port until its exec.
+/// Fails if the port is in use. Binds without listening, because a concurrently forked child would keep a
+/// listening port busy until it calls exec.
 fn probe(port: u16) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())
 }
 
-/// Locks the block that begins here, if nobody has it. Whatever else a cluster makes on this machine
-/// carries its block's name, so that what is left of a killed harness can be told by its lock.
+/// Locks the block that starts at port `first`, or returns `None` if it is locked. Mounts and namespaces are
+/// named after their block, so a free lock shows that they were left by a killed harness.
 pub(super) fn try_lock(first: u16) -> Option<File> {
     let path = folder().join(format!("{first}.lock"));
     let lock = File::options().create(true).truncate(false).write(true).open(&path).ok()?;

@@ -8,14 +8,14 @@ use rustix::process::Signal;
 
 use super::{ASK_AGAIN, Build, Cluster, ClusterError, Member, Released, disk};
 
-/// How long a killed process may take to disappear.
+/// How long a process may take to exit after SIGKILL.
 const KILL_PATIENCE: Duration = Duration::from_secs(10);
 
 impl Cluster {
-    /// Starts a member's process and does not wait for anything.
+    /// Starts a member's process without waiting for it to become ready.
     ///
     /// # Errors
-    /// [`ClusterError::Spawn`].
+    /// [`ClusterError::Spawn`] if the process cannot be started.
     pub fn launch(&mut self, id: u64) -> Result<(), ClusterError> {
         let member = self.member(id);
         let mut arguments: Vec<String> = [
@@ -27,7 +27,7 @@ impl Cluster {
             ("--peer-listen", member.listens[1].clone()),
             ("--peer-advertise", member.peer.clone()),
             ("--http-listen", member.http.clone()),
-            // Test machines may be small; what happens on a full disk has a test of its own.
+            // Test machines may have little free space. A separate test covers full disks.
             ("--disk-reserve-mb", "16".into()),
         ]
         .into_iter()
@@ -56,8 +56,8 @@ impl Cluster {
         self.guard.add(pid)
     }
 
-    /// The members that a member is told of: the founders all of them; one that joins, as the command
-    /// line advises, those that are there.
+    /// Returns a member's `--initial-cluster` value. An initial member gets all initial members of its site.
+    /// A joining member gets the other current members, as the CLI recommends.
     fn known_to(&self, member: &Member) -> String {
         if !member.join {
             return self.founders[&self.site_of(member.id)].clone();
@@ -71,17 +71,17 @@ impl Cluster {
     /// Starts a member's process and waits until it is ready.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// Fails if the process cannot be started or does not become ready in time.
     pub async fn restart(&mut self, id: u64) -> Result<(), ClusterError> {
         self.launch(id)?;
         self.wait_ready(id).await
     }
 
-    /// SIGKILL, and waits until the process is gone. Harmless if it does not run; if it had ended by
-    /// itself, that is noted.
+    /// Sends SIGKILL to a member and waits until it exits. Does nothing if it is not running, except to
+    /// record an unexpected exit.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// Fails if the signal cannot be sent or the process does not exit in time.
     pub fn kill(&mut self, id: u64) -> Result<(), ClusterError> {
         self.notice_end(id)?;
         if self.member(id).child.is_none() {
@@ -89,7 +89,7 @@ impl Cluster {
         }
         self.member(id).signal(Signal::KILL)?;
         let started = Instant::now();
-        // Without the runtime: Drop does the same, and it takes milliseconds.
+        // Wait synchronously: `Drop` also calls this, and it takes only milliseconds.
         loop {
             if let Some(status) = self.has_ended(id)? {
                 if status.signal() != Some(Signal::KILL.as_raw()) {
@@ -104,10 +104,11 @@ impl Cluster {
         }
     }
 
-    /// SIGTERM; returns how the process ended. Success is what is asked: anything else is noted.
+    /// Sends SIGTERM to a member and returns its exit status. An unsuccessful status is recorded as an
+    /// unexpected exit.
     ///
     /// # Errors
-    /// [`ClusterError::StillRuns`] if it does not end in time.
+    /// [`ClusterError::StillRuns`] if the process does not exit in time.
     pub async fn terminate(&mut self, id: u64, patience: Duration) -> Result<ExitStatus, ClusterError> {
         if let Some(status) = self.notice_end(id)? {
             return Ok(status);
@@ -115,15 +116,15 @@ impl Cluster {
         self.member(id).signal(Signal::TERM)?;
         let status = self.reap(id, patience).await?;
         if !status.success() {
-            self.ended.push(format!("member {id}, asked to stop, ended otherwise: {status}"));
+            self.ended.push(format!("member {id} did not exit cleanly after SIGTERM: {status}"));
         }
         Ok(status)
     }
 
-    /// Waits for a process that must end by itself.
+    /// Waits for a member that is expected to exit on its own, and returns its exit status.
     ///
     /// # Errors
-    /// [`ClusterError::StillRuns`] if it does not end in time.
+    /// [`ClusterError::StillRuns`] if the process does not exit in time.
     pub async fn reap(&mut self, id: u64, patience: Duration) -> Result<ExitStatus, ClusterError> {
         let started = Instant::now();
         loop {
@@ -137,19 +138,18 @@ impl Cluster {
         }
     }
 
-    /// Whether a member's process has ended by itself, as it may.
+    /// Returns whether a member's process has exited, without recording the exit as unexpected.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// Fails if the process's status cannot be read.
     pub fn has_stopped(&mut self, id: u64) -> Result<bool, ClusterError> {
         Ok(self.member(id).pid().is_none() || self.has_ended(id)?.is_some())
     }
 
-    /// Looks for members that have ended by themselves although nobody waits for it; notes how, and
-    /// returns who.
+    /// Records every member that has exited unexpectedly, and returns their ids.
     ///
     /// # Errors
-    /// [`ClusterError`].
+    /// Fails if a process's status cannot be read.
     pub fn notice_ends(&mut self) -> Result<Vec<u64>, ClusterError> {
         let mut ended = Vec::new();
         for id in self.ids() {
@@ -160,7 +160,7 @@ impl Cluster {
         Ok(ended)
     }
 
-    /// Whether a member has ended by itself, and how, which is noted.
+    /// If the member has exited, records the exit as unexpected and returns its status.
     pub(super) fn notice_end(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
         if self.member(id).child.is_none() {
             return Ok(None);
@@ -175,11 +175,12 @@ impl Cluster {
     fn note_end(&mut self, id: u64, status: ExitStatus) {
         // A removed member may exit.
         if !self.member(id).is_removed {
-            self.ended.push(format!("member {id} ended by itself: {status}"));
+            self.ended.push(format!("member {id} exited unexpectedly: {status}"));
         }
     }
 
-    /// How a member's process ended, if it has. Asking again is [`ClusterError::NotRunning`].
+    /// Reaps the member's process and returns its status if it has exited. Later calls return
+    /// [`ClusterError::NotRunning`].
     fn has_ended(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
         let member = self.member_mut(id);
         let pid = member.pid();
@@ -190,11 +191,11 @@ impl Cluster {
         Ok(status)
     }
 
-    /// SIGSTOP: the process stands still, its connections stay open. If it had ended by itself, that
-    /// is noted.
+    /// Pauses a member with SIGSTOP. Its connections stay open. Records an unexpected exit if it had already
+    /// exited.
     ///
     /// # Errors
-    /// [`ClusterError::Signal`].
+    /// [`ClusterError::Signal`] if the signal cannot be sent.
     pub fn pause(&mut self, id: u64) -> Result<(), ClusterError> {
         self.notice_end(id)?;
         let member = self.member_mut(id);
@@ -203,10 +204,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGCONT.
+    /// Resumes a paused member with SIGCONT.
     ///
     /// # Errors
-    /// [`ClusterError::Signal`].
+    /// [`ClusterError::Signal`] if the signal cannot be sent.
     pub fn resume(&mut self, id: u64) -> Result<(), ClusterError> {
         let member = self.member_mut(id);
         member.signal(Signal::CONT)?;
@@ -214,16 +215,16 @@ impl Cluster {
         Ok(())
     }
 
-    /// Removes a dead member's data.
+    /// Deletes a stopped member's data.
     ///
     /// # Errors
-    /// [`ClusterError::Files`].
+    /// [`ClusterError::Files`] if the data cannot be deleted.
     ///
     /// # Panics
-    /// If the member runs.
+    /// If the member is running.
     pub fn wipe(&mut self, id: u64) -> Result<(), ClusterError> {
         let member = self.member(id);
-        assert!(member.child.is_none(), "member {id} runs");
+        assert!(member.child.is_none(), "member {id} must be stopped first");
         disk::empty(&member.data_dir)
             .map_err(|source| ClusterError::Files { path: member.data_dir.clone(), source })
     }
@@ -238,7 +239,7 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(20);
 
-    /// A cluster of one member that is a shell with this script.
+    /// Returns a single-member cluster whose member process is a shell that runs this script.
     fn shell(folder: &Path, script: &str) -> Result<Cluster, ClusterError> {
         let program = "/bin/sh".into();
         let mut cluster = Cluster {
@@ -270,20 +271,20 @@ mod tests {
     fn wait_until(is_so: impl Fn() -> bool) {
         let started = Instant::now();
         while !is_so() {
-            assert!(started.elapsed() < PATIENCE, "not in {PATIENCE:?}");
+            assert!(started.elapsed() < PATIENCE, "condition not met within {PATIENCE:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
-    /// Waits until a member has ended, and does not ask how.
+    /// Waits until member 1 has exited, without reaping it.
     fn wait_ended(cluster: &Cluster) {
-        let stat = format!("/proc/{}/stat", cluster.member(1).pid().expect("started"));
+        let stat = format!("/proc/{}/stat", cluster.member(1).pid().expect("the member was started"));
         wait_until(|| std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") Z ")));
     }
 
     #[tokio::test]
     async fn a_member_that_ended_by_itself_is_told_whoever_hurts_it_next() -> Result<(), ClusterError> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         for hurt in 0..4 {
             let mut cluster = shell(folder.path(), "exit 3")?;
             wait_ended(&cluster);
@@ -293,7 +294,7 @@ mod tests {
                 2 => drop(cluster.terminate(1, PATIENCE).await?),
                 _ => assert_eq!(cluster.notice_ends()?, [1]),
             }
-            assert_eq!(cluster.panics(), ["member 1 ended by itself: exit status: 3"], "{hurt}");
+            assert_eq!(cluster.panics(), ["member 1 exited unexpectedly: exit status: 3"], "{hurt}");
             assert!(cluster.running().is_empty());
         }
         Ok(())
@@ -301,12 +302,12 @@ mod tests {
 
     #[tokio::test]
     async fn an_end_that_was_asked_for_is_told_only_if_it_failed() -> Result<(), ClusterError> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let mut killed = shell(folder.path(), "exec sleep 100")?;
         killed.kill(1)?;
         assert_eq!(killed.panics(), [""; 0]);
 
-        // What must end by itself, as one whose fsync fails, is waited for.
+        // An exit that the test awaits with `reap`, such as after a failed fsync, is not reported.
         let mut expected = shell(folder.path(), "exit 1")?;
         expected.reap(1, PATIENCE).await?;
         expected.kill(1)?;
@@ -326,7 +327,7 @@ mod tests {
 
     #[test]
     fn a_panic_of_a_member_that_is_none_any_more_is_told() -> Result<(), ClusterError> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let mut cluster = shell(folder.path(), "echo thread panicked at a.rs; exec sleep 100")?;
         wait_until(|| !cluster.panics().is_empty());
         cluster.retire(1)?;

@@ -1,8 +1,8 @@
-//! The released programs: what members run before an upgrade, and after the way back.
+//! Locates the binaries of past releases, which members run before an upgrade and after a rollback.
 //!
-//! They are in the folder that `--released` or QUORATE_RELEASED names, else beside the checkout, where CI puts
-//! them: `quorated` and `quorate` themselves, or the archive that holds both. An archive is unpacked once, into the
-//! folder of the harness' own profile.
+//! They are in the directory given by `--released` or QUORATE_RELEASED, or else next to the checkout, where
+//! CI puts them. The directory holds `quorated` and `quorate`, or an archive of both. An archive is unpacked
+//! once, into the harness's profile directory.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,34 +12,35 @@ use std::sync::OnceLock;
 use super::binaries::profile_folder;
 use super::{Binaries, ClusterError};
 
-/// Names the folder with the released programs.
+/// The environment variable that names the directory with the released binaries.
 pub const VARIABLE: &str = "QUORATE_RELEASED";
-/// Where they are looked for if nobody names a folder, seen from this package.
+/// The default directory of the released binaries, relative to this package.
 const BESIDE: &str = "../../shared/released";
-/// Names the release to upgrade from, such as 0.1.0. The default is the last one.
+/// The environment variable that selects the release to upgrade from, such as 0.1.0. The default is the
+/// latest.
 const FROM: &str = "QUORATE_UPGRADE_FROM";
-/// Both programs, packed.
+/// The file name of the archive that holds both binaries.
 const ARCHIVE: &str = "binaries-x86_64.tar.xz";
 
-/// The folder that the command line names; it outweighs the environment's.
+/// The directory given on the command line. It takes precedence over the environment variable.
 static NAMED: OnceLock<PathBuf> = OnceLock::new();
 
-/// Which programs a member runs.
+/// The build of the binaries that a member runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Build {
-    /// This checkout's.
+    /// The binaries built from this checkout.
     #[default]
     Today,
-    /// A release's.
+    /// The binaries of a published release.
     Released(Release),
 }
 
 /// A published release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Release {
-    /// Its version.
+    /// The version number, such as 0.1.0.
     pub version: &'static str,
-    /// The commit that it was built from, which names its folder.
+    /// The commit that it was built from, which is also the name of its directory.
     pub commit: &'static str,
     /// The newest cluster version that it supports.
     pub cluster_version: u32,
@@ -59,37 +60,37 @@ impl Release {
     pub fn selected() -> Release {
         let Ok(version) = std::env::var(FROM) else { return Release::ALL[Release::ALL.len() - 1] };
         let found = Release::ALL.into_iter().find(|release| release.version == version);
-        found.unwrap_or_else(|| panic!("{FROM}={version} names no release"))
+        found.unwrap_or_else(|| panic!("{FROM}={version} is not a known release"))
     }
 }
 
-/// The released programs, and what they can be told.
+/// The binaries of a release, and the server flags that it supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Released {
-    /// Both programs.
+    /// The paths of the release's binaries.
     pub binaries: Binaries,
-    /// The flags of its `quorated serve`.
+    /// The flags that its `quorated serve` accepts.
     flags: BTreeSet<String>,
 }
 
 impl Released {
-    /// Looks for the released programs in this folder, whatever the environment names. It counts only before the
+    /// Sets the directory of the released binaries, overriding the environment. Must be called before the
     /// first [`Released::find`].
     pub fn name_folder(folder: PathBuf) {
-        // A second name would come from a second command line, and there is one.
+        // The command line is parsed only once, so the value cannot already be set.
         let _ = NAMED.set(folder);
     }
 
-    /// The folder where the released programs are looked for.
+    /// Returns the directory that is searched for released binaries.
     pub fn folder() -> PathBuf {
         let named = NAMED.get().cloned().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
         named.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(BESIDE))
     }
 
-    /// Finds the released programs.
+    /// Locates the binaries of a release. The result is cached.
     ///
     /// # Errors
-    /// [`ClusterError::NoReleased`]: they are not there, or do not run.
+    /// [`ClusterError::NoReleased`] if they are missing or cannot be run.
     pub fn find(release: Release) -> Result<&'static Released, ClusterError> {
         const COUNT: usize = Release::ALL.len();
         static FOUND: [OnceLock<Result<Released, String>>; COUNT] = [const { OnceLock::new() }; COUNT];
@@ -99,11 +100,11 @@ impl Released {
         found.as_ref().map_err(|reason| ClusterError::NoReleased(reason.clone()))
     }
 
-    /// Finds the released programs; `None`, after a line about it, if nobody named a folder and there are none
-    /// beside the checkout.
+    /// Locates the binaries of a release. If no directory was specified and the default one lacks them,
+    /// prints that `what` is skipped and returns `None`.
     ///
     /// # Errors
-    /// [`ClusterError::NoReleased`]: a folder was named, and they are not there.
+    /// [`ClusterError::NoReleased`] if a directory was specified and does not contain them.
     pub fn find_or_say(release: Release, what: &str) -> Result<Option<&'static Released>, ClusterError> {
         match Released::find(release) {
             Ok(released) => Ok(Some(released)),
@@ -116,7 +117,7 @@ impl Released {
     }
 
     fn look(folder: &Path, release: Release) -> Result<Released, String> {
-        // The folder may hold all releases, each by the name of its commit.
+        // The directory may hold several releases, in subdirectories named after their commits.
         let by_commit = folder.join(release.commit);
         let folder = if by_commit.is_dir() { &by_commit } else { folder };
         let archive = folder.join(ARCHIVE);
@@ -126,35 +127,42 @@ impl Released {
         };
         let binaries = Binaries { quorated: folder.join("quorated"), quorate: folder.join("quorate") };
         if !(binaries.quorated.is_file() && binaries.quorate.is_file()) {
-            return Err(format!("{} holds neither quorated and quorate nor {ARCHIVE}", folder.display()));
+            return Err(format!("{} must contain quorated and quorate, or {ARCHIVE}", folder.display()));
         }
         let version = ask(&binaries.quorated, &["--version"])?;
         if version.split_whitespace().nth(1) != Some(release.version) {
-            return Err(format!("{} holds {}, not {}", folder.display(), version.trim(), release.version));
+            return Err(format!(
+                "{} contains {}, expected version {}",
+                folder.display(),
+                version.trim(),
+                release.version
+            ));
         }
         let help = ask(&binaries.quorated, &["serve", "--help"])?;
         let words = help.split_whitespace().filter(|word| word.starts_with("--"));
         Ok(Released { binaries, flags: words.map(str::to_owned).collect() })
     }
 
-    /// Leaves out flags, with their values, that this release does not know.
+    /// Returns these flag and value pairs without those that this release does not support.
     pub(super) fn understood(&self, flags: &[String]) -> Vec<String> {
         let pairs = flags.chunks(2).filter(|pair| self.flags.contains(&pair[0]));
         pairs.flatten().cloned().collect()
     }
 }
 
-/// Unpacks an archive, unless this very one was unpacked before.
+/// Unpacks an archive and returns the directory. Reuses the directory if the same archive was unpacked
+/// before.
 fn unpack(archive: &Path) -> Result<PathBuf, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", archive.display());
     let hash = xxhash_rust::xxh64::xxh64(&std::fs::read(archive).map_err(failed)?, 0);
     let executable = std::env::current_exe().map_err(failed)?;
-    let profile = profile_folder(&executable).ok_or("the running executable is in no folder")?;
+    let profile = profile_folder(&executable).ok_or("the running executable has no parent directory")?;
     let folder = profile.join(format!("released-{hash:016x}"));
     if folder.is_dir() {
         return Ok(folder);
     }
-    // Another process may do the same: the folder appears at once and whole.
+    // Unpack into a temporary directory and rename it atomically, because another process may be unpacking
+    // too.
     let beside = tempfile::Builder::new().prefix("released-").tempdir_in(profile).map_err(failed)?;
     run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(beside.path()))?;
     match std::fs::rename(beside.path(), &folder) {
@@ -195,8 +203,8 @@ mod tests {
 
     #[test]
     fn a_folder_without_programs_is_named() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let reason = Released::look(folder.path(), Release::ALL[0]).expect_err("it is empty");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
+        let reason = Released::look(folder.path(), Release::ALL[0]).expect_err("the directory is empty");
         assert!(reason.contains(&folder.path().display().to_string()), "{reason}");
     }
 }

@@ -1,14 +1,16 @@
-//! Waits until members are ready, have a leader, or agree, and shows their logs if that does not happen.
+//! Waits until members are ready, have a leader, or have equal digests, and collects their logs for error
+//! messages.
 
 use std::time::{Duration, Instant};
 
 use super::{ASK_AGAIN, Cluster, ClusterError, READY_PATIENCE, admin};
 
 impl Cluster {
-    /// Waits until a member has a quorum.
+    /// Waits until a member's /readyz returns 200, which requires a quorum.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`], with the end of its log.
+    /// [`ClusterError::TooLate`], with the end of the member's log, if it exits or does not become ready in
+    /// time.
     pub async fn wait_ready(&mut self, id: u64) -> Result<(), ClusterError> {
         let started = Instant::now();
         loop {
@@ -19,10 +21,10 @@ impl Cluster {
             };
             let has_ended = self.member(id).pid().is_none() || self.notice_end(id)?.is_some();
             if has_ended || started.elapsed() > READY_PATIENCE {
-                let ended = if has_ended { ", its process has ended" } else { "" };
+                let ended = if has_ended { " (its process has exited)" } else { "" };
                 let tail = self.member(id).log_tail(20);
                 return Err(ClusterError::TooLate {
-                    what: format!("member {id} is ready{ended}"),
+                    what: format!("member {id} to become ready{ended}"),
                     patience: started.elapsed(),
                     detail: format!("{detail}\n{tail}"),
                 });
@@ -31,10 +33,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until every member that should run has a quorum.
+    /// Waits until every running member is ready.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`].
+    /// [`ClusterError::TooLate`] if a member does not become ready in time.
     pub async fn wait_all_ready(&mut self) -> Result<(), ClusterError> {
         for id in self.running() {
             self.wait_ready(id).await?;
@@ -42,23 +44,23 @@ impl Cluster {
         Ok(())
     }
 
-    /// The leader, waiting for one.
+    /// Waits until there is a leader and returns its id.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`].
+    /// [`ClusterError::TooLate`] if no leader is elected in time.
     pub async fn leader(&self) -> Result<u64, ClusterError> {
         self.leader_except(None).await
     }
 
-    /// The leader that a running member other than `except` names and that runs, waiting for one.
+    /// Waits until a running member other than `except` is the leader, and returns its id.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`].
+    /// [`ClusterError::TooLate`] if no such leader is elected in time.
     pub async fn leader_except(&self, except: Option<u64>) -> Result<u64, ClusterError> {
         let started = Instant::now();
         let mut detail = String::new();
         while started.elapsed() < READY_PATIENCE {
-            // The highest term knows best: a stale member may still name a dead leader.
+            // Use the response with the highest term, because a stale member may still report a dead leader.
             let mut best: Option<(u64, u64)> = None;
             for id in self.running() {
                 match admin::status(&self.member(id).client).await {
@@ -81,7 +83,8 @@ impl Cluster {
         Err(ClusterError::TooLate { what: "a leader".into(), patience: READY_PATIENCE, detail })
     }
 
-    /// Waits until all running members' digests, recomputed from their records, agree.
+    /// Waits until the digests of all running members, recomputed from their records, agree. Returns the zxid
+    /// compared.
     ///
     /// # Errors
     /// [`ClusterError::TooLate`] with the digests that differ.
@@ -103,14 +106,14 @@ impl Cluster {
         }
     }
 
-    /// The ends of all members' logs, for messages.
+    /// Returns the last lines of every member's log, for error messages.
     pub fn log_tails(&self, lines: usize) -> String {
         let tails = self.members.iter().map(|m| format!("--- member {}\n{}\n", m.id, m.log_tail(lines)));
         tails.collect()
     }
 
-    /// What no member may do: the lines of all logs that speak of a panic, those of members that are
-    /// none any more too, and who ended unasked, as far as it was noticed ([`Cluster::notice_ends`]).
+    /// Returns all member crashes: the unexpected exits detected so far ([`Cluster::notice_ends`]), and the
+    /// panic messages in the logs of current and former members.
     pub fn panics(&self) -> Vec<String> {
         let mut found = self.ended.clone();
         let retired = self.retired.iter().map(|(id, log)| (*id, log));

@@ -1,5 +1,5 @@
-//! Kills a member and flips one bit in the middle of its log. The member must refuse to start, and name file
-//! and offset. The operator then replaces it under a new id, on an empty disk.
+//! Kills a member and flips one bit in the middle of its log. The member must fail to start, and report the
+//! file and offset. It is then replaced with a new id and an empty disk.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use futures_util::future::LocalBoxFuture;
 use super::{Nemesis, log_files};
 use crate::cluster::{Cluster, ClusterError};
 
-/// How long a member may take to read its log and refuse it.
+/// How long a member may take to detect the corruption and exit.
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
 
-/// See the file's comment.
+/// The nemesis that corrupts one bit of a member's log.
 #[derive(Clone, Copy, Debug)]
 pub struct BitRot;
 
@@ -22,7 +22,7 @@ impl Nemesis for BitRot {
     }
 
     fn about(&self) -> &'static str {
-        "one bit of a killed member's log flips: it refuses to start and is replaced"
+        "flip one bit in a killed member's log; it must fail to start and is then replaced"
     }
 
     fn inflict<'a>(
@@ -37,7 +37,7 @@ impl Nemesis for BitRot {
             let flipped = log_files::flip(&folder, random);
             match flipped.map_err(|source| ClusterError::Files { path: folder, source })? {
                 true => Ok(vec![victim]),
-                // A log so short that all of it may be a torn tail.
+                // The log is so short that any corruption would be treated as a torn tail.
                 false => super::unhurt(cluster, victim).await,
             }
         }
@@ -57,7 +57,7 @@ impl Nemesis for BitRot {
                 if status.success() || !(said.contains(".seg") && said.contains("offset")) {
                     return Err(ClusterError::TooLate {
                         what: format!(
-                            "member {id} refuses its damaged log, naming file and offset ({status})"
+                            "member {id} to reject its corrupt log and report the file and offset ({status})"
                         ),
                         patience: STOP_PATIENCE,
                         detail: said,

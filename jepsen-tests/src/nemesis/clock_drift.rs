@@ -1,5 +1,5 @@
-//! Makes all clocks of some members run up to 5 % fast or slow, the monotonic ones too: a hundred times more
-//! than a real crystal.
+//! Makes the wall and monotonic clocks of some members run up to 5 % fast or slow. That is a hundred times
+//! the drift of a real oscillator.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that changes the clock rate of some members.
 #[derive(Clone, Copy, Debug)]
 pub struct ClockDrift;
 
@@ -17,7 +17,7 @@ impl Nemesis for ClockDrift {
     }
 
     fn about(&self) -> &'static str {
-        "clocks of some members, the monotonic ones too, run up to 5 % fast or slow"
+        "make the wall and monotonic clocks of some members run up to 5 % fast or slow"
     }
 
     fn needs(&self) -> Needs {

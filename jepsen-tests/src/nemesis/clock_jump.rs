@@ -1,4 +1,4 @@
-//! Makes the wall clocks of some members jump by up to an hour, and back again at the end.
+//! Shifts the wall clocks of some members by up to an hour, and restores them when the fault is healed.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that shifts the wall clocks of some members.
 #[derive(Clone, Copy, Debug)]
 pub struct ClockJump;
 
@@ -16,7 +16,7 @@ impl Nemesis for ClockJump {
     }
 
     fn about(&self) -> &'static str {
-        "wall clocks of some members jump by up to an hour, then back"
+        "shift the wall clocks of some members by up to an hour, then restore them"
     }
 
     fn needs(&self) -> Needs {

@@ -1,4 +1,5 @@
-//! Cuts the way to the linked cluster, one way or both. The members still reach each other, and clients everybody.
+//! Partitions the cluster from the linked cluster, in one or both directions. Traffic between members and
+//! from clients is not affected.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, GUEST, Weather};
 
-/// See the file's comment.
+/// The nemesis that partitions the cluster from its linked cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct CutLink;
 
@@ -16,7 +17,7 @@ impl Nemesis for CutLink {
     }
 
     fn about(&self) -> &'static str {
-        "the way to a linked cluster cut"
+        "partition the cluster from its linked cluster"
     }
 
     fn needs(&self) -> Needs {

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that adds random network latency.
 #[derive(Clone, Copy, Debug)]
 pub struct Delay;
 
@@ -16,7 +16,7 @@ impl Nemesis for Delay {
     }
 
     fn about(&self) -> &'static str {
-        "every frame is late, by 5 to 120 ms"
+        "delay every frame by 5 to 120 ms"
     }
 
     fn needs(&self) -> Needs {

@@ -1,5 +1,5 @@
-//! Fills one member's disk, in half of the cases the leader's. The member refuses writes and hands over, or
-//! stops. Then there is space again, and the member is started if it has stopped.
+//! Fills one member's disk, the leader's in at least half of the cases. The member rejects writes and
+//! transfers leadership, or exits. Healing frees the space, and restarts the member if it has exited.
 
 use std::time::{Duration, Instant};
 
@@ -9,14 +9,14 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, disk};
 
-/// Large enough for a few segments of the log, the checkpoint, and one that is received beside it.
+/// The disk size in MiB. It fits a few log segments, the checkpoint, and an incoming snapshot.
 const DISK_MB: u64 = 320;
-/// How long a member may take to stop after a write has failed.
+/// How long a member may take to exit after a write has failed.
 const LAST_WORDS: Duration = Duration::from_secs(5);
-/// How often it is looked at whether it has.
+/// How often to check whether the member has exited.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// See the file's comment.
+/// The nemesis that fills one member's disk.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskFull;
 
@@ -26,7 +26,7 @@ impl Nemesis for DiskFull {
     }
 
     fn about(&self) -> &'static str {
-        "one member's disk is full, the leader's as often as not"
+        "fill the disk of the leader or a random member"
     }
 
     fn needs(&self) -> Needs {
@@ -69,7 +69,8 @@ impl Nemesis for DiskFull {
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
         async move {
             for id in members {
-                // A write may have failed just before there was space: the member is then on its way down.
+                // A write may have failed just before the space was freed, in which case the member is about
+                // to exit.
                 let relieved = Instant::now();
                 while !cluster.has_stopped(*id)? && relieved.elapsed() < LAST_WORDS {
                     tokio::time::sleep(LOOK).await;

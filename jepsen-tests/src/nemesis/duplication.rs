@@ -1,5 +1,5 @@
-//! Delivers frames twice, also those that open and close connections. Proxies have no frames, so nothing
-//! happens there.
+//! Delivers frames twice, including those that open and close connections. Has no effect with the proxy
+//! backend, which does not handle frames.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that duplicates network frames.
 #[derive(Clone, Copy, Debug)]
 pub struct Duplication;
 
@@ -17,7 +17,7 @@ impl Nemesis for Duplication {
     }
 
     fn about(&self) -> &'static str {
-        "every second frame or so arrives twice"
+        "duplicate about half of all frames"
     }
 
     fn needs(&self) -> Needs {
@@ -30,7 +30,7 @@ impl Nemesis for Duplication {
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            // A proxy moves bytes of streams, of which none can arrive twice.
+            // Proxies forward byte streams, so they cannot duplicate frames.
             if !cluster.network()?.moves_frames() {
                 return Ok(Vec::new());
             }

@@ -1,5 +1,5 @@
-//! Makes every fsync of one member fail. The member must stop, and never try again as if it had worked: it is
-//! an error if it still runs while others write. Then the disk works again, and the member is started.
+//! Makes every fsync of one member fail. The member must exit rather than retry: the run fails if it keeps
+//! running while clients write. Healing clears the fault and restarts the member.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
-/// How long a member may run on with a disk on which nothing is durable.
+/// How long a member may keep running while its fsyncs fail.
 const STOP_PATIENCE: Duration = Duration::from_secs(20);
 
-/// See the file's comment.
+/// The nemesis that makes one member's fsyncs fail.
 #[derive(Clone, Copy, Debug)]
 pub struct FailingFsync;
 
@@ -22,7 +22,7 @@ impl Nemesis for FailingFsync {
     }
 
     fn about(&self) -> &'static str {
-        "every fsync of one member fails: it must stop; then a restart"
+        "fail every fsync of one member; it must exit and is then restarted"
     }
 
     fn needs(&self) -> Needs {
@@ -49,7 +49,7 @@ impl Nemesis for FailingFsync {
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
         async move {
             for id in members {
-                // Writes go on all the while, so there is something to sync.
+                // The workload keeps writing, so the member will call fsync and exit.
                 cluster.reap(*id, STOP_PATIENCE).await?;
                 cluster.faults(*id)?.fail_sync(false)?;
             }

@@ -1,5 +1,5 @@
-//! Cuts the leader off from all other members. It must notice that it no longer leads. Clients still reach
-//! it, except one time in three.
+//! Partitions the leader from all other members. It must detect that it is no longer the leader. In one of
+//! three cases it is also partitioned from the clients.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that partitions the leader from its peers.
 #[derive(Clone, Copy, Debug)]
 pub struct IsolateLeader;
 
@@ -17,7 +17,7 @@ impl Nemesis for IsolateLeader {
     }
 
     fn about(&self) -> &'static str {
-        "the leader cut off from the others, now and then from the clients too"
+        "partition the leader from its peers, and sometimes from the clients"
     }
 
     fn needs(&self) -> Needs {

@@ -1,4 +1,4 @@
-//! Kills all members at once with SIGKILL, then restarts them. Everything acknowledged is on the disks.
+//! Kills all members at once with SIGKILL, then restarts them. Every acknowledged write must survive on disk.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that kills all members at once.
 #[derive(Clone, Copy, Debug)]
 pub struct KillAll;
 
@@ -16,7 +16,7 @@ impl Nemesis for KillAll {
     }
 
     fn about(&self) -> &'static str {
-        "kill -9 of all members at once, then restarts"
+        "kill -9 all members at once, then restart them"
     }
 
     fn inflict<'a>(

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that kills the leader.
 #[derive(Clone, Copy, Debug)]
 pub struct KillLeader;
 
@@ -16,7 +16,7 @@ impl Nemesis for KillLeader {
     }
 
     fn about(&self) -> &'static str {
-        "kill -9 of the leader, then a restart"
+        "kill -9 the leader, then restart it"
     }
 
     fn inflict<'a>(

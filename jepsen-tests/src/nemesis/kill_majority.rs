@@ -1,4 +1,5 @@
-//! Kills a majority at once with SIGKILL. No write may be acknowledged until it is back.
+//! Kills a majority of the members at once with SIGKILL. No write may be acknowledged until they are
+//! restarted.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that kills a majority of the members.
 #[derive(Clone, Copy, Debug)]
 pub struct KillMajority;
 
@@ -16,7 +17,7 @@ impl Nemesis for KillMajority {
     }
 
     fn about(&self) -> &'static str {
-        "kill -9 of a random majority at once, then restarts"
+        "kill -9 a random majority at once, then restart those members"
     }
 
     fn inflict<'a>(

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that kills one random member.
 #[derive(Clone, Copy, Debug)]
 pub struct KillOne;
 
@@ -16,7 +16,7 @@ impl Nemesis for KillOne {
     }
 
     fn about(&self) -> &'static str {
-        "kill -9 of a random member, then a restart"
+        "kill -9 a random member, then restart it"
     }
 
     fn inflict<'a>(

@@ -1,5 +1,5 @@
-//! Damages a dead member's log files as disks do: a write that was cut short, or a flipped bit. Of the format
-//! (docs/formats.md) it knows only where batches begin and end.
+//! Corrupts the log files of a stopped member with a torn write or a flipped bit. Depends only on the batch
+//! framing of the log format (docs/formats.md).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,14 +9,14 @@ const BATCH_HEADER: usize = 24;
 const BATCH_MAGIC: &[u8] = b"QBAT";
 const END_MARK: u8 = 0xa5;
 
-/// A disk writes this much at once or not at all.
+/// The unit in bytes that a disk writes atomically.
 const SECTOR: usize = 512;
-/// A segment grows by whole pages, before anything is written into them.
+/// The unit in bytes by which a segment file is extended before it is written.
 const PAGE: usize = 4096;
 
-/// Writes the next batch as a power failure in the middle of its write leaves it: some of its
-/// sectors, in no order, at least one of them there and at least one missing; whether there is any
-/// batch for it to be the next of.
+/// Appends a torn batch, as a power failure during its write would: a random subset of its sectors, with at
+/// least one written and at least one missing. Returns `false` if the newest segment has no batch to append
+/// after.
 pub(super) fn tear(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
     let Some(path) = segments(folder)?.pop() else { return Ok(false) };
     let mut bytes = std::fs::read(&path)?;
@@ -36,7 +36,7 @@ pub(super) fn tear(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool
         bytes.resize((end + batch.len()).next_multiple_of(PAGE), 0);
     }
     let sectors: Vec<usize> = (end / SECTOR..=(end + batch.len() - 1) / SECTOR).collect();
-    // More than a sector long, it lies in two at least.
+    // The batch is longer than a sector, so it spans at least two.
     let missing = random.usize(..sectors.len());
     let there = (missing + random.usize(1..sectors.len())) % sectors.len();
     for (index, sector) in sectors.into_iter().enumerate() {
@@ -51,7 +51,7 @@ pub(super) fn tear(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool
     Ok(true)
 }
 
-/// Turns one bit over, of a batch that is not the last one; whether there is any such batch.
+/// Flips one bit in a batch other than the last one. Returns `false` if there is no such batch.
 pub(super) fn flip(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
     let Some(path) = segments(folder)?.pop() else { return Ok(false) };
     let mut bytes = std::fs::read(&path)?;
@@ -66,7 +66,7 @@ pub(super) fn flip(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool
     Ok(true)
 }
 
-/// The segments, the newest last.
+/// Returns the paths of the log segments, oldest first.
 fn segments(folder: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths: Vec<PathBuf> =
         std::fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
@@ -75,7 +75,7 @@ fn segments(folder: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(paths)
 }
 
-/// Where each batch begins and ends.
+/// Returns the start and end offset of each batch in a segment.
 fn batches(bytes: &[u8]) -> Vec<(usize, usize)> {
     let mut batches = Vec::new();
     let mut place = SEGMENT_HEADER;
@@ -91,11 +91,11 @@ fn batches(bytes: &[u8]) -> Vec<(usize, usize)> {
 }
 
 fn u32_at(bytes: &[u8], place: usize) -> u32 {
-    u32::from_le_bytes(bytes[place..place + 4].try_into().expect("four bytes"))
+    u32::from_le_bytes(bytes[place..place + 4].try_into().expect("the slice has four bytes"))
 }
 
 fn u64_at(bytes: &[u8], place: usize) -> u64 {
-    u64::from_le_bytes(bytes[place..place + 8].try_into().expect("eight bytes"))
+    u64::from_le_bytes(bytes[place..place + 8].try_into().expect("the slice has eight bytes"))
 }
 
 fn checksum(parts: &[&[u8]]) -> u32 {
@@ -108,9 +108,9 @@ fn checksum(parts: &[&[u8]]) -> u32 {
 mod tests {
     use super::*;
 
-    /// A folder with one segment of so many batches in a file of whole pages.
+    /// Creates a directory with one log segment of `count` batches, padded to whole pages.
     fn log(count: u64) -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let mut bytes = vec![0; SEGMENT_HEADER];
         for sequence in 1..=count {
             let body = vec![7; 100 + sequence as usize];
@@ -124,7 +124,7 @@ mod tests {
         }
         bytes.resize(bytes.len().next_multiple_of(PAGE), 0);
         let path = folder.path().join("1.seg");
-        std::fs::write(&path, bytes).expect("writes");
+        std::fs::write(&path, bytes).expect("write the segment");
         (folder, path)
     }
 
@@ -132,13 +132,13 @@ mod tests {
     fn a_torn_batch_is_there_in_part_and_never_whole_whatever_the_coins_say() {
         for seed in 0..500 {
             let (folder, path) = log(1 + seed % 30);
-            let before = std::fs::read(&path).expect("reads");
-            let (_, end) = *batches(&before).last().expect("a batch");
-            assert!(tear(folder.path(), &mut fastrand::Rng::with_seed(seed)).expect("tears"));
-            let after = std::fs::read(&path).expect("reads");
-            assert_eq!(before[..end], after[..end], "seed {seed}: what is durable stays");
+            let before = std::fs::read(&path).expect("read the segment");
+            let (_, end) = *batches(&before).last().expect("the segment has a batch");
+            assert!(tear(folder.path(), &mut fastrand::Rng::with_seed(seed)).expect("append a torn batch"));
+            let after = std::fs::read(&path).expect("read the segment");
+            assert_eq!(before[..end], after[..end], "seed {seed}: existing batches must not change");
             let written = after[end..].iter().filter(|byte| **byte != 0).count();
-            // A whole one has no zeros but in its header.
+            // A complete batch has zero bytes only in its header.
             let is_whole = after[end..].starts_with(BATCH_MAGIC)
                 && after[end + BATCH_HEADER..]
                     .iter()
@@ -152,9 +152,9 @@ mod tests {
     fn a_log_without_a_batch_is_neither_torn_nor_flipped() {
         let (folder, _) = log(0);
         let mut random = fastrand::Rng::with_seed(1);
-        assert!(!tear(folder.path(), &mut random).expect("reads"));
-        assert!(!flip(folder.path(), &mut random).expect("reads"));
-        let empty = tempfile::tempdir().expect("a temporary folder");
-        assert!(!tear(empty.path(), &mut random).expect("reads"));
+        assert!(!tear(folder.path(), &mut random).expect("read the log"));
+        assert!(!flip(folder.path(), &mut random).expect("read the log"));
+        let empty = tempfile::tempdir().expect("create a temporary directory");
+        assert!(!tear(empty.path(), &mut random).expect("read the log"));
     }
 }

@@ -1,4 +1,4 @@
-//! Loses some frames. The kernels send them again, later.
+//! Drops a share of all frames. TCP retransmits them later.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that causes packet loss.
 #[derive(Clone, Copy, Debug)]
 pub struct Loss;
 
@@ -16,7 +16,7 @@ impl Nemesis for Loss {
     }
 
     fn about(&self) -> &'static str {
-        "5 to 30 % of all frames are lost"
+        "drop 5 to 30 % of all frames"
     }
 
     fn needs(&self) -> Needs {

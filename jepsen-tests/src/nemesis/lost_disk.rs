@@ -1,4 +1,5 @@
-//! Kills a member and deletes its disk. The operator replaces it: same address, empty disk, new id.
+//! Kills a member and deletes its data. Healing replaces it with a member that has the same address, an empty
+//! disk and a new id.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that wipes one member's disk.
 #[derive(Clone, Copy, Debug)]
 pub struct LostDisk;
 
@@ -16,7 +17,7 @@ impl Nemesis for LostDisk {
     }
 
     fn about(&self) -> &'static str {
-        "kill -9 of one member, its disk wiped, replaced under a new id"
+        "kill -9 one member and wipe its disk, then replace it with a new id"
     }
 
     fn inflict<'a>(

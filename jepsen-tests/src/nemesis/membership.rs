@@ -1,5 +1,5 @@
-//! Adds a member while clients work, gives it a vote, and removes it again. It may have become the leader
-//! meanwhile.
+//! Adds a member under load, promotes it to voter, and removes it again. It may have become the leader in the
+//! meantime.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that adds and removes a voter.
 #[derive(Clone, Copy, Debug)]
 pub struct Membership;
 
@@ -17,7 +17,7 @@ impl Nemesis for Membership {
     }
 
     fn about(&self) -> &'static str {
-        "a new member joins, votes, and is taken out again"
+        "add a member, promote it to voter, then remove it"
     }
 
     fn inflict<'a>(

@@ -1,4 +1,4 @@
-//! Nemeses: faults, and how they are healed. One a file.
+//! Nemeses. Each injects and heals one kind of fault, and has its own file.
 //!
 //! [`Schedule`] decides when faults happen and how often. It is drawn from the seed before the run begins, so
 //! the same seed gives the same faults at the same times.
@@ -43,23 +43,23 @@ use futures_util::future::LocalBoxFuture;
 use crate::cluster::{Build, Cluster, ClusterError, Network, Options, Release, Released, Weather};
 use crate::observation::Impairment;
 
-/// What a nemesis needs of a cluster; the rest of a run's needs are its own.
+/// The cluster options that a nemesis requires.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
-    /// A network of the members' own.
+    /// Whether it needs a virtual network.
     pub network: bool,
-    /// Clocks and fsyncs that can be made to misbehave.
+    /// Whether it needs clock and fsync fault injection.
     pub faults: bool,
-    /// A small disk each, of so many megabytes.
+    /// The size in MiB of the tmpfs that each member needs, if any.
     pub disk_mb: Option<u64>,
-    /// What the founders run at first.
+    /// The build that the initial members must start with.
     pub build: Build,
-    /// Another cluster beside this one.
+    /// Whether it needs a second cluster to link to.
     pub guest: bool,
 }
 
 impl Needs {
-    /// Adds them to a cluster's options.
+    /// Returns `options` with these requirements added.
     pub fn add_to(self, mut options: Options) -> Options {
         options.network |= self.network;
         options.faults |= self.faults;
@@ -72,13 +72,13 @@ impl Needs {
     }
 }
 
-/// A kind of fault.
+/// Injects and heals one kind of fault.
 pub trait Nemesis {
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     fn name(&self) -> &'static str;
-    /// One line for `list`.
+    /// Returns a one-line description for `jepsen-tests list`.
     fn about(&self) -> &'static str;
-    /// What it needs of a cluster.
+    /// Returns the cluster options that this nemesis requires.
     fn needs(&self) -> Needs {
         Needs::default()
     }
@@ -90,14 +90,15 @@ pub trait Nemesis {
     fn impairment(&self) -> Option<Impairment> {
         None
     }
-    /// Does its worst; returns whom it hurt. Nobody: there is nothing to note or heal.
+    /// Injects the fault and returns the ids of the affected members. An empty list means that no fault was
+    /// injected, so there is nothing to record or heal.
     fn inflict<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>>;
-    /// Ends the fault and does not wait for the cluster: its time to recover counts from here. Where
-    /// only the network, clocks or fsyncs were hurt, that is to calm those.
+    /// Heals the fault without waiting for the cluster, whose recovery time is measured from here. The
+    /// default clears network, clock and fsync faults.
     fn heal<'a>(
         &'a self,
         cluster: &'a mut Cluster,
@@ -105,7 +106,7 @@ pub trait Nemesis {
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
         async move { cluster.calm(members) }.boxed_local()
     }
-    /// Waits until the healed are well again.
+    /// Waits until the cluster has recovered after healing.
     fn settle<'a>(
         &'a self,
         cluster: &'a mut Cluster,
@@ -116,7 +117,7 @@ pub trait Nemesis {
     }
 }
 
-/// All nemeses.
+/// Returns all nemeses.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
     let mut all: Vec<Box<dyn Nemesis>> = vec![
         Box::new(none::Nothing),
@@ -153,10 +154,11 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
     all
 }
 
-/// The nemeses that this machine has the programs for; says which is left out.
+/// Returns the nemeses that can run on this machine. Skips `versions`, with a message, if released binaries
+/// are missing.
 ///
 /// # Errors
-/// [`ClusterError::NoReleased`]: a folder was named, and the released programs are not there.
+/// [`ClusterError::NoReleased`] if a directory was specified and does not contain the released binaries.
 pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
     let mut nemeses = all();
     if Released::find_or_say(Release::selected(), "nemesis versions")?.is_none() {
@@ -168,16 +170,16 @@ pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
 /// When faults begin and how long they last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// For each fault: how long after the one before was healed it begins, how long it lasts, and
-    /// which of the nemeses inflicts it.
+    /// For each fault: (delay after the previous fault was healed, duration, index of the nemesis).
     pub faults: Vec<(Duration, Duration, usize)>,
 }
 
-/// A run that is long enough ends with so much time without faults: more than the cluster has to recover.
+/// The fault-free period at the end of a long run. It exceeds the time that the cluster is allowed for
+/// recovery.
 const CALM_END: Duration = Duration::from_secs(12);
 
 impl Schedule {
-    /// Draws faults for a run of this length among so many nemeses.
+    /// Generates a random schedule for a run of this length, choosing among `nemeses` nemeses.
     pub fn draw(seed: u64, length: Duration, nemeses: usize) -> Schedule {
         let mut random = fastrand::Rng::with_seed(seed ^ 0x6e65_6d65_7369_7300);
         let calm_end = Schedule::calm_end(length);
@@ -187,7 +189,7 @@ impl Schedule {
             let pause = Duration::from_millis(random.u64(1_500..4_000));
             let lasts = Duration::from_millis(random.u64(500..5_000));
             at += pause + lasts;
-            // The last seconds are for showing that the cluster has recovered.
+            // Keep the end of the run free of faults, to check that the cluster recovers.
             if at + calm_end > length || nemeses == 0 {
                 return Schedule { faults };
             }
@@ -195,32 +197,31 @@ impl Schedule {
         }
     }
 
-    /// How long a run of this length stays without faults at its end.
+    /// Returns the fault-free period at the end of a run of this length.
     pub fn calm_end(length: Duration) -> Duration {
         if length >= 4 * CALM_END { CALM_END } else { Duration::from_secs(3) }
     }
 
-    /// Where a fault's own choices come from: how many of them there are may depend on what it finds
-    /// on a disk, and the faults behind it must not.
+    /// Returns a separate random generator for the fault at `index`. How many numbers a fault draws can
+    /// depend on disk contents, and must not affect later faults.
     pub fn choices(seed: u64, index: usize) -> fastrand::Rng {
         let index = index as u64 + 1;
         fastrand::Rng::with_seed((seed ^ 0x6661_756c_7473).wrapping_mul(1_000_003) ^ index)
     }
 }
 
-/// Starts dead members.
+/// Starts these stopped members without waiting for them to become ready.
 async fn launch(cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterError> {
     members.iter().try_for_each(|id| cluster.launch(*id))
 }
 
-/// Starts a dead member to which nothing was done after all, and waits until it has a quorum; nobody
-/// was hurt.
+/// Abandons a fault: restarts the killed member, waits until it is ready, and returns no affected members.
 async fn unhurt(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
     cluster.restart(member).await?;
     Ok(Vec::new())
 }
 
-/// Nothing gets through between the members of one group and those of the other.
+/// Partitions two groups of members from each other, in both directions.
 fn cut_between(network: &Network, one: &[u64], other: &[u64]) {
     for left in one {
         for right in other {
@@ -230,7 +231,8 @@ fn cut_between(network: &Network, one: &[u64], other: &[u64]) {
     }
 }
 
-/// The same weather everywhere, between members and between them and the clients; whom it hurts.
+/// Applies the same network conditions to all routes between members and to clients. Returns the running
+/// members.
 fn weather_between_all(cluster: &Cluster, weather: Weather) -> Result<Vec<u64>, ClusterError> {
     let network = cluster.network()?;
     let ids = cluster.running();
@@ -241,7 +243,7 @@ fn weather_between_all(cluster: &Cluster, weather: Weather) -> Result<Vec<u64>, 
     Ok(ids)
 }
 
-/// Some of the members: at least one, possibly all.
+/// Returns a random non-empty subset of these members.
 fn some(ids: &[u64], random: &mut fastrand::Rng) -> Vec<u64> {
     let mut ids = ids.to_vec();
     random.shuffle(&mut ids);
@@ -249,13 +251,13 @@ fn some(ids: &[u64], random: &mut fastrand::Rng) -> Vec<u64> {
     ids
 }
 
-/// A random member.
+/// Returns a random running member.
 fn any(cluster: &Cluster, random: &mut fastrand::Rng) -> u64 {
     let ids = cluster.running();
     ids[random.usize(..ids.len())]
 }
 
-/// The leader as often as not, else a random member.
+/// Returns the leader with probability 1/2, and otherwise a random running member.
 async fn leader_or_any(cluster: &Cluster, random: &mut fastrand::Rng) -> Result<u64, ClusterError> {
     let any = any(cluster, random);
     if random.bool() { cluster.leader().await } else { Ok(any) }

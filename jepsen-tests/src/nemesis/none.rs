@@ -1,4 +1,4 @@
-//! No faults, for comparison with all other runs.
+//! Injects no faults, as a baseline for the other nemeses.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that injects no faults.
 #[derive(Clone, Copy, Debug)]
 pub struct Nothing;
 
@@ -16,7 +16,7 @@ impl Nemesis for Nothing {
     }
 
     fn about(&self) -> &'static str {
-        "no faults: what a healthy cluster does"
+        "inject no faults (baseline)"
     }
 
     fn inflict<'a>(

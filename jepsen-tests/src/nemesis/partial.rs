@@ -129,15 +129,13 @@ impl Nemesis for Partial {
 
     fn about(&self) -> &'static str {
         match self.fault {
-            Fault::CutOff => "long: a member is cut off from its peers, and clients still reach it",
-            Fault::DropConnection => "long: one connection between members is silently dropped",
-            Fault::DropLargePackets => {
-                "long: packets above 1,400 bytes between a member and its peers are lost"
-            }
-            Fault::LowBandwidth => "long: a member has 10 Mbit/s, and a client sends a 4 MB transaction",
-            Fault::HungFsync => "long: every fsync of a member blocks",
-            Fault::PowerLoss => "long: a member dies without a TCP reset",
-            Fault::RemoveRunning => "long: a member is removed and keeps running; a new one joins afterwards",
+            Fault::CutOff => "long: partition a member from its peers, but not from clients",
+            Fault::DropConnection => "long: silently drop one connection between members",
+            Fault::DropLargePackets => "long: drop packets above 1,400 bytes between a member and its peers",
+            Fault::LowBandwidth => "long: limit a member to 10 Mbit/s and send a 4 MB transaction",
+            Fault::HungFsync => "long: block every fsync of a member",
+            Fault::PowerLoss => "long: kill a member without a TCP reset",
+            Fault::RemoveRunning => "long: remove a member but leave it running, then add a new one",
         }
     }
 

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that partitions two halves, with one member connected to both.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionBridge;
 
@@ -16,7 +16,7 @@ impl Nemesis for PartitionBridge {
     }
 
     fn about(&self) -> &'static str {
-        "two halves and one member between them that sees both"
+        "partition the members into two halves, with one member connected to both"
     }
 
     fn needs(&self) -> Needs {

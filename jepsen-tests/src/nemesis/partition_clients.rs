@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that partitions one member from the clients.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionClients;
 
@@ -16,7 +16,7 @@ impl Nemesis for PartitionClients {
     }
 
     fn about(&self) -> &'static str {
-        "clients cut off from a random member"
+        "partition a random member from all clients"
     }
 
     fn needs(&self) -> Needs {

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that partitions the members into a majority and a minority.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionHalves;
 
@@ -16,7 +16,7 @@ impl Nemesis for PartitionHalves {
     }
 
     fn about(&self) -> &'static str {
-        "the members in two halves, at random"
+        "partition the members into two random halves"
     }
 
     fn needs(&self) -> Needs {

@@ -1,4 +1,4 @@
-//! Loses everything that a random member sends to the others, or everything that they send to it.
+//! Drops either all outbound or all inbound peer traffic of a random member.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that creates an asymmetric partition around one member.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionOneWay;
 
@@ -16,7 +16,7 @@ impl Nemesis for PartitionOneWay {
     }
 
     fn about(&self) -> &'static str {
-        "a random member is not heard, or does not hear"
+        "drop all inbound or all outbound peer traffic of a random member"
     }
 
     fn needs(&self) -> Needs {

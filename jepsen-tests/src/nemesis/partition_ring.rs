@@ -1,5 +1,5 @@
-//! Puts the members in a circle where each reaches only its nearest neighbours, as many as a majority needs.
-//! No two have the same majority. With three members, one link is lost.
+//! Arranges the members in a ring in which each reaches only enough neighbours to form a majority. No two
+//! members see the same majority. With three members, one link is cut.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that gives each member a different majority.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionRing;
 
@@ -17,7 +17,7 @@ impl Nemesis for PartitionRing {
     }
 
     fn about(&self) -> &'static str {
-        "every member sees a majority, no two the same"
+        "partition the members so that each reaches a different majority"
     }
 
     fn needs(&self) -> Needs {
@@ -37,16 +37,16 @@ impl Nemesis for PartitionRing {
             for (one, other) in &cuts {
                 network.set(ids[*one], ids[*other], Weather::cut());
             }
-            // Two members are no ring.
+            // With fewer than three members no route is cut, so report no fault.
             Ok(if cuts.is_empty() { Vec::new() } else { ids })
         }
         .boxed_local()
     }
 }
 
-/// Who does not hear whom, by their places in a circle of so many; both ways.
+/// Returns the routes to cut in a ring of `count` members, as pairs of ring positions in both directions.
 fn cuts(count: usize) -> Vec<(usize, usize)> {
-    // To each side so many that they and the member itself are a majority.
+    // The number of neighbours on each side that a member needs to form a majority.
     let reach = (count / 2).div_ceil(2);
     let is_cut = |(one, other): &(usize, usize)| {
         let apart = one.abs_diff(*other);
@@ -63,12 +63,12 @@ mod tests {
     fn some_pair_is_cut_and_every_member_still_reaches_a_majority() {
         for count in 3..=9 {
             let cuts = cuts(count);
-            assert!(!cuts.is_empty(), "{count} members");
+            assert!(!cuts.is_empty(), "no route is cut with {count} members");
             for one in 0..count {
                 let lost = cuts.iter().filter(|(from, _)| *from == one).count();
                 assert!(count - lost > count / 2, "member {one} of {count} reaches {}", count - lost);
                 let deaf = cuts.iter().filter(|(_, to)| *to == one).count();
-                assert_eq!(lost, deaf, "member {one} of {count}");
+                assert_eq!(lost, deaf, "cuts of member {one} of {count} must be symmetric");
             }
         }
     }

@@ -1,4 +1,5 @@
-//! Pauses one random member with SIGSTOP: its connections stay open and silent. Then SIGCONT.
+//! Pauses one random member with SIGSTOP, and later resumes it with SIGCONT. Its connections stay open but
+//! unresponsive.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -6,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that pauses one random member.
 #[derive(Clone, Copy, Debug)]
 pub struct Pause;
 
@@ -16,7 +17,7 @@ impl Nemesis for Pause {
     }
 
     fn about(&self) -> &'static str {
-        "SIGSTOP of a random member, then SIGCONT"
+        "pause a random member with SIGSTOP, then resume it"
     }
 
     fn inflict<'a>(

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, Weather};
 
-/// See the file's comment.
+/// The nemesis that reorders network frames.
 #[derive(Clone, Copy, Debug)]
 pub struct Reordering;
 
@@ -16,7 +16,7 @@ impl Nemesis for Reordering {
     }
 
     fn about(&self) -> &'static str {
-        "many frames are overtaken by later ones"
+        "reorder 10 to 40 % of all frames"
     }
 
     fn needs(&self) -> Needs {

@@ -1,5 +1,5 @@
 //! Stops every member with SIGTERM and starts it again, one after the other, as for an upgrade.
-//! [`Cluster::panics`] reports a member that does not end with success.
+//! [`Cluster::panics`] reports any member that exits with a failure status.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ use futures_util::future::LocalBoxFuture;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
-/// How long a member may take to end when it is asked to.
+/// How long a member may take to exit after SIGTERM.
 pub(super) const STOP_PATIENCE: Duration = Duration::from_secs(20);
 
-/// See the file's comment.
+/// The nemesis that gracefully restarts each member in sequence.
 #[derive(Clone, Copy, Debug)]
 pub struct RollingRestart;
 
@@ -22,7 +22,7 @@ impl Nemesis for RollingRestart {
     }
 
     fn about(&self) -> &'static str {
-        "SIGTERM and restart of every member, one after the other"
+        "restart the members one at a time with SIGTERM"
     }
 
     fn inflict<'a>(
@@ -48,8 +48,8 @@ impl Nemesis for RollingRestart {
     }
 }
 
-/// Starts the first of these members, which is down, and restarts the others after it, each once the one before is
-/// ready. `change` is what is done to each of the others while it is down.
+/// Starts the first member, which must be stopped, and then restarts each of the others once its predecessor
+/// is ready. Calls `change` for each of the others while it is stopped.
 pub(super) async fn restart_in_turn(
     cluster: &mut Cluster,
     members: &[u64],
@@ -62,6 +62,6 @@ pub(super) async fn restart_in_turn(
         change(cluster, *id);
         down = *id;
     }
-    // The last one's recovery is the cluster's.
+    // Do not wait for the last member: its startup counts toward the cluster's recovery time.
     cluster.launch(down)
 }

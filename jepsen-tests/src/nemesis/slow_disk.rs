@@ -1,4 +1,4 @@
-//! Makes every fsync of one member slow, in half of the cases the leader's.
+//! Delays every fsync of one member, the leader in at least half of the cases.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that slows down one member's fsyncs.
 #[derive(Clone, Copy, Debug)]
 pub struct SlowDisk;
 
@@ -18,7 +18,7 @@ impl Nemesis for SlowDisk {
     }
 
     fn about(&self) -> &'static str {
-        "every fsync of one member takes 20 to 300 ms"
+        "delay every fsync of one member by 20 to 300 ms"
     }
 
     fn needs(&self) -> Needs {

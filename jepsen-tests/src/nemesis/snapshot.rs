@@ -1,5 +1,5 @@
-//! Keeps a member down until the others have purged the log that it needs. It then takes a snapshot while
-//! clients work.
+//! Keeps a member down until the others have purged the log entries that it needs. It must then install a
+//! snapshot under load.
 
 use std::time::{Duration, Instant};
 
@@ -10,14 +10,15 @@ use quorate::Client;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError, admin};
 
-/// Written at a time while the member is dead, to one node: so many values of so many bytes.
+/// The filler written to one node in each round while the member is down: (number of values, bytes per
+/// value).
 const BALLAST: (usize, usize) = (20, 100_000);
-/// The pause after a refusal.
+/// The delay after a retryable write error.
 const AGAIN: Duration = Duration::from_millis(200);
-/// How long that may take.
+/// How long to keep writing while waiting for the log to be purged.
 const WRITE_PATIENCE: Duration = Duration::from_secs(30);
 
-/// See the file's comment.
+/// The nemesis that forces a member to catch up from a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub struct Snapshot;
 
@@ -27,7 +28,7 @@ impl Nemesis for Snapshot {
     }
 
     fn about(&self) -> &'static str {
-        "a member is dead until the log it needs is purged: it installs a snapshot"
+        "keep a member down until the log is purged, so that it must install a snapshot"
     }
 
     fn inflict<'a>(
@@ -39,7 +40,7 @@ impl Nemesis for Snapshot {
             let victim = super::any(cluster, random);
             match leave_behind(cluster, victim).await? {
                 true => Ok(vec![victim]),
-                // It would come back by the log, as after any other kill.
+                // The log was not purged, so the member would not need a snapshot. Abandon the fault.
                 false if cluster.member(victim).pid().is_none() => super::unhurt(cluster, victim).await,
                 false => Ok(Vec::new()),
             }
@@ -56,23 +57,23 @@ impl Nemesis for Snapshot {
     }
 }
 
-/// Kills a member and writes until the others have purged the log that it would need. Whether they have; if it could
-/// not be asked what it has, it is not killed.
+/// Kills a member and writes until the others have purged the log entries that it needs. Returns whether they
+/// did. If the member's status cannot be read, returns `false` without killing it.
 pub(crate) async fn leave_behind(cluster: &mut Cluster, victim: u64) -> Result<bool, ClusterError> {
-    // What it has is the measure of what it lacks later.
+    // The others must purge beyond the member's last log index.
     let had = admin::status(&cluster.member(victim).client).await;
     let Ok(had) = had.map(|status| status.last_log_index) else { return Ok(false) };
     cluster.kill(victim)?;
     let others = cluster.running().iter().map(|id| cluster.member(*id).client.clone()).collect();
     write_much(others, had).await.map_err(|detail| ClusterError::TooLate {
-        what: "the log is written on and purged".into(),
+        what: "the other members to purge their logs".into(),
         patience: WRITE_PATIENCE,
         detail,
     })
 }
 
-/// Writes until no member has the log behind this index any more, or time is up: a leader that has
-/// kept it for longer has another reason. Whether it is gone.
+/// Writes until every member has purged its log beyond index `had`. Returns `false` on timeout, because a
+/// leader may have other reasons to retain the entries.
 async fn write_much(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
     let builder = Client::builder().endpoints(endpoints.clone()).connect_timeout(WRITE_PATIENCE);
     let client = builder.connect().await.map_err(|error| error.to_string())?;
@@ -83,7 +84,7 @@ async fn write_much(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
         for _ in 0..BALLAST.0 {
             match client.set("/ballast", vec![b'b'; BALLAST.1]).await {
                 Ok(_) => {}
-                // A small disk may be filled faster than checkpoints are written: it is purged behind them.
+                // A small disk can fill up faster than checkpoints free it. Wait for the next purge.
                 Err(error) if error.is_retryable() => tokio::time::sleep(AGAIN).await,
                 Err(error) => return Err(error.to_string()),
             }

@@ -1,5 +1,5 @@
 //! Leaves a half-written batch at the end of a killed member's log, as a power failure does. The member must
-//! cut it off and start.
+//! truncate it and start.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Nemesis, log_files};
 use crate::cluster::{Cluster, ClusterError};
 
-/// See the file's comment.
+/// The nemesis that appends a torn write to a member's log.
 #[derive(Clone, Copy, Debug)]
 pub struct TornTail;
 
@@ -17,7 +17,7 @@ impl Nemesis for TornTail {
     }
 
     fn about(&self) -> &'static str {
-        "kill -9 of one member, some sectors of a batch at the end of its log, a restart"
+        "kill -9 one member, append a torn batch to its log, then restart it"
     }
 
     fn inflict<'a>(
@@ -32,7 +32,7 @@ impl Nemesis for TornTail {
             let torn = log_files::tear(&folder, random);
             match torn.map_err(|source| ClusterError::Files { path: folder, source })? {
                 true => Ok(vec![victim]),
-                // A segment without any batch: nothing was torn.
+                // The segment has no batches, so nothing was torn.
                 false => super::unhurt(cluster, victim).await,
             }
         }

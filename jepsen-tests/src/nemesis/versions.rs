@@ -1,8 +1,8 @@
-//! Members change between the released build and today's, one after the other, as in a rolling upgrade and on the
-//! way back. Between two faults the cluster is of both releases as often as not.
+//! Switches members between the released build and the current one, one at a time, as in a rolling upgrade or
+//! rollback. Between faults the cluster often runs a mix of both.
 //!
-//! All begin as the released build, so the cluster follows the rules that both know. Nobody raises them here: that is
-//! [`crate::scenarios::rolling_upgrade`].
+//! All members start on the released build, so the cluster version is one that both builds support. This
+//! nemesis never raises it; [`crate::scenarios::rolling_upgrade`] does.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -11,7 +11,7 @@ use super::rolling_restart::{STOP_PATIENCE, restart_in_turn};
 use super::{Needs, Nemesis};
 use crate::cluster::{Build, Cluster, ClusterError, Release};
 
-/// See the file's comment.
+/// The nemesis that upgrades and rolls back members.
 #[derive(Clone, Copy, Debug)]
 pub struct Versions;
 
@@ -21,7 +21,7 @@ impl Nemesis for Versions {
     }
 
     fn about(&self) -> &'static str {
-        "members change between the released build and today's, one after the other"
+        "switch members between the released and the current build, one at a time"
     }
 
     fn needs(&self) -> Needs {

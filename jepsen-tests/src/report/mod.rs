@@ -1,7 +1,7 @@
 //! Writes a run as one HTML file: verdicts, throughput and latency over time with the faults shaded, the
 //! operations around each anomaly as a timeline and as entries, and the command that repeats the run.
 //!
-//! The checkers judge; this only shows. [`timeline`] draws the timeline.
+//! This module only renders the checkers' verdicts. [`timeline`] draws the timeline.
 
 mod timeline;
 
@@ -15,11 +15,11 @@ const WIDTH: f64 = 900.0;
 const HEIGHT: f64 = 180.0;
 const LEFT: f64 = 60.0;
 const BOTTOM: f64 = 24.0;
-/// Buckets over a whole run.
+/// The number of time buckets in a chart.
 const BUCKETS: usize = 120;
-/// Entries shown before and after each of an anomaly's.
+/// The number of context entries shown before and after each entry of an anomaly.
 const AROUND: usize = 3;
-/// Anomalies shown in full.
+/// The maximum number of anomalies shown per checker.
 const ANOMALIES_MAX: usize = 20;
 
 const STYLE: &str = "body{font:15px/1.45 system-ui,sans-serif;max-width:960px;margin:2em auto;padding:0 1em;color:#222}\
@@ -29,7 +29,7 @@ td,th{text-align:left;padding:.25em .6em;border-bottom:1px solid #ddd;vertical-a
 code,pre{font:13px/1.4 ui-monospace,monospace;background:#f6f6f6}pre{padding:.7em;overflow-x:auto}\
 .hit{background:#ffe1de}svg text{font:11px system-ui,sans-serif;fill:#555}";
 
-/// The report.
+/// Renders the report of a run as an HTML page.
 pub fn html(outcome: &Outcome, history: &History) -> String {
     let plan = &outcome.plan;
     let verdict = match outcome.is_valid() {
@@ -48,7 +48,7 @@ pub fn html(outcome: &Outcome, history: &History) -> String {
         escape(&plan.command()),
         escape(&outcome.wires)
     );
-    page.push_str("<h2>Verdicts</h2><table><tr><th>checker<th>verdict<th>what was seen</tr>");
+    page.push_str("<h2>Verdicts</h2><table><tr><th>checker<th>verdict<th>details</tr>");
     for finding in &outcome.findings {
         let (class, seen) = match &finding.verdict {
             Verdict::Valid { summary } => ("valid", summary.clone()),
@@ -61,11 +61,11 @@ pub fn html(outcome: &Outcome, history: &History) -> String {
         row(&mut page, "members", "invalid", panic);
     }
     page.push_str("</table>");
-    page.push_str("<h2>Successes a second</h2>");
+    page.push_str("<h2>Successful operations per second</h2>");
     page.push_str(&throughput(history));
-    page.push_str("<h2>Latency of successes, milliseconds: median and 99 % (logarithmic)</h2>");
+    page.push_str("<h2>Latency of successful operations in ms: median and 99th percentile (log scale)</h2>");
     page.push_str(&latency(history));
-    page.push_str("<p>Shaded: faults, from the blow to the healing.</p>");
+    page.push_str("<p>Shaded areas show faults, from injection to healing.</p>");
     page.push_str(&faults(history));
     page.push_str(&counts(history));
     for finding in &outcome.findings {
@@ -90,11 +90,11 @@ pub fn html(outcome: &Outcome, history: &History) -> String {
 }
 
 fn row(page: &mut String, name: &str, class: &str, seen: &str) {
-    // Writing into a String cannot fail; the same holds for all of this file's.
+    // Writing to a String cannot fail, so this file ignores the results of `write!`.
     let _ = write!(page, "<tr><td>{}<td class={class}>{class}<td>{}</tr>", escape(name), escape(seen));
 }
 
-/// Every fault, when and to whom.
+/// Renders a table of all faults, with their members and times.
 fn faults(history: &History) -> String {
     let windows = history.faults();
     if windows.is_empty() {
@@ -115,7 +115,7 @@ fn faults(history: &History) -> String {
     table + "</table></details>"
 }
 
-/// How operations ended.
+/// Renders the number of operations by outcome.
 fn counts(history: &History) -> String {
     let mut counts = [0_usize; 3];
     for pair in history.pairs().iter().filter(|pair| pair.invoke.kind == Kind::Invoke) {
@@ -125,10 +125,10 @@ fn counts(history: &History) -> String {
             _ => counts[2] += 1,
         }
     }
-    format!("<p>{} succeeded, {} refused, {} of unknown outcome.</p>", counts[0], counts[1], counts[2])
+    format!("<p>{} succeeded, {} failed, {} of unknown outcome.</p>", counts[0], counts[1], counts[2])
 }
 
-/// (completion time, latency) of successes, in microseconds.
+/// Returns the (completion time, latency) of each successful operation, in microseconds.
 fn successes(history: &History) -> Vec<(u64, u64)> {
     history
         .pairs()
@@ -163,7 +163,7 @@ fn latency(history: &History) -> String {
     for (time, latency) in successes(history) {
         buckets[bucket(time, length)].push(latency);
     }
-    // From 0.1 ms to 100 s: six decades.
+    // The logarithmic axis spans six decades, from 0.1 ms to 100 s.
     let place = |micros: u64| ((micros.max(100) as f64 / 100.0).log10() / 6.0).clamp(0.0, 1.0);
     let mut medians = Vec::new();
     let mut tails = Vec::new();
@@ -199,7 +199,7 @@ fn line(points: impl Iterator<Item = (usize, f64)>, colour: &str) -> String {
     text + "'/>"
 }
 
-/// Axes, marks, fault windows, and the chart on top.
+/// Renders a chart as SVG, on top of its axes, tick marks and shaded fault windows.
 fn frame(history: &History, chart: &str, marks: &[(f64, String)]) -> String {
     let length = length(history);
     let mut svg = format!("<svg viewBox='0 0 {WIDTH} {}' width='100%' role=img>", HEIGHT + 8.0);
@@ -240,7 +240,7 @@ fn frame(history: &History, chart: &str, marks: &[(f64, String)]) -> String {
     svg + chart + "</svg>"
 }
 
-/// An anomaly's entries and those around them.
+/// Returns the indexes of an anomaly's entries and their context entries, sorted.
 fn around(history: &History, entries: &[usize]) -> Vec<usize> {
     let mut shown: Vec<usize> = entries
         .iter()
@@ -252,7 +252,7 @@ fn around(history: &History, entries: &[usize]) -> Vec<usize> {
     shown
 }
 
-/// Entries line by line, the anomaly's own marked.
+/// Renders the `shown` entries one per line, and highlights those in `hit`.
 fn list(history: &History, shown: &[usize], hit: &[usize]) -> String {
     let mut text = String::new();
     let mut before = None;

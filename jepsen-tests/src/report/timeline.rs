@@ -1,5 +1,5 @@
-//! Draws the operations around an anomaly: a lane for each process, a bar for each operation from its
-//! beginning to its end, and faults shaded behind them.
+//! Draws the operations around an anomaly: one row per process, one bar per operation from invocation to
+//! completion, and faults as shaded areas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -11,16 +11,16 @@ const WIDTH: f64 = 900.0;
 const LEFT: f64 = 80.0;
 const LANE: f64 = 20.0;
 const TOP: f64 = 6.0;
-/// For the axis below the lanes.
+/// The height reserved for the time axis.
 const BOTTOM: f64 = 20.0;
-/// Bars are no narrower: an operation must be seen however short it was.
+/// The minimum width of a bar, which keeps very short operations visible.
 const BAR_MIN: f64 = 2.0;
-/// Characters of a label; the bar's title says all.
+/// The maximum number of characters in a label. The bar's tooltip has the full entry.
 const LABEL_MAX: usize = 44;
-/// Marks on the axis.
+/// The number of intervals between tick marks on the time axis.
 const MARKS: u32 = 6;
 
-/// The operations to which `shown` entries belong; those of `hit` are the anomaly itself.
+/// Renders the operations of the `shown` entries as SVG, and highlights those of the `hit` entries.
 pub fn svg(history: &History, shown: &[usize], hit: &[usize]) -> String {
     let has = |pair: &Pair<'_>, entries: &[usize]| {
         entries.iter().any(|entry| *entry == pair.begin || Some(*entry) == pair.end)
@@ -32,7 +32,7 @@ pub fn svg(history: &History, shown: &[usize], hit: &[usize]) -> String {
     let ends = bars.iter().filter_map(|pair| pair.completion).map(|entry| entry.time_us);
     let Some(from) = begins.clone().min() else { return String::new() };
     let last = ends.chain(begins).max().unwrap_or(from);
-    // What has no end goes on to the right edge, a little behind the last thing that happened.
+    // Operations that never completed extend to the right edge, slightly past the last entry.
     let to = last + (last - from) / 20 + 1;
     let processes: BTreeSet<u32> = bars.iter().map(|pair| pair.invoke.process).collect();
     let lanes: BTreeMap<u32, f64> = processes
@@ -48,7 +48,7 @@ pub fn svg(history: &History, shown: &[usize], hit: &[usize]) -> String {
     let mut svg = format!("<svg viewBox='0 0 {WIDTH} {:.0}' width='100%' role=img>", bottom + BOTTOM);
     for window in history.faults().iter().filter(|window| window.begin_us < to && window.end_us > from) {
         let (left, right) = (x(window.begin_us), x(window.end_us));
-        // Writing into a String cannot fail; the same holds for all of this file's.
+        // Writing to a String cannot fail, so this file ignores the results of `write!`.
         let _ = write!(
             svg,
             "<rect x='{left:.1}' y='{TOP}' width='{:.1}' height='{:.1}' fill='#f3c9c5' opacity='.6'><title>{} of {:?}</title></rect>",
@@ -89,7 +89,7 @@ fn bar(svg: &mut String, pair: &Pair<'_>, y: f64, x: &impl Fn(u64) -> f64, to: u
     let fill = match pair.kind() {
         Kind::Ok => "#8fb7de",
         Kind::Fail => "#c9c9c9",
-        // Unknown: it may have happened at any time from here on.
+        // The outcome is unknown: the operation may have been applied at any time after its invocation.
         _ => "#e8cf94",
     };
     let stroke = if is_hit { "#b3261e" } else { "none" };
@@ -114,7 +114,7 @@ fn bar(svg: &mut String, pair: &Pair<'_>, y: f64, x: &impl Fn(u64) -> f64, to: u
     }
 }
 
-/// What an operation did, in a few words: its kind and what came of it.
+/// Returns a short label with an operation's name, arguments and result.
 fn label(pair: &Pair<'_>) -> String {
     let operation = &pair.completion.unwrap_or(pair.invoke).operation;
     let Ok(serde_json::Value::Object(fields)) = serde_json::to_value(operation) else { return String::new() };

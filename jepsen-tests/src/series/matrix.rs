@@ -1,7 +1,7 @@
-//! The matrix: the workloads under the nemeses, pair by pair.
+//! Runs the test matrix: each supported combination of workload and nemesis.
 //!
-//! Each result is a line of results.jsonl in the output folder. A call skips the pairs that already have a
-//! valid result there, so an interrupted matrix resumes. Use a new folder for a new build.
+//! Each result is a line of results.jsonl in the output directory. Pairs that already have a valid result
+//! there are skipped, so an interrupted matrix resumes. Use a new directory for a new build.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -20,39 +20,41 @@ const RESULTS_FILE: &str = "results.jsonl";
 /// The workload that checks the history of long faults for lost or repeated writes.
 const SAFETY_WORKLOAD: &str = "exactly-once";
 
-/// What to run.
+/// The command-line arguments of `matrix`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Arguments {
-    /// How long each run lasts. Shorter results count as missing.
+    /// Duration of each run. Existing results of shorter runs are not reused.
     #[arg(long, default_value = "60s", value_parser = crate::parse_duration)]
     time: Duration,
-    /// How many members.
+    /// Number of members.
     #[arg(long, default_value_t = 3)]
     members: u64,
-    /// The seed.
+    /// Random seed for every run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Most operations a second, all clients of a run together. Results with another rate count as missing.
+    /// Maximum operations per second, across all clients of a run. Existing results with another rate are not
+    /// reused.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Only these workloads.
+    /// Run only these workloads (comma-separated).
     #[arg(long, value_delimiter = ',')]
     workload: Vec<String>,
-    /// Only these nemeses.
+    /// Run only these nemeses (comma-separated).
     #[arg(long, value_delimiter = ',')]
     nemesis: Vec<String>,
-    /// The maximum number of runs.
+    /// Maximum number of runs.
     #[arg(long)]
     runs: Option<usize>,
-    /// How many run at once, each with its own cluster.
+    /// Number of parallel runs, each with its own cluster.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// The folder for results and failed runs. Name an earlier one to resume. By default a new one.
+    /// Output directory for results and failed runs. Pass an existing one to resume. By default a new one is
+    /// created.
     #[arg(long)]
     folder: Option<PathBuf>,
 }
 
-/// One result: a line of the file.
+/// The result of one run, stored as a line of results.jsonl.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Row {
     workload: String,
@@ -60,11 +62,11 @@ struct Row {
     members: u64,
     seed: u64,
     time_ms: u64,
-    /// Operations a second, at most.
+    /// The maximum number of operations per second.
     rate: u32,
-    /// The kind of network.
+    /// A description of the network between the members.
     wires: String,
-    /// Seconds since 1970.
+    /// The start of the run, in seconds since the Unix epoch.
     at: u64,
     operations: u64,
     faults: u64,
@@ -72,12 +74,12 @@ struct Row {
     verdict: String,
 }
 
-/// Runs the pairs without a valid result. Returns whether all of them were valid.
+/// Runs the pairs that have no valid result yet. Returns whether all of these runs were valid.
 ///
 /// # Errors
-/// A name is unknown, or the results cannot be read or written.
+/// Fails if a name is unknown, or the results cannot be read or written.
 pub fn run(arguments: Arguments) -> Result<bool, String> {
-    // A name that fits nothing would run nothing, and pass.
+    // Reject unknown names. Otherwise a typo would select no runs and pass.
     let workloads = arguments.workload.iter().map(|name| find_workload(name).map(drop));
     let nemeses = arguments.nemesis.iter().map(|name| find_nemesis(name).map(drop));
     workloads.chain(nemeses).collect::<Result<(), RunError>>().map_err(|error| error.to_string())?;
@@ -102,21 +104,21 @@ pub fn run(arguments: Arguments) -> Result<bool, String> {
     Ok(matrix.progress().all_valid)
 }
 
-/// The runs of one call.
+/// The state that the worker threads of one `matrix` invocation share.
 struct Matrix {
     arguments: Arguments,
-    /// The nemeses that this machine has the programs for.
+    /// The names of the nemeses that can run on this machine.
     available: Vec<&'static str>,
     results: PathBuf,
     folder: PathBuf,
-    /// Held while the files are read or written, too.
+    /// This lock also serializes access to the results file.
     progress: Mutex<Progress>,
 }
 
 struct Progress {
-    /// So many runs may yet begin.
+    /// How many more runs may be started.
     left: usize,
-    /// The pairs that this call has started.
+    /// The (workload, nemesis) pairs that this process has started.
     started: Vec<(String, String)>,
     all_valid: bool,
 }
@@ -126,7 +128,7 @@ impl Matrix {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs what is missing, one after the other.
+    /// Runs pairs without a valid result, one at a time, until none is left.
     fn work(&self) -> Result<(), String> {
         while let Some((workload, nemesis)) = self.take()? {
             self.put(&self.one(workload, nemesis))?;
@@ -174,7 +176,7 @@ impl Matrix {
 
     fn take(&self) -> Result<Option<(String, String)>, String> {
         let mut progress = self.progress();
-        // Read again each time: another call may share the work.
+        // Reread the results each time, because another process may be working on the same matrix.
         let rows = read(&self.results)?;
         let mut missing = missing(&rows, &self.arguments);
         missing.retain(|pair| self.available.contains(&pair.1.as_str()) && !progress.started.contains(pair));
@@ -202,8 +204,8 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// Returns whether the matrix has this pair. Probes run under the long faults, which only one other workload
-/// repeats. Release 0.1.0 has no links.
+/// Returns whether the matrix includes this pair. Long faults run only with the probes and
+/// [`SAFETY_WORKLOAD`]. Link workloads do not run with released builds, because 0.1.0 has no links.
 fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     if workload.checks_during_faults() {
         return nemesis.is_long() || nemesis.name() == "none";

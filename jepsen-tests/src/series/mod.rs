@@ -1,7 +1,7 @@
-//! Many runs, one after the other, each in a process of its own: the matrix, and soaks.
+//! Batches of runs, each run in its own process.
 //!
-//! - [`matrix`]: the workloads under the nemeses, resumable;
-//! - [`soak`]: workloads and faults drawn from seeds, for hours.
+//! - [`matrix`]: each combination of workload and nemesis, resumable;
+//! - [`soak`]: random combinations of workloads and faults, for hours.
 
 pub mod matrix;
 pub mod soak;
@@ -12,10 +12,11 @@ use std::process::{Command, Stdio};
 use crate::cluster::{self, Released};
 use crate::run::{self, Outcome, Plan};
 
-/// Runs a plan in a process of its own. A run that came to no verdict says why.
+/// Runs a plan in a child process and returns its outcome.
 ///
 /// # Errors
-/// The process could not be started, or reached no verdict: its last words.
+/// Fails if the process cannot be started or reaches no verdict. The message includes the start of its
+/// stderr.
 pub fn run_apart(plan: &Plan, folder: &Path) -> Result<Outcome, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let output = Command::new(program)
@@ -34,12 +35,12 @@ pub fn run_apart(plan: &Plan, folder: &Path) -> Result<Outcome, String> {
     Err(format!("{}: {}", output.status, first.join(" | ")))
 }
 
-/// Where a series keeps its runs.
+/// Returns the output directory: `given`, or a subdirectory `name` of the default temporary location.
 fn runs_folder(given: Option<PathBuf>, name: &str) -> PathBuf {
     given.unwrap_or_else(|| std::env::temp_dir().join("quorate-jepsen-runs").join(name))
 }
 
-/// A run's verdict in a line: "valid", who says otherwise, or why there is none.
+/// Summarizes a run in one line: "valid", the checkers that did not pass, or why there is no verdict.
 fn verdict(plan: &Plan, outcome: &Result<Outcome, String>) -> String {
     let outcome = match outcome {
         Ok(outcome) => outcome,
@@ -48,13 +49,13 @@ fn verdict(plan: &Plan, outcome: &Result<Outcome, String>) -> String {
     if !outcome.is_valid() {
         let bad = outcome.findings.iter().filter(|finding| !finding.verdict.is_valid());
         let mut names: Vec<&str> = bad.map(|finding| finding.checker.as_str()).collect();
-        // Panics, and ends that nobody asked for.
+        // Add the first member panic or unexpected exit, if any.
         names.extend(outcome.panics.first().map(String::as_str));
         return names.join(", ");
     }
-    // A run under faults without any shows nothing about them.
+    // A run that was meant to inject faults but injected none does not count as valid.
     match outcome.faults == 0 && plan.nemesis.iter().any(|name| name != "none") {
-        true => "no fault was inflicted".into(),
+        true => "no fault was injected".into(),
         false => "valid".into(),
     }
 }
@@ -88,13 +89,13 @@ mod tests {
     fn a_run_under_faults_that_had_none_is_not_valid() {
         assert_eq!(said(&["kill-one"], 1, &[]), "valid");
         assert_eq!(said(&["none"], 0, &[]), "valid");
-        assert_eq!(said(&["kill-one"], 0, &[]), "no fault was inflicted");
-        assert_eq!(said(&["kill-one", "pause"], 0, &[]), "no fault was inflicted");
+        assert_eq!(said(&["kill-one"], 0, &[]), "no fault was injected");
+        assert_eq!(said(&["kill-one", "pause"], 0, &[]), "no fault was injected");
     }
 
     #[test]
     fn a_member_that_ended_by_itself_makes_a_run_invalid() {
-        let ended = "member 2 ended by itself: exit status: 1";
+        let ended = "member 2 exited unexpectedly: exit status: 1";
         assert_eq!(said(&["kill-one"], 3, &[ended]), ended);
     }
 }

@@ -1,5 +1,5 @@
-//! A soak: runs workloads and faults drawn from seeds for hours, several faults at a time, on three or five
-//! members. It keeps failed runs, with the command that repeats them.
+//! The soak test: runs random workloads for hours, each under several random nemeses, on three or five
+//! members. Keeps the output of failed runs, and prints the command that repeats them.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -9,30 +9,30 @@ use crate::run::Plan;
 use crate::workloads::Door;
 use crate::{nemesis, workloads};
 
-/// What to run.
+/// The command-line arguments of `soak`.
 #[derive(clap::Args, Clone, Debug)]
 pub struct Arguments {
-    /// How many hours. Fractions are allowed.
+    /// Total duration in hours. Fractions are allowed.
     #[arg(long)]
     hours: f64,
-    /// How long each run lasts.
+    /// Duration of each run.
     #[arg(long, default_value = "60s", value_parser = crate::parse_duration)]
     time: Duration,
-    /// The first run's seed. Each run adds one.
+    /// Seed of the first run. It is incremented for each further run.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Most operations a second, all clients of a run together.
+    /// Maximum operations per second, across all clients of a run.
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// The folder for failed runs.
+    /// Output directory for failed runs.
     #[arg(long)]
     folder: Option<PathBuf>,
 }
 
-/// Runs until the time is up; whether all was valid.
+/// Executes random runs until the time is up. Returns whether all of them were valid.
 ///
 /// # Errors
-/// [`ClusterError::NoReleased`]: a folder was named, and the released programs are not there.
+/// [`ClusterError::NoReleased`] if a directory was specified and does not contain the released binaries.
 pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
     let nemeses = nemesis::available()?;
     let nemeses: Vec<&'static str> = nemeses.iter().map(|nemesis| nemesis.name()).collect();
@@ -66,7 +66,7 @@ pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
     Ok(failed == 0)
 }
 
-/// A seed's run, under some of these nemeses.
+/// Generates the plan for a seed: a random workload under a random subset of these nemeses.
 fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) -> Plan {
     let mut random = fastrand::Rng::with_seed(seed ^ 0x736f_616b);
     let mut workloads = workloads::all();
@@ -74,7 +74,7 @@ fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) ->
     workloads.retain(|workload| !workload.checks_during_faults());
     random.shuffle(&mut nemeses);
     nemeses.truncate(random.usize(1..5));
-    // No faults, by chance in every turn, would say nothing about the others.
+    // Drop `none` from a mix. If it were picked for every fault, the other nemeses would go untested.
     if nemeses.len() > 1 {
         nemeses.retain(|name| *name != "none");
     }

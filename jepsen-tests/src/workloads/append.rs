@@ -1,7 +1,7 @@
-//! Lists: transactions read some lists and append to some, all or nothing.
+//! The list-append workload: atomic transactions that read some lists and append to some of them.
 //!
-//! A list is a node. A transaction reads the nodes first, and commits only if none has changed since. So its
-//! reads were true at the moment when it took effect, and all of it must be strictly serializable.
+//! Each list is a node. A transaction reads the nodes first, and commits only if none has changed since. Its
+//! reads are therefore current at the commit point, and the history must be strictly serializable.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -13,12 +13,12 @@ use crate::checkers::{Checker, append};
 use crate::history::{Operation, Process, Step};
 
 const PARENT: &str = "/append";
-/// Lists in use at a time.
+/// The number of lists in use at a time.
 const LISTS: u32 = 4;
-/// Transactions of one worker after which the next lists are used: so lists stay short.
+/// The number of transactions after which a worker moves to new lists, which keeps lists short.
 const TURN: u32 = 12;
 
-/// See the file's comment.
+/// The workload of transactions that read and append to lists.
 #[derive(Clone, Copy, Debug)]
 pub struct Append;
 
@@ -49,7 +49,8 @@ impl Workload for Append {
                 random.shuffle(&mut lists);
                 lists.truncate(random.usize(1..4));
                 let steps = lists.into_iter().enumerate().map(|(index, list)| {
-                    // Unique in the run, so that every element tells who appended it.
+                    // Elements are unique within the run, so each identifies the transaction that appended
+                    // it.
                     let element = u64::from(process) << 32 | u64::from(count) << 2 | index as u64;
                     Step { list, before: None, append: (random.u32(..3) > 0).then_some(element) }
                 });
@@ -80,7 +81,7 @@ impl Workload for Append {
     }
 }
 
-/// One transaction; returns whether the session is of no more use.
+/// Runs and records one transaction. Returns whether the session must be replaced.
 async fn transact(arena: &Arena, session: &Session, process: Process, asked: Operation) -> bool {
     let Operation::Transaction { steps } = asked.clone() else { return false };
     let call = async {
@@ -104,13 +105,13 @@ async fn transact(arena: &Arena, session: &Session, process: Process, asked: Ope
     matches!(noted, Noted::Ended)
 }
 
-/// A list and its version; made if it is missing.
+/// Reads a list and its version. Creates the list if it does not exist.
 async fn read(session: &Session, list: u32) -> quorate::Result<(Vec<u64>, i32)> {
     loop {
         match session.get(&path(list)).await {
             Ok(seen) => {
                 let text = String::from_utf8_lossy(&seen.data);
-                // What is no number shows as an element that nobody appended.
+                // Map unparsable data to an element that was never appended, so that the checker reports it.
                 let elements = text.split(',').filter(|text| !text.is_empty());
                 let list = elements.map(|text| text.parse().unwrap_or(u64::MAX)).collect();
                 return Ok((list, seen.version));

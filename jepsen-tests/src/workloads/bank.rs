@@ -1,5 +1,5 @@
-//! A bank: transfers between accounts in transactions, and reads of all accounts at one moment. The total
-//! never changes, and no account is overdrawn.
+//! The bank workload: transactional transfers between accounts, and atomic reads of all accounts. The total
+//! must never change, and no account may be overdrawn.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -11,10 +11,10 @@ use crate::history::{Operation, Process};
 
 const PARENT: &str = "/bank";
 const ACCOUNTS: u32 = 5;
-/// In each account, at first.
+/// The initial balance of each account.
 const BALANCE: u64 = 100;
 
-/// See the file's comment.
+/// The workload of transfers between accounts.
 #[derive(Clone, Copy, Debug)]
 pub struct Bank;
 
@@ -24,7 +24,7 @@ impl Workload for Bank {
     }
 
     fn about(&self) -> &'static str {
-        "transfers between accounts (checker: bank: the total never changes, nothing overdrawn)"
+        "transfers between accounts (checker: bank: constant total, no overdraft)"
     }
 
     fn doors(&self) -> &'static [super::Door] {
@@ -73,7 +73,8 @@ impl Workload for Bank {
     }
 }
 
-/// One transfer, given up if an account has changed meanwhile or has too little.
+/// Attempts one transfer, which is abandoned if an account changed concurrently or has insufficient funds.
+/// Returns whether the session must be replaced.
 async fn transfer(
     arena: &Arena,
     session: &Session,
@@ -86,7 +87,7 @@ async fn transfer(
     let call = async {
         let (source, target) = (session.get(&path(from)).await?, session.get(&path(to)).await?);
         let (Some(has), Some(had)) = (parse(Some(&source.data)), parse(Some(&target.data))) else {
-            // Nothing can be moved; the reads of all accounts show it.
+            // Skip the transfer if a balance is unparsable. `read_all` exposes that to the checker.
             return Ok(None);
         };
         let Some(left) = has.checked_sub(amount) else { return Ok(None) };
@@ -98,7 +99,7 @@ async fn transfer(
     };
     let noted = arena
         .note(process, asked.clone(), call, |zxid| {
-            // Without enough there is no transfer: it is told as one of nothing.
+            // Record a skipped transfer with an amount of 0.
             let amount = if zxid.is_some() { amount } else { 0 };
             (Operation::Transfer { from, to, amount }, *zxid)
         })
@@ -106,7 +107,8 @@ async fn transfer(
     matches!(noted, Noted::Ended)
 }
 
-/// All accounts, if none changed while they were read.
+/// Reads all accounts, retrying until none changes during the read. Returns whether the session must be
+/// replaced.
 async fn read_all(arena: &Arena, session: &Session, process: Process) -> bool {
     let call = async {
         loop {
@@ -114,7 +116,7 @@ async fn read_all(arena: &Arena, session: &Session, process: Process) -> bool {
             let mut checks = Vec::new();
             for account in 0..ACCOUNTS {
                 let seen = session.get(&path(account)).await?;
-                // What is no number shows in the total.
+                // Map unparsable data to a value that makes the total wrong, so that the checker reports it.
                 balances.push(parse(Some(&seen.data)).map_or(i64::MIN / 8, |value| value as i64));
                 checks.push(Change::Check(path(account), seen.version));
             }

@@ -1,4 +1,4 @@
-//! A counter: reads it, adds one, and sets it if the version is still the same.
+//! The counter workload: reads the counter and writes the next value with a compare-and-set on its version.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -10,7 +10,7 @@ use crate::history::{Operation, Process};
 
 const COUNTER: &str = "/counter";
 
-/// See the file's comment.
+/// The workload that increments and reads one counter.
 #[derive(Clone, Copy, Debug)]
 pub struct Counter;
 
@@ -20,7 +20,7 @@ impl Workload for Counter {
     }
 
     fn about(&self) -> &'static str {
-        "increments by version (checker: counter: each counts once, reads never fall behind)"
+        "compare-and-set increments (checker: counter: each is applied once, no stale reads)"
     }
 
     fn doors(&self) -> &'static [super::Door] {
@@ -61,11 +61,12 @@ impl Workload for Counter {
     }
 }
 
-/// A version that has changed is a refusal: nothing was added.
+/// Attempts one increment, which is rejected if the version has changed. Returns whether the session must be
+/// replaced.
 async fn increment(arena: &Arena, session: &Session, process: Process) -> bool {
     let call = async {
         let seen = session.get(COUNTER).await?;
-        // What is no number shows as a value that nobody can have reached.
+        // Map unparsable data to an unreachable value, so that the checker reports it.
         let next = parse(Some(&seen.data)).unwrap_or(u64::MAX / 2) + 1;
         let made = session.set(COUNTER, next.to_string(), seen.version).await?;
         Ok((next, made.zxid))

@@ -1,8 +1,8 @@
-//! The protocol that a workload's clients use: gRPC through the SDK, or ZooKeeper's, to Quorate or to a real
-//! ZooKeeper.
+//! Abstracts over the client protocol of a workload: gRPC through the SDK, or the ZooKeeper protocol against
+//! Quorate or a real ZooKeeper.
 //!
-//! [`Session`] has the operations that both offer. Errors are the SDK's: a refusal, an unknown outcome, or a
-//! session that has ended.
+//! [`Session`] has the operations that both support. Both return the SDK's errors: a rejection, an unknown
+//! outcome, or an ended session.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ const CONNECT_PATIENCE: Duration = Duration::from_secs(60);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Door {
-    /// The SDK's.
+    /// gRPC, through the Rust SDK.
     #[default]
     Grpc,
-    /// ZooKeeper's protocol.
+    /// The ZooKeeper wire protocol.
     Zookeeper,
 }
 
 impl Door {
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Door::Grpc => "grpc",
@@ -34,48 +34,48 @@ impl Door {
     }
 }
 
-/// A session through one of the protocols.
+/// A client session over either protocol.
 #[derive(Clone, Debug)]
 pub enum Session {
-    /// The SDK's.
+    /// A session of the Rust SDK.
     Grpc(Client),
-    /// ZooKeeper's protocol.
+    /// A session of the harness's ZooKeeper client.
     Zookeeper(crate::zookeeper::Client),
 }
 
-/// A node as read.
+/// The result of reading a node.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Its data.
+    /// The node's data.
     pub data: Bytes,
-    /// How often it was set.
+    /// The node's data version.
     pub version: i32,
-    /// What the member had applied.
+    /// The last zxid that the serving member had applied.
     pub zxid: u64,
 }
 
-/// What a write made.
+/// The result of a create or set.
 #[derive(Clone, Debug)]
 pub struct Made {
     /// The node's path.
     pub path: String,
-    /// Its version.
+    /// The node's data version after the write.
     pub version: i32,
-    /// The transaction.
+    /// The zxid of the write.
     pub zxid: u64,
 }
 
 /// One operation of a transaction.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Sets a node that is at this version.
+    /// Sets a node's data if it has the expected version: (path, data, version).
     Set(String, String, i32),
-    /// Demands that a node is at this version.
+    /// Requires a node to have the expected version: (path, version).
     Check(String, i32),
 }
 
 impl Session {
-    /// A session with any of these members.
+    /// Opens a session with any of these endpoints.
     pub async fn open(door: Door, endpoints: &[String], timeout: Duration) -> quorate::Result<Session> {
         match door {
             Door::Grpc => {
@@ -89,7 +89,7 @@ impl Session {
         }
     }
 
-    /// Reads a node: through the SDK linearizably, else as the member has it.
+    /// Reads a node. The read is linearizable over gRPC, and may be stale over the ZooKeeper protocol.
     pub async fn get(&self, path: &str) -> quorate::Result<Seen> {
         match self {
             Session::Grpc(client) => {
@@ -101,7 +101,8 @@ impl Session {
         }
     }
 
-    /// After this, reads show at least what was committed before it; the SDK's do so anyway.
+    /// Makes later reads see everything committed before this call. A no-op over gRPC, where reads are
+    /// linearizable.
     pub async fn sync(&self, path: &str) -> quorate::Result<()> {
         match self {
             Session::Grpc(_) => Ok(()),
@@ -109,7 +110,7 @@ impl Session {
         }
     }
 
-    /// Sets a node; −1 is any version.
+    /// Sets a node's data if it has this version. Version -1 matches any version.
     pub async fn set(&self, path: &str, data: String, version: i32) -> quorate::Result<Made> {
         match self {
             Session::Grpc(client) => {
@@ -131,7 +132,7 @@ impl Session {
         }
     }
 
-    /// Creates what is missing of a path.
+    /// Creates a node and its missing ancestors. Existing nodes are left unchanged.
     pub async fn ensure_path(&self, path: &str) -> quorate::Result<()> {
         let ends = path.match_indices('/').skip(1).map(|(index, _)| index).chain([path.len()]);
         for end in ends {
@@ -143,7 +144,7 @@ impl Session {
         Ok(())
     }
 
-    /// Deletes a node, whatever its version.
+    /// Deletes a node regardless of its version.
     pub async fn delete(&self, path: &str) -> quorate::Result<()> {
         match self {
             Session::Grpc(client) => client.delete(path).await.map(|_| ()),
@@ -151,7 +152,8 @@ impl Session {
         }
     }
 
-    /// Lists a node's children, and what the member had applied; as fresh as [`Session::get`].
+    /// Returns the names of a node's children and the member's last applied zxid. Has the same consistency as
+    /// [`Session::get`].
     pub async fn list(&self, path: &str) -> quorate::Result<(Vec<String>, u64)> {
         match self {
             Session::Grpc(client) => {
@@ -162,7 +164,7 @@ impl Session {
         }
     }
 
-    /// All of these changes or none.
+    /// Applies these changes atomically and returns the transaction's zxid.
     pub async fn transaction(&self, changes: Vec<Change>) -> quorate::Result<u64> {
         match self {
             Session::Grpc(client) => {
@@ -179,7 +181,7 @@ impl Session {
         }
     }
 
-    /// Ends it.
+    /// Closes the session.
     pub async fn close(self) -> quorate::Result<()> {
         match self {
             Session::Grpc(client) => client.close().await,

@@ -1,4 +1,5 @@
-//! An election: candidates lead, act under their token and resign, or die. Observers ask who leads.
+//! The election workload: candidates become leader, write with their fencing token, and resign or lose their
+//! session. Other workers read the current leader.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -9,10 +10,10 @@ use crate::checkers::{Checker, fencing, leadership};
 use crate::history::{Operation, Process};
 
 const ELECTION: &str = "/election";
-/// Every third worker observes.
+/// Every third worker only reads the current leader instead of campaigning.
 const OBSERVERS: u32 = 3;
 
-/// See the file's comment.
+/// The workload that exercises the leader election recipe.
 #[derive(Clone, Copy, Debug)]
 pub struct Election;
 
@@ -22,7 +23,7 @@ impl Workload for Election {
     }
 
     fn about(&self) -> &'static str {
-        "candidates lead, act, resign; others ask who leads (checkers: fencing, leadership)"
+        "leader election with guarded writes and leader reads (checkers: fencing, leadership)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -72,7 +73,8 @@ async fn observe(arena: &Arena, election: &recipes::Election, process: Process) 
     matches!(noted, Noted::Ended)
 }
 
-/// Waits to lead, acts, resigns.
+/// Campaigns until elected, performs guarded writes, and resigns. Returns whether the client must be
+/// replaced.
 async fn lead(
     arena: &Arena,
     client: &quorate::Client,

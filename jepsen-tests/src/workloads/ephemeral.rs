@@ -1,9 +1,9 @@
-//! Ephemeral nodes: sessions create some, live for a while, and end by closing or by silence. Others read
-//! which nodes are there.
+//! The ephemeral workload: each session creates ephemeral nodes, lists all nodes a few times, and is then
+//! closed or abandoned.
 //!
-//! A session that ends by silence loses its client with the whole runtime, as when its machine loses power.
-//! The members must notice it by themselves. So must they if a fault takes a session from its client, or if
-//! the client gives up waiting.
+//! To abandon a session, the worker shuts down the client's whole runtime, as if its machine had lost power.
+//! The cluster must then expire the session. The same applies if a fault ends the session or the client times
+//! out.
 
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use crate::checkers::ephemeral::{self, LAST_PATIENCE};
 use crate::history::{Operation, Process};
 
 const PARENT: &str = "/ephemeral";
-/// Looks a life.
+/// The upper bound (exclusive) on the number of reads per session.
 const LOOKS: u32 = 12;
 
-/// See the file's comment.
+/// The workload that creates ephemeral nodes in short-lived sessions.
 #[derive(Clone, Copy, Debug)]
 pub struct Ephemeral;
 
@@ -31,7 +31,7 @@ impl Workload for Ephemeral {
     }
 
     fn about(&self) -> &'static str {
-        "sessions with ephemerals close or fall silent (checker: ephemeral: there while they live, then gone)"
+        "ephemeral nodes in sessions that close or expire (checker: ephemeral: nodes end with their session)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -43,7 +43,7 @@ impl Workload for Ephemeral {
             let mut count = 0;
             while !arena.stop.get() {
                 count += 1;
-                // What names this life: the member's number is known only once there is one.
+                // Use a local session id in the history, because the real one is known only after connecting.
                 let session = u64::from(process) << 32 | count;
                 match random.u32(..4) {
                     0 => silent_life(&arena, process, session, &mut random).await,
@@ -77,8 +77,8 @@ async fn life(arena: &Arena, process: Process, session: u64, random: &mut fastra
     if live(arena, &client, process, session, random).await {
         let end = Operation::EndSession { session, closes: false };
         arena.recorder.invoke(process, end.clone());
-        // Nobody keeps the session alive from here on. What is left of the client says goodbye in the
-        // next seconds, if it still can.
+        // Dropping the client stops its heartbeats. Its background task may still close the session within
+        // the next seconds.
         drop(client);
         arena.recorder.ok(process, end, None);
         return;
@@ -87,7 +87,8 @@ async fn life(arena: &Arena, process: Process, session: u64, random: &mut fastra
     arena.note(process, end.clone(), client.close(), |()| (end, None)).await;
 }
 
-/// Makes some nodes and looks now and then; returns whether the client is of no more use.
+/// Creates a few ephemeral nodes, then lists all nodes a few times. Returns whether the client must be
+/// replaced.
 async fn live(
     arena: &Arena,
     client: &Client,
@@ -116,7 +117,8 @@ async fn live(
     false
 }
 
-/// The client lives and dies in a thread of its own.
+/// Creates one ephemeral node from a client on a separate thread, then abandons the session without closing
+/// it.
 async fn silent_life(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
     let name = random.u64(..);
     let (told, hears) = oneshot::channel();
@@ -131,13 +133,13 @@ async fn silent_life(arena: &Arena, process: Process, session: u64, random: &mut
                 Ok(client) => create(client, name).await,
                 Err(error) => Err(error.clone()),
             };
-            // The worker may have given up; then the life ends at once.
+            // If the worker has timed out, abandon the session immediately.
             if told.send(created).is_ok() {
                 let _ = death.await;
             }
             client
         });
-        // With the runtime goes the session's machinery: nobody is left to say goodbye.
+        // Shutting down the runtime kills the session's tasks, so no close request is sent.
         runtime.shutdown_background();
         drop(client);
         std::io::Result::Ok(())
@@ -154,7 +156,9 @@ async fn silent_life(arena: &Arena, process: Process, session: u64, random: &mut
         let joined = tokio::task::spawn_blocking(move || thread.join()).await;
         match joined {
             Ok(Ok(Ok(()))) => Ok(()),
-            other => Err(quorate::Error::Protocol(format!("the silent client: {other:?}"))),
+            other => {
+                Err(quorate::Error::Protocol(format!("the thread of the abandoned client failed: {other:?}")))
+            }
         }
     };
     arena.note(process, end.clone(), ended, |()| (end, None)).await;
@@ -169,7 +173,7 @@ async fn read(arena: &Arena, client: &Client, process: Process, session: u64) ->
     let told = |names| Operation::ReadEphemerals { session, names };
     let noted = arena
         .note(process, told(None), client.list(PARENT).send(), |list| {
-            // A name that is none of ours shows as one that nobody made.
+            // Map an unparsable name to one that was never created, so that the checker reports it.
             let names = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
             (told(Some(names)), Some(list.zxid.0))
         })

@@ -1,5 +1,6 @@
-//! Each worker creates, sets and deletes nodes that no other touches. A retry that took effect twice shows at
-//! once ("exists already", "is not there", a version too many), or at the end by the nodes that are left.
+//! The exactly-once workload: each worker creates, sets and deletes nodes that no other worker accesses. A
+//! retry that is applied twice shows up as `NodeExists`, `NoNode` or a skipped version, or in the final list
+//! of nodes.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -10,7 +11,7 @@ use crate::history::{Act, Operation, Process};
 
 const PARENT: &str = "/own";
 
-/// See the file's comment.
+/// The workload that detects retries that are applied twice.
 #[derive(Clone, Copy, Debug)]
 pub struct ExactlyOnce;
 
@@ -20,7 +21,7 @@ impl Workload for ExactlyOnce {
     }
 
     fn about(&self) -> &'static str {
-        "creates, sets, deletes nodes of its own (checker: exactly-once: no retry takes effect twice)"
+        "creates, sets and deletes of private nodes (checker: exactly-once: no retry is applied twice)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -41,7 +42,8 @@ impl Workload for ExactlyOnce {
                         arena.pace(&mut random).await;
                         match one(&arena, &client, process, node, act).await {
                             Noted::Ok(_) => {}
-                            // The checker says whether that may be; this node is of no more use.
+                            // The checker decides whether the rejection is an anomaly. Continue with a new
+                            // node.
                             Noted::Refused(_) => continue 'session,
                             Noted::Ended => break 'session,
                         }
@@ -58,7 +60,7 @@ impl Workload for ExactlyOnce {
             let asked = Operation::ReadSet { elements: None };
             arena
                 .note(0, asked, client.list(PARENT).send(), |list| {
-                    // A name that is none of ours shows as one that nobody made.
+                    // Map an unparsable name to one that was never created, so that the checker reports it.
                     let there = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
                     (Operation::ReadSet { elements: Some(there) }, Some(list.zxid.0))
                 })

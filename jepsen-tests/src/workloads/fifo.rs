@@ -1,6 +1,5 @@
-//! The order of a session: many writes and reads under way at once, served by the member that the session is
-//! attached to. Each read sees what was sent before it and nothing that was sent after it, or says that it no
-//! longer can. Nothing goes back.
+//! The FIFO workload: pipelines writes and session-consistent reads in one session. Each read must see all
+//! writes sent before it and none sent after it, or fail with `Error::Overtaken`. Zxids must never decrease.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -11,10 +10,10 @@ use crate::checkers::{Checker, session_order};
 use crate::history::{Operation, Process};
 
 const PARENT: &str = "/fifo";
-/// Requests on their way at once.
+/// The number of requests in one pipeline.
 const LENGTH: usize = 12;
 
-/// See the file's comment.
+/// The workload that pipelines requests within a session.
 #[derive(Clone, Copy, Debug)]
 pub struct Fifo;
 
@@ -24,7 +23,7 @@ impl Workload for Fifo {
     }
 
     fn about(&self) -> &'static str {
-        "pipelined writes and local reads (checker: session-order: read your writes, never back)"
+        "pipelined writes and local reads (checker: session-order: read-your-writes, monotonic reads)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -45,7 +44,7 @@ impl Workload for Fifo {
             while !arena.stop.get() {
                 let Ok(client) = arena.connect().await else { continue };
                 while !arena.stop.get() {
-                    // A pipeline counts as many operations.
+                    // A pipeline counts as several operations for the rate limit.
                     for _ in 0..LENGTH / 2 {
                         arena.pace(&mut random).await;
                     }
@@ -74,13 +73,13 @@ impl Workload for Fifo {
     }
 }
 
-/// One pipeline; returns whether the client is of no more use.
+/// Sends and records one pipeline. Returns whether the client must be replaced.
 async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option<u64>>) -> bool {
     let session = client.session_id().0;
     let asked = Operation::Pipeline { session, sent: sent.clone(), told: None };
     let path = path(process);
     let call = async {
-        // All are queued before the first answer is awaited.
+        // Send all requests before awaiting the first response.
         let queued: Vec<_> = sent
             .iter()
             .map(|number| match number {
@@ -90,12 +89,12 @@ async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option
                 }
                 None => {
                     let get = client.get(&path).consistency(Consistency::Session).send();
-                    // What is no number shows as one that nobody wrote.
+                    // Map unparsable data to a value that was never written, so that the checker reports it.
                     let told = |data: Option<&[u8]>| Some(parse(data).unwrap_or(u64::MAX));
                     async move {
                         match get.await {
                             Ok(node) => Ok(Some((node.zxid.0, told(node.data.as_deref())))),
-                            // The rest of the pipeline is as good as ever.
+                            // An overtaken read has no result, but the rest of the pipeline remains valid.
                             Err(quorate::Error::Overtaken) => Ok(None),
                             Err(error) => Err(error),
                         }

@@ -1,4 +1,5 @@
-//! A linked cluster, whose instances come and go. Here they are shown as there, a little later.
+//! The linked workload: one worker registers and deregisters instances in a linked cluster, and the others
+//! read the imported instances from the cluster under test.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,15 +18,15 @@ use crate::cluster::admin;
 use crate::history::{Operation, Process};
 
 const SERVICE: &str = "orders";
-/// What the clusters call each other.
+/// The names by which the remote and the local cluster refer to each other.
 const THERE: &str = "guest";
 const HERE: &str = "host";
-/// Instances there at a time, at most.
+/// The maximum number of instances registered in the remote cluster at a time.
 const INSTANCES: usize = 5;
-/// How long the last change may take to be known here.
+/// How long the last remote change may take to become visible in the local cluster.
 const CONVERGENCE: Duration = Duration::from_secs(30);
 
-/// See the file's comment.
+/// The workload that imports a service from a linked cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Linked;
 
@@ -35,7 +36,7 @@ impl Workload for Linked {
     }
 
     fn about(&self) -> &'static str {
-        "instances of a linked cluster come and go (checker: mirror: shown as there, in order)"
+        "instance changes in a linked cluster (checker: mirror: imported completely and in order)"
     }
 
     fn needs_guest(&self) -> bool {
@@ -98,7 +99,7 @@ impl Workload for Linked {
     }
 }
 
-/// Lets instances come and go there.
+/// Registers and deregisters instances in the remote cluster until the run stops.
 async fn change(arena: &Arena, process: Process, random: &mut fastrand::Rng) {
     let Ok(there) = connect(arena).await else { return };
     let (mut standing, mut count) = (BTreeSet::new(), 0);
@@ -123,7 +124,7 @@ async fn change(arena: &Arena, process: Process, random: &mut fastrand::Rng) {
                 arena.note(process, asked.clone(), call, |()| (asked, None)).await
             }
         };
-        // What happened there is to be known for sure.
+        // Stop after any failure, because the checker needs the exact sequence of remote states.
         if !matches!(noted, Noted::Ok(())) {
             return;
         }
@@ -136,7 +137,7 @@ async fn look(arena: &Arena, process: Process, client: &Client) -> Noted<Vec<u64
     arena.note(process, asked, numbers(client), told).await
 }
 
-/// The numbers of the service's instances, wherever they are registered.
+/// Returns the sorted numbers of the service's instances, both local and imported.
 async fn numbers(client: &Client) -> quorate::Result<Vec<u64>> {
     let service = client.registry().service(SERVICE).await?;
     let ids = service.entries().iter().filter_map(|entry| entry.instance.id.split('.').next()?.parse().ok());

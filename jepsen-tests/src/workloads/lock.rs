@@ -1,5 +1,5 @@
-//! A lock with fencing: holders write under their token, some of them long after they released the lock, like
-//! a process that was suspended at the wrong moment. Those writes must be refused.
+//! The lock workload: holders write with their fencing token, sometimes after releasing the lock, like a
+//! process that was paused at the wrong moment. Those late writes must be rejected.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -12,7 +12,7 @@ use crate::history::{Operation, Process};
 const LOCK: &str = "/lock";
 pub(super) const RESOURCE: &str = "/resource";
 
-/// See the file's comment.
+/// The workload that exercises the lock recipe and fencing tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Lock;
 
@@ -22,7 +22,7 @@ impl Workload for Lock {
     }
 
     fn about(&self) -> &'static str {
-        "takes a lock, writes under its token, also late (checker: fencing)"
+        "lock holders write with their fencing token, sometimes after release (checker: fencing)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -61,7 +61,7 @@ impl Workload for Lock {
                     let noted =
                         arena.note(process, release.clone(), guard.release(), |()| (release, None)).await;
                     ended |= matches!(noted, Noted::Ended);
-                    // The late write of a holder that does not know what it has lost.
+                    // Simulate a former holder that writes with a stale token.
                     if !ended && random.u32(..4) == 0 {
                         ended = act(&arena, &client, process, LOCK, token).await;
                     }
@@ -83,7 +83,8 @@ impl Workload for Lock {
     }
 }
 
-/// Writes under the token; a guard that does not hold is an answer.
+/// Performs a write guarded by a fencing token. A failed guard is recorded as a normal result. Returns
+/// whether the client must be replaced.
 pub(super) async fn act(arena: &Arena, client: &Client, process: Process, lock: &str, token: Zxid) -> bool {
     let told = |accepted| Operation::UseLock { token: token.0, accepted };
     let sent = client.transaction().guard_lock(lock, token).set(RESOURCE, token.to_string()).send();

@@ -1,8 +1,8 @@
-//! Workloads: what clients do while faults happen. One a file.
+//! Workloads: the client traffic that runs while faults are injected. Each has its own file.
 //!
-//! A workload prepares the tree, runs one worker for each process until the time is up, reads what its
-//! checkers need at the end, and names the checkers. All random choices come from the seed and the process'
-//! number, so the same seed gives each process the same operations in the same order.
+//! A workload prepares the tree, runs one worker per process until the time is up, performs the final reads,
+//! and provides its checkers. All random choices derive from the seed and the process number, so the same
+//! seed gives each process the same operations in the same order.
 
 pub mod append;
 pub mod bank;
@@ -33,45 +33,46 @@ use crate::history::{Operation, Process, Recorder};
 
 pub use door::{Door, Session};
 
-/// The protocols of a workload that can use both.
+/// The protocol list of a workload that supports both gRPC and ZooKeeper.
 const BOTH_DOORS: &[Door] = &[Door::Grpc, Door::Zookeeper];
-/// How long a worker waits for an answer before it notes "unknown" and goes on.
+/// How long a worker waits for a response before it records an unknown outcome and continues.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
-/// Timeout of the workers' sessions: the least that members grant by default.
+/// The workers' session timeout, which is the minimum that members grant by default.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What a workload's parts share: where the cluster is, when to stop, where to write down.
+/// The state that a workload's workers share: the cluster's addresses, the history recorder and the stop
+/// flag.
 #[derive(Clone, Debug)]
 pub struct Arena {
     /// The protocol of the clients.
     pub door: Door,
     /// All members' addresses for that protocol.
     pub endpoints: Vec<String>,
-    /// The other cluster's address, if there is one.
+    /// The client address of the linked cluster, if there is one.
     pub guest: Option<String>,
     /// The current members.
     pub topology: probes::Topology,
-    /// The history.
+    /// Records the history of the run.
     pub recorder: Recorder,
     /// How many workers run.
     pub workers: u32,
-    /// Operations a second a worker, at most: what checkers can judge.
+    /// The maximum number of operations per second for each worker. Keeps the history small enough to check.
     pub rate: f64,
     /// Set when the time is up.
     pub stop: Rc<Cell<bool>>,
 }
 
-/// Something clients do.
+/// A pattern of client operations, with the checkers that verify its history.
 pub trait Workload {
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     fn name(&self) -> &'static str;
-    /// One line for `list`.
+    /// Returns a one-line description for `jepsen-tests list`.
     fn about(&self) -> &'static str;
-    /// The protocols that it can use.
+    /// Returns the client protocols that the workload supports.
     fn doors(&self) -> &'static [Door] {
         &[Door::Grpc]
     }
-    /// Whether another cluster must run beside the one under test.
+    /// Returns whether the workload needs a second cluster to link to.
     fn needs_guest(&self) -> bool {
         false
     }
@@ -83,17 +84,17 @@ pub trait Workload {
     fn settle(&self) -> LocalBoxFuture<'_, quorate::Result<()>> {
         Box::pin(async { Ok(()) })
     }
-    /// Makes the nodes that the workers need.
+    /// Creates the nodes that the workers need.
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>>;
-    /// One worker's life: until [`Arena::stop`].
+    /// Runs one worker until [`Arena::stop`] is set.
     fn work(&self, arena: Arena, process: Process, random: fastrand::Rng) -> LocalBoxFuture<'_, ()>;
-    /// What must be read when all workers have ended and the cluster is whole again.
+    /// Performs the final reads, after all workers have finished and all faults are healed.
     fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>>;
-    /// Who judges.
+    /// Returns the checkers for this workload's history.
     fn checkers(&self) -> Vec<Box<dyn Checker>>;
 }
 
-/// All workloads.
+/// Returns all workloads.
 pub fn all() -> Vec<Box<dyn Workload>> {
     vec![
         Box::new(register::Register),
@@ -115,7 +116,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
 }
 
 impl Arena {
-    /// A client to all members.
+    /// Connects an SDK client, with all members as endpoints.
     pub async fn connect(&self) -> quorate::Result<Client> {
         Client::builder()
             .endpoints(self.endpoints.clone())
@@ -125,19 +126,19 @@ impl Arena {
             .await
     }
 
-    /// A session through this run's protocol.
+    /// Opens a session over this run's protocol.
     pub async fn open(&self) -> quorate::Result<Session> {
         Session::open(self.door, &self.endpoints, SESSION_TIMEOUT).await
     }
 
-    /// Waits for its turn: at most [`Arena::rate`] operations a second.
+    /// Sleeps for a random interval, so that a worker averages at most [`Arena::rate`] operations per second.
     pub async fn pace(&self, random: &mut fastrand::Rng) {
         let mean = 1.0 / self.rate;
         tokio::time::sleep(Duration::from_secs_f64(mean * (0.5 + random.f64()))).await;
     }
 
-    /// One operation after the other, in its turn, until the time is up. `step` says whether the
-    /// session has ended with it: then there is a new one.
+    /// Calls `step` at the configured rate until the run stops. Opens a new session whenever `step` returns
+    /// `true`.
     pub async fn operate(
         &self,
         random: &mut fastrand::Rng,
@@ -154,7 +155,8 @@ impl Arena {
         }
     }
 
-    /// Notes how an operation ended: done, refused for good, or unknown. Returns what was answered.
+    /// Awaits `call` and records its invocation and outcome in the history: ok, failed or unknown. The last
+    /// argument converts a response into the completed operation and its zxid.
     pub async fn note<T>(
         &self,
         process: Process,
@@ -165,7 +167,7 @@ impl Arena {
         self.note_within(ANSWER_PATIENCE, process, asked, call, told).await
     }
 
-    /// The same with another patience.
+    /// Like [`Arena::note`], but with a custom timeout.
     pub async fn note_within<T>(
         &self,
         patience: Duration,
@@ -190,8 +192,8 @@ impl Arena {
                 Noted::Refused(error)
             }
             Ok(Err(error)) => {
-                // The session's end leaves what was under way unknown, and so does an answer that makes
-                // no sense; all else was never sent.
+                // The outcome is unknown if the session ended with the request in flight, or if the response
+                // was malformed. With any other error, the request was never sent.
                 match error {
                     quorate::Error::OutcomeUnknown | quorate::Error::Protocol(_) => {
                         self.recorder.info(process, asked, Some(error.to_string()));
@@ -201,26 +203,26 @@ impl Arena {
                 Noted::Ended
             }
             Err(_) => {
-                self.recorder.info(process, asked, Some(format!("no answer in {patience:?}")));
+                self.recorder.info(process, asked, Some(format!("no response within {patience:?}")));
                 Noted::Ended
             }
         }
     }
 }
 
-/// How an operation ended, for the worker.
+/// The outcome of a recorded operation, as returned to the worker.
 #[derive(Debug)]
 pub enum Noted<T> {
-    /// Answered.
+    /// The operation succeeded with this response.
     Ok(T),
-    /// Refused: it did not happen.
+    /// The cluster rejected the operation, so it was not applied.
     Refused(quorate::Error),
-    /// The session is over, or the answer is too late: take a new client.
+    /// The session ended or the request timed out. The worker must connect a new client.
     Ended,
 }
 
 impl<T> Noted<T> {
-    /// The same with another answer.
+    /// Maps the response of a successful operation.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Noted<U> {
         match self {
             Noted::Ok(answer) => Noted::Ok(change(answer)),
@@ -230,19 +232,19 @@ impl<T> Noted<T> {
     }
 }
 
-/// Makes a path's nodes.
+/// Creates a node and its missing ancestors in a temporary session.
 async fn prepare_path(arena: &Arena, path: &str) -> quorate::Result<()> {
     let session = arena.open().await?;
     session.ensure_path(path).await?;
     session.close().await
 }
 
-/// A number as node data.
+/// Parses node data as a decimal number.
 fn parse(data: Option<&[u8]>) -> Option<u64> {
     std::str::from_utf8(data?).ok()?.parse().ok()
 }
 
-/// The number at the end of a sequential node's name.
+/// Parses the sequence number at the end of a sequential node's name.
 fn number_of(name: &str) -> Option<u64> {
     name.rsplit('-').next()?.parse().ok()
 }

@@ -10,10 +10,11 @@ use crate::checkers::Checker;
 use crate::checkers::linearizable::Linearizable;
 use crate::history::{Operation, Process};
 
-/// Keys for each worker: few, so that they meet; many enough for the search.
+/// The number of keys per worker. Few keys cause contention; enough keys keep the linearizability search
+/// tractable.
 const KEYS_A_WORKER: u32 = 1;
 
-/// See the file's comment.
+/// The workload of reads, writes and compare-and-sets on registers.
 #[derive(Clone, Copy, Debug)]
 pub struct Register;
 
@@ -47,13 +48,14 @@ impl Workload for Register {
             let mut count = 0;
             while !arena.stop.get() {
                 let Ok(client) = arena.open().await else { continue };
-                // The versions that this worker saw last: what it compares with.
+                // The last version that this worker saw of each key, used as the expected version in
+                // compare-and-set.
                 let mut versions = vec![0; keys(&arena) as usize];
                 while !arena.stop.get() {
                     arena.pace(&mut random).await;
                     count += 1;
                     let key = random.u32(..keys(&arena));
-                    // Unique in the run, so that every value tells which write made it.
+                    // Values are unique within the run, so each identifies the write that produced it.
                     let value = u64::from(process) << 32 | count;
                     let ended = match random.u32(..10) {
                         0..5 => read(&arena, &client, process, key, &mut versions).await,
@@ -94,7 +96,7 @@ fn path(key: u32) -> String {
     format!("/register/{key}")
 }
 
-/// Reads; returns whether the client is of no more use.
+/// Reads a register and records the result. Returns whether the client must be replaced.
 async fn read(arena: &Arena, client: &Session, process: Process, key: u32, versions: &mut [i32]) -> bool {
     let at = path(key);
     let noted = arena
@@ -108,7 +110,7 @@ async fn read(arena: &Arena, client: &Session, process: Process, key: u32, versi
     matches!(noted, Noted::Ended)
 }
 
-/// What is no number shows as one that nobody wrote.
+/// Converts a read result into a history operation. Unparsable data becomes a value that was never written.
 fn was_read(key: u32, seen: &Seen) -> Operation {
     let value = parse(Some(&seen.data)).unwrap_or(u64::MAX);
     Operation::Read { key, value: Some((value, seen.version)) }
@@ -135,7 +137,8 @@ async fn write(
     matches!(noted, Noted::Ended)
 }
 
-/// A refusal because of the version is an answer: the register did not have it.
+/// Performs a compare-and-set. A version mismatch is recorded as a normal result. Returns whether the client
+/// must be replaced.
 async fn compare_and_set(
     arena: &Arena,
     client: &Session,

@@ -1,5 +1,5 @@
-//! A service whose instances come and go, and its followers. When nothing changes any more, all know the same
-//! instances and agree which owns which key.
+//! The registry workload: workers register and deregister instances of a service while following it. Once
+//! changes stop, all followers must have the same instances and map each key to the same owner.
 
 use std::cell::Cell;
 use std::hash::Hasher;
@@ -15,17 +15,18 @@ use crate::checkers::{Checker, registry};
 use crate::history::{Operation, Process};
 
 const SERVICE: &str = "orders";
-/// Keys whose owners are compared.
+/// The number of keys whose owners are compared.
 const KEYS: u32 = 200;
-/// Instances that a worker has at a time, at most.
+/// The maximum number of instances that a worker has registered at a time.
 const INSTANCES: usize = 4;
-/// How long followers may take to hear of the last change, from when the members show no other.
+/// How long followers may take to converge after the members' instance list stops changing.
 const CONVERGENCE: Duration = Duration::from_secs(20);
 
-/// See the file's comment.
+/// The workload that changes and follows the instances of one service.
 #[derive(Debug, Default)]
 pub struct Registry {
-    /// How many workers change nothing any more.
+    /// A two-phase barrier. Each worker increments it when it stops making changes, and again after its final
+    /// read.
     quiet: Cell<u32>,
 }
 
@@ -35,12 +36,12 @@ impl Workload for Registry {
     }
 
     fn about(&self) -> &'static str {
-        "instances come and go, others follow (checker: registry: all converge, rings agree)"
+        "registrations and deregistrations with followers (checker: registry: instances and rings converge)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            // So that there is a service to follow.
+            // Register a persistent instance, so that the service exists before workers follow it.
             let client = arena.connect().await?;
             let registry = client.registry();
             registry.register_lasting(SERVICE, instance(0)).await?;
@@ -74,7 +75,8 @@ impl Workload for Registry {
                 if !ended {
                     self.quiet.set(self.quiet.get() + 1);
                     self.converge(&arena, process, &client, &follower).await;
-                    // Until all have looked: what leaves with this session would be a change.
+                    // Keep the session open until all workers have read, because closing it would remove its
+                    // instances.
                     self.quiet.set(self.quiet.get() + 1);
                     while self.quiet.get() < 2 * arena.workers {
                         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -96,13 +98,13 @@ impl Workload for Registry {
 }
 
 impl Registry {
-    /// Waits until nobody changes anything and the follower knows what the members have, or time is up;
-    /// notes what it knows then and what they had.
+    /// Waits until all workers have stopped making changes and the follower matches the members, or until a
+    /// timeout. Then records both instance lists.
     async fn converge(&self, arena: &Arena, process: Process, client: &Client, follower: &ServiceFollower) {
         while self.quiet.get() < arena.workers {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // Sessions of clients that gave up may still expire: a while without a change is needed.
+        // Abandoned sessions may still expire, so require the list to be stable over several polls.
         let asked = Operation::Follow { instances: None, ring: None };
         let call = async {
             let mut unchanged_since = tokio::time::Instant::now();
@@ -121,7 +123,7 @@ impl Registry {
             }
             Ok(before)
         };
-        // Longer than a worker's patience with one answer.
+        // Convergence can take longer than the default response timeout.
         let noted = arena
             .note_within(CONVERGENCE * 2, process, asked, call, |_| {
                 let instances = Some(numbers(&follower.current()));
@@ -162,14 +164,14 @@ fn instance(number: u64) -> Instance {
     Instance::new(number.to_string(), "10.0.0.1", 80)
 }
 
-/// The instances' numbers.
+/// Returns the numbers of a service's instances.
 fn numbers(service: &quorate::registry::Service) -> Vec<u64> {
     let ids = service.entries().iter().map(|entry| entry.instance.id.parse());
-    // What is no number of ours shows as an instance that nobody registered.
+    // Map an unparsable id to an instance that was never registered, so that the checker reports it.
     ids.map(|number| number.unwrap_or(u64::MAX)).collect()
 }
 
-/// A hash of the owners of some keys.
+/// Returns a hash of the owners of [`KEYS`] sample keys, for comparing the followers' hash rings.
 fn ring(follower: &ServiceFollower) -> u64 {
     let mut hasher = xxhash_rust::xxh64::Xxh64::new(0);
     for key in 0..KEYS {

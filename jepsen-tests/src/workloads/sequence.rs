@@ -1,5 +1,5 @@
-//! Sequential creates by many clients, retried through every fault: unique numbers, none lost, none applied
-//! twice.
+//! The sequence workload: many clients create sequential nodes, and the SDK retries through faults. Numbers
+//! must be unique, and no create may be lost or applied twice.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -11,7 +11,7 @@ use crate::history::{Operation, Process};
 
 const PARENT: &str = "/sequence";
 
-/// See the file's comment.
+/// The workload that creates sequential nodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Sequence;
 
@@ -21,7 +21,7 @@ impl Workload for Sequence {
     }
 
     fn about(&self) -> &'static str {
-        "sequential creates with retries (checker: sequence: unique, growing, none lost, none twice)"
+        "sequential creates with retries (checker: sequence: increasing numbers, none lost or duplicated)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -62,7 +62,7 @@ impl Workload for Sequence {
             arena
                 .note(0, asked, call, |list| {
                     let nodes = list.children.iter().map(|child| {
-                        // What cannot be read shows as a tag that nobody used.
+                        // Map unparsable data to a tag that was never used, so that the checker reports it.
                         let tag = parse(child.data.as_deref()).unwrap_or(u64::MAX);
                         (number_of(&child.name).unwrap_or(u64::MAX), tag)
                     });

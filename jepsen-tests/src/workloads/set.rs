@@ -9,7 +9,7 @@ use crate::history::{Operation, Process};
 
 const PARENT: &str = "/set";
 
-/// See the file's comment.
+/// The workload that adds elements to a grow-only set.
 #[derive(Clone, Copy, Debug)]
 pub struct Set;
 
@@ -19,7 +19,7 @@ impl Workload for Set {
     }
 
     fn about(&self) -> &'static str {
-        "adds elements, reads them all (checker: set: what was acknowledged is there, nothing else)"
+        "adds and reads of a grow-only set (checker: set: no lost or unexpected elements)"
     }
 
     fn doors(&self) -> &'static [super::Door] {
@@ -74,7 +74,7 @@ async fn read(arena: &Arena, client: &Session, process: Process) -> bool {
     };
     let noted = arena
         .note(process, Operation::ReadSet { elements: None }, call, |(names, zxid)| {
-            // A name that is no element shows as one that nobody added.
+            // Map an unparsable name to an element that was never added, so that the checker reports it.
             let elements = names.iter().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
             (Operation::ReadSet { elements: Some(elements) }, Some(*zxid))
         })

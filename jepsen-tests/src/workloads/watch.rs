@@ -19,13 +19,13 @@ const PARENT: &str = "/watch";
 const NODES: u32 = 5;
 /// The worker that makes the changes.
 const WRITER: Process = 1;
-/// How often a quiet watcher looks whether it has heard the last change.
+/// How often an idle watcher checks whether it has received the last change.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// See the file's comment.
+/// The workload in which one worker writes and the others watch.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// The last change's transaction, once it is acknowledged.
+    /// The zxid of the last change, once it is acknowledged.
     last: Cell<Option<u64>>,
 }
 
@@ -35,7 +35,7 @@ impl Workload for Watch {
     }
 
     fn about(&self) -> &'static str {
-        "one worker changes nodes, the others watch (checker: watch: none lost, repeated, out of order)"
+        "one worker changes nodes, the others watch (checker: watch: no lost, repeated or reordered events)"
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -79,7 +79,7 @@ impl Watch {
                 number += 1;
                 let node = random.u32(..NODES);
                 let change = Operation::Change { node, number };
-                // Sets and creates in turn: both kinds of events, with the number as the value.
+                // Mix sets and creates to produce both kinds of events. The value is the change's number.
                 let call = async {
                     match random.bool() {
                         true => client.set(&path(node), number.to_string()).await.map(|stat| stat.mzxid),
@@ -152,7 +152,7 @@ impl Watch {
     }
 }
 
-/// After a gap: from now on. Returns nothing if the client is of no more use.
+/// Records a watch gap and returns the current position to resume from, or `None` if the read fails.
 async fn goes_on_behind(recorder: &Recorder, client: &Client, process: Process) -> Option<Position> {
     let zxid = client.get(PARENT).await.ok()?.zxid;
     recorder.ok(process, Operation::Gap, Some(zxid.0));
@@ -160,7 +160,7 @@ async fn goes_on_behind(recorder: &Recorder, client: &Client, process: Process) 
 }
 
 fn note(recorder: &Recorder, process: Process, event: &NodeEvent) {
-    // What cannot be understood shows as a change that nobody made.
+    // Map an unparsable event to a change that was never made, so that the checker reports it.
     let node = event.path.split('/').nth(2).and_then(|name| name.parse().ok()).unwrap_or(u32::MAX);
     let number = match &event.value {
         Some(Value::Kept(data)) => parse(data.as_deref()).unwrap_or(u64::MAX),

@@ -1,23 +1,23 @@
-//! A TAP device: an Ethernet card whose other end is a file. Each read returns a frame that the kernel sent
-//! over the card, and a frame that is written arrives at the card.
+//! Opens a TAP device: a virtual Ethernet interface backed by a file. Each read returns a frame that the
+//! kernel sent on the interface, and each write delivers a frame to the interface.
 //!
-//! jepsen-tests' `cluster::network` decides what happens to the frames. The device ends when the file is
-//! closed, however its process ends.
+//! `cluster::network` in jepsen-tests forwards the frames. The kernel removes the device when the file is
+//! closed, even if the process is killed.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 
-/// What one open file of the driver becomes.
+/// The ioctl that attaches an open `/dev/net/tun` file to a new device.
 const TUNSETIFF: libc::Ioctl = 0x4004_54ca;
-/// Ethernet frames.
+/// Selects a TAP device (Ethernet frames) rather than a TUN device (IP packets).
 const IFF_TAP: i16 = 0x0002;
-/// Nothing before them.
+/// Omits the packet information header before each frame.
 const IFF_NO_PI: i16 = 0x1000;
-/// Bytes of a device's name with its terminator.
+/// Size of an interface name in bytes, including the NUL terminator.
 const NAME_BYTES: usize = 16;
 
-/// The kernel's `struct ifreq`, as far as this request reads it.
+/// The kernel's `struct ifreq`, with the fields that `TUNSETIFF` reads.
 #[repr(C)]
 struct Request {
     name: [u8; NAME_BYTES],
@@ -25,13 +25,14 @@ struct Request {
     rest: [u8; 22],
 }
 
-/// Makes a device of this name. Reads do not wait: without a frame they say `WouldBlock`.
+/// Creates a TAP device with this name. Reads are non-blocking: they return `WouldBlock` if no frame is
+/// pending.
 ///
 /// # Errors
-/// A name that is too long; what the kernel says, such as that this process may not.
+/// Fails if the name is empty or too long, or with the kernel's error, such as permission denied.
 pub fn open(name: &str) -> io::Result<File> {
     if name.is_empty() || name.len() >= NAME_BYTES {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("{name:?} is no device's name")));
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid device name {name:?}")));
     }
     let mut options = File::options();
     std::os::unix::fs::OpenOptionsExt::custom_flags(&mut options, libc::O_NONBLOCK | libc::O_CLOEXEC);

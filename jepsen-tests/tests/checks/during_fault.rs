@@ -157,17 +157,17 @@ fn only_the_faulty_member_is_unready_and_it_does_not_claim_to_lead() {
     };
     member(DISABLED, 1, 13, [true; 3]).is_valid(HEALTH);
     member(Impairment { was_leader: true, ..DISABLED }, 2, 11, [false; 3]).is_valid(HEALTH);
-    member(DISABLED, 2, 11, [false; 3]).is_rejected(HEALTH, "the others are ready");
-    member(DISABLED, 1, 20, [true, false, false]).is_rejected(HEALTH, "it is unready");
+    member(DISABLED, 2, 11, [false; 3]).is_rejected(HEALTH, "the healthy members are ready");
+    member(DISABLED, 1, 20, [true, false, false]).is_rejected(HEALTH, "member is unready");
     member(DISABLED, 1, 20, [false, true, false]).is_rejected(HEALTH, "claim to lead");
     member(DISABLED, 1, 20, [false, false, true]).is_rejected(HEALTH, "claim to lead");
-    during(RECOVERABLE, reports(|_, _| {})).is_rejected(HEALTH, "it is ready");
+    during(RECOVERABLE, reports(|_, _| {})).is_rejected(HEALTH, "faulty member is ready");
 }
 
 #[test]
 fn observations_are_read_back_from_json() {
     for entry in during(DISABLED, [reports(|_, _| {}), writes(1, true, [1])].concat()).0.entries {
-        let line = serde_json::to_string(&entry).expect("an entry is plain data");
-        assert_eq!(serde_json::from_str::<Entry>(&line).expect("it is an entry"), entry);
+        let line = serde_json::to_string(&entry).expect("serialize the entry");
+        assert_eq!(serde_json::from_str::<Entry>(&line).expect("deserialize the entry"), entry);
     }
 }

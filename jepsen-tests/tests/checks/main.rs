@@ -1,4 +1,4 @@
-//! What judges a history, and the report that it writes.
+//! Tests of the history checkers and the HTML report.
 
 mod during_fault;
 mod report;

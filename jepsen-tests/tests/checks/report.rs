@@ -1,4 +1,4 @@
-//! The page of a run says what is wrong, when it happened, and how to repeat the run.
+//! Tests that a run's HTML report shows each anomaly, its timeline, and the command that repeats the run.
 
 use crate::story::Story;
 use jepsen_tests::checkers::linearizable::Linearizable;
@@ -47,8 +47,11 @@ fn an_anomaly_is_drawn_as_a_timeline_with_its_faults_and_listed() {
         .entry(NEMESIS, Kind::Info, fault(true), None);
     let page = page(&story.0);
     assert!(page.contains("not valid") && page.contains("--seed 77"), "{page}");
-    let anomaly = page.split("<h2>Anomalies found by linearizable</h2>").nth(1).expect("a part of its own");
-    let drawing = anomaly.split("</svg>").next().expect("a drawing");
+    let anomaly = page
+        .split("<h2>Anomalies found by linearizable</h2>")
+        .nth(1)
+        .expect("the report has an anomaly section");
+    let drawing = anomaly.split("</svg>").next().expect("the section has a timeline");
     for shown in ["process 1", "process 2", "isolate-leader of [2]", "stroke='#b3261e'", "read "] {
         assert!(drawing.contains(shown), "{shown}: {drawing}");
     }

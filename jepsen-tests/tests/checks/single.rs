@@ -1,5 +1,5 @@
-//! Every checker rejects a bad history, accepts a good one, and never passes "nothing seen" or "unknown" as
-//! valid.
+//! Tests the checkers of single operations. Each must reject a bad history, accept a good one, and return an
+//! unknown verdict when it has too little data.
 
 use std::time::Duration;
 
@@ -139,7 +139,7 @@ fn keys_are_judged_each_by_itself() {
 
 #[test]
 fn a_long_concurrent_history_is_judged_in_time() {
-    // Five clients, a thousand rounds: every client's write of a round overlaps all others'.
+    // Five clients write in each of a thousand rounds, and all writes of a round are concurrent.
     let mut story = Story::default();
     let mut version = 0;
     for round in 0..1000_u64 {
@@ -195,19 +195,19 @@ fn a_lost_element_is_rejected() {
 
 #[test]
 fn an_element_that_nobody_added_is_rejected() {
-    additions().alone(2, READ_SET, elements(&[1, 9])).is_rejected(Set, "nobody added element 9");
+    additions().alone(2, READ_SET, elements(&[1, 9])).is_rejected(Set, "no client added element 9");
 }
 
 #[test]
 fn a_refused_element_that_is_there_is_rejected() {
-    additions().alone(2, READ_SET, elements(&[1, 3])).is_rejected(Set, "element 3 was refused");
+    additions().alone(2, READ_SET, elements(&[1, 3])).is_rejected(Set, "element 3 was rejected");
 }
 
 #[test]
 fn an_element_of_unknown_outcome_that_was_read_must_stay() {
     let read = || additions().alone(2, READ_SET, elements(&[1, 2]));
     read().alone(2, READ_SET, elements(&[1])).is_rejected(Set, "element 2 was read and is lost");
-    // One that was under way with it may have come before.
+    // A concurrent read may have been served before the element was added.
     additions().invoke(3, READ_SET).alone(2, READ_SET, elements(&[1, 2])).ok(3, elements(&[1])).is_valid(Set);
 }
 
@@ -265,7 +265,7 @@ fn a_number_given_twice_is_rejected() {
     creates()
         .alone(1, create(73, None), create(73, Some(1)))
         .alone(3, LIST, nodes(&[(0, 70), (1, 71)]))
-        .is_rejected(Sequence, "number 1 was given twice");
+        .is_rejected(Sequence, "number 1 was assigned twice");
 }
 
 #[test]
@@ -274,10 +274,10 @@ fn a_number_that_goes_back_is_rejected() {
         .alone(1, create(70, None), create(70, Some(5)))
         .alone(2, create(71, None), create(71, Some(4)))
         .alone(3, LIST, nodes(&[(4, 71), (5, 70)]))
-        .is_rejected(Sequence, "number 4 was given after 5");
+        .is_rejected(Sequence, "number 4 was assigned after 5");
 }
 
-/// A create that was acknowledged is lost, and another one has its number.
+/// An acknowledged create is lost, and its number is reused by another create.
 #[test]
 fn a_number_that_another_create_took_is_rejected() {
     let story = || {
@@ -288,13 +288,13 @@ fn a_number_that_another_create_took_is_rejected() {
     };
     let lost = "number 0 was acknowledged and is lost";
     story().alone(3, LIST, nodes(&[(0, 71)])).is_rejected(Sequence, lost);
-    story().alone(3, LIST, nodes(&[(0, 70), (0, 71)])).is_rejected(Sequence, "number 0 is there twice");
-    // Asked for after 0 was known, it must have a greater number.
+    story().alone(3, LIST, nodes(&[(0, 70), (0, 71)])).is_rejected(Sequence, "number 0 is listed twice");
+    // A create invoked after number 5 was acknowledged must get a greater number.
     let late = Story::default()
         .alone(1, create(70, None), create(70, Some(5)))
         .invoke(2, create(71, None))
         .info(2, create(71, None));
-    late.alone(3, LIST, nodes(&[(3, 71), (5, 70)])).is_rejected(Sequence, "number 3 was given after 5");
+    late.alone(3, LIST, nodes(&[(3, 71), (5, 70)])).is_rejected(Sequence, "number 3 was assigned after 5");
 }
 
 #[test]
@@ -351,7 +351,7 @@ fn a_stale_holder_that_gets_through_is_rejected() {
         .is_rejected(Fencing, "token 10 was accepted at zxid 22, after token 20");
 }
 
-/// The new holder's first use comes later: the order of uses alone shows nothing.
+/// The stale write precedes the new holder's first write, so the zxid order of writes alone shows no anomaly.
 #[test]
 fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
     let expired = || Story::default().alone(1, ACQUIRE, granted(10));
@@ -362,7 +362,7 @@ fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
         .invoke(2, using(20, None))
         .ok_at(2, 101, using(20, Some(true)))
         .is_rejected(Fencing, "token 10 was accepted at zxid 100, after the grant of token 20");
-    // One that was under way may have come before the grant.
+    // A write that was concurrent with the new grant may have been applied before it.
     expired()
         .invoke(1, using(10, None))
         .alone(2, ACQUIRE, granted(20))
@@ -389,7 +389,7 @@ fn a_use_after_the_release_is_rejected() {
         .is_rejected(Fencing, "after its release");
 }
 
-/// Two of the rules need no transaction.
+/// The real-time checks also apply to writes that have no zxid.
 #[test]
 fn a_use_without_a_zxid_is_judged_by_time() {
     let held = || Story::default().alone(1, ACQUIRE, granted(10));
@@ -398,7 +398,7 @@ fn a_use_without_a_zxid_is_judged_by_time() {
         .alone(2, using(20, None), using(20, Some(true)))
         .alone(1, using(10, None), using(10, Some(true)))
         .is_rejected(Fencing, "token 10 was accepted, after the grant of token 20");
-    // Nobody was told of the grant, but its holder got through.
+    // The grant was never acknowledged, but an accepted write shows that token 20 was granted.
     held()
         .invoke(2, ACQUIRE)
         .info(2, ACQUIRE)
@@ -424,7 +424,7 @@ fn event(number: u64) -> Operation {
     Operation::Event { node: 0, number, ordinal: 0 }
 }
 
-/// Changes 1, 2, 3 at zxids 11, 12, 13 after a watcher started behind 10.
+/// Builds a history in which a watcher starts after zxid 10, and changes 1, 2, 3 commit at zxids 11, 12, 13.
 fn changes() -> Story {
     let mut story = Story::default().ok(WATCHER, Operation::Watch { since: Some(10) });
     for number in 1..=3 {
@@ -447,7 +447,7 @@ fn a_watcher_that_hears_all_in_order_is_valid() {
 
 #[test]
 fn a_lost_event_is_rejected() {
-    hears(changes(), &[(11, 1), (13, 3)]).is_rejected(Watch, "never heard of change 2");
+    hears(changes(), &[(11, 1), (13, 3)]).is_rejected(Watch, "never received change 2");
 }
 
 #[test]
@@ -481,28 +481,28 @@ fn events_out_of_order_are_rejected() {
 #[test]
 fn an_event_with_a_wrong_value_is_rejected() {
     hears(changes(), &[(11, 1), (12, 1), (13, 3)])
-        .is_rejected(Watch, "heard of change 1 of node 0 at zxid 12");
+        .is_rejected(Watch, "received change 1 of node 0 at zxid 12");
 }
 
 #[test]
 fn an_invented_event_is_rejected() {
-    hears(changes(), &[(11, 1), (12, 2), (13, 3), (14, 4)]).is_rejected(Watch, "which nobody made");
+    hears(changes(), &[(11, 1), (12, 2), (13, 3), (14, 4)]).is_rejected(Watch, "which no client made");
 }
 
 #[test]
 fn an_event_from_before_the_watch_is_rejected() {
-    hears(changes(), &[(9, 1), (11, 1), (12, 2), (13, 3)]).is_rejected(Watch, "began behind 10");
+    hears(changes(), &[(9, 1), (11, 1), (12, 2), (13, 3)]).is_rejected(Watch, "started after zxid 10");
 }
 
 #[test]
 fn a_change_that_took_effect_twice_is_rejected() {
     let story = Story::default().ok(WATCHER, Operation::Watch { since: Some(9) });
     let story = story.invoke(1, change(1)).ok_at(1, 20, change(1));
-    hears(story, &[(10, 1), (20, 1)]).is_rejected(Watch, "at zxid 10, which took effect at 20");
-    // Nor may one of unknown outcome.
+    hears(story, &[(10, 1), (20, 1)]).is_rejected(Watch, "at zxid 10, but it was applied at 20");
+    // A change of unknown outcome must not be applied twice either.
     let story = changes().invoke(1, change(4)).info(1, change(4));
     let twice = hears(story, &[(11, 1), (12, 2), (13, 3), (14, 4), (15, 4)]);
-    twice.is_rejected(Watch, "at zxid 15, which took effect at 14");
+    twice.is_rejected(Watch, "at zxid 15, but it was applied at 14");
 }
 
 #[test]
@@ -529,8 +529,8 @@ fn a_change_of_unknown_outcome_happened_for_all_watchers_or_for_none() {
     let heard = || hears(story(), &[(11, 1), (12, 2), (13, 3)]);
     other(heard(), &[(11, 1), (12, 2), (13, 3)]).is_valid(Watch);
     other(hears(story(), &[(11, 1), (13, 3)]), &[(11, 1), (13, 3)]).is_valid(Watch);
-    other(heard(), &[(11, 1), (13, 3)]).is_rejected(Watch, "watcher 8 never heard of change 2");
-    // One that was told of a gap there need not have heard it, nor one that did not come so far.
+    other(heard(), &[(11, 1), (13, 3)]).is_rejected(Watch, "watcher 8 never received change 2");
+    // A watcher may miss the change if it got a gap there, or if its events end before the change.
     let gap = heard().ok_at(OTHER, 11, event(1)).ok_at(OTHER, 12, Operation::Gap);
     other(gap, &[(13, 3)]).is_valid(Watch);
     let late = hears(story(), &[(11, 1), (13, 3), (14, 2)]);
@@ -550,7 +550,7 @@ fn after_a_gap_that_was_told_the_watch_is_judged_from_there() {
         .ok_at(WATCHER, 11, Operation::Gap)
         .ok_at(WATCHER, 13, event(3))
         .ok(WATCHER, Operation::Caught);
-    story.is_rejected(Watch, "never heard of change 2");
+    story.is_rejected(Watch, "never received change 2");
 }
 
 #[test]
@@ -596,16 +596,16 @@ fn a_cluster_that_does_not_come_back_is_rejected() {
     let late = Story(dead.0.clone()).alone(1, add(99), add(99));
     dead.is_rejected(checker, "ms after kill-one was healed");
     late.is_rejected(checker, "ms after kill-one was healed");
-    // What lies behind the next fault's beginning is that fault's.
+    // Downtime after the next fault begins does not count against the previous fault.
     let mut again = hurt().entry(NEMESIS, Kind::Info, fault(false), None);
     for element in 2..12 {
         again = again.invoke(1, add(element)).info(1, add(element));
     }
     again.entry(NEMESIS, Kind::Info, fault(true), None).alone(1, add(99), add(99)).is_valid(checker);
-    Story::default().is_rejected(checker, "nothing ever succeeded");
+    Story::default().is_rejected(checker, "no operation succeeded");
 }
 
-/// Falling silent needs no cluster.
+/// A client can abandon a session without the cluster, so that does not count as a successful operation.
 #[test]
 fn a_client_that_fell_silent_is_no_sign_of_life() {
     let checker = Availability { recovery_max: Duration::from_millis(5) };
@@ -621,42 +621,42 @@ fn a_client_that_fell_silent_is_no_sign_of_life() {
     dead.is_rejected(checker, "ms after kill-one was healed");
 }
 
-// --- the file -----------------------------------------------------------------------------------
+// --- history files ------------------------------------------------------------------------------
 
 #[test]
 fn a_history_survives_its_file() {
     let story = changes().entry(NEMESIS, Kind::Info, fault(false), None).alone(2, READ_SET, elements(&[1]));
-    let file = tempfile::NamedTempFile::new().expect("a temporary file");
+    let file = tempfile::NamedTempFile::new().expect("create a temporary file");
     let lines = lines_of(&story);
-    std::fs::write(file.path(), &lines).expect("writes");
-    assert_eq!(History::read(file.path()).expect("reads"), story.0);
+    std::fs::write(file.path(), &lines).expect("write the history");
+    assert_eq!(History::read(file.path()).expect("read the history"), story.0);
 
     std::fs::write(file.path(), lines.replacen("\"type\":\"ok\"", "\"type\":\"perhaps\"", 1))
-        .expect("writes");
-    let error = History::read(file.path()).expect_err("an unknown type is no history").to_string();
+        .expect("write the history");
+    let error = History::read(file.path()).expect_err("an unknown entry type is rejected").to_string();
     assert!(error.contains(":1:") && error.contains("perhaps"), "{error}");
 }
 
 fn lines_of(story: &Story) -> String {
-    let line = |entry| serde_json::to_string(entry).expect("serialises") + "\n";
+    let line = |entry| serde_json::to_string(entry).expect("serialize the entry") + "\n";
     story.0.entries.iter().map(line).collect()
 }
 
 #[test]
 fn a_file_whose_lines_do_not_fit_each_other_is_refused() {
     let refusal = |story: Story| {
-        let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        std::fs::write(file.path(), lines_of(&story)).expect("writes");
-        History::read(file.path()).expect_err("no history").to_string()
+        let file = tempfile::NamedTempFile::new().expect("create a temporary file");
+        std::fs::write(file.path(), lines_of(&story)).expect("write the history");
+        History::read(file.path()).expect_err("the history is invalid").to_string()
     };
     let twice = refusal(Story::default().invoke(1, add(1)).invoke(1, add(2)));
-    assert!(twice.contains(":2:") && twice.contains("under way already"), "{twice}");
+    assert!(twice.contains(":2:") && twice.contains("already has an operation in flight"), "{twice}");
     let other = refusal(Story::default().alone(1, add(1), add(2)));
-    assert!(other.contains(":2:") && other.contains("asked something else"), "{other}");
+    assert!(other.contains(":2:") && other.contains("does not match its invocation"), "{other}");
     let mut back = Story::default().stopped(Duration::from_secs(1)).invoke(1, add(1));
     back.0.entries[1].time_us = 5;
     let back = refusal(back);
-    assert!(back.contains(":2:") && back.contains("time_us goes back"), "{back}");
+    assert!(back.contains(":2:") && back.contains("time_us decreases"), "{back}");
 }
 
 // --- mirror -------------------------------------------------------------------------------------
@@ -674,8 +674,8 @@ fn a_linked_cluster_is_shown_late_but_never_backwards() {
         )
     };
     story().alone(2, look.clone(), seen(&[1, 2])).is_valid(Mirror);
-    story().is_rejected(Mirror, "at the end");
-    story().alone(2, look.clone(), seen(&[3])).is_rejected(Mirror, "never was there");
+    story().is_rejected(Mirror, "the final read");
+    story().alone(2, look.clone(), seen(&[3])).is_rejected(Mirror, "never existed");
     story()
         .alone(2, look.clone(), seen(&[1, 2]))
         .alone(2, look.clone(), seen(&[1]))

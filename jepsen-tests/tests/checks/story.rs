@@ -1,4 +1,4 @@
-//! Writes histories, entry by entry, for the tests of checkers.
+//! Builds histories entry by entry for the checker tests.
 
 use std::time::Duration;
 
@@ -36,14 +36,14 @@ impl Story {
         self.entry(process, Kind::Fail, operation, None)
     }
 
-    /// The workers are told to stop, and time goes by.
+    /// Appends a `Stop` entry and advances the clock by `time`.
     pub fn stopped(self, time: Duration) -> Story {
         let mut story = self.entry(NEMESIS, Kind::Info, Operation::Stop, None);
-        story.0.entries.last_mut().expect("just written").time_us += time.as_micros() as u64;
+        story.0.entries.last_mut().expect("an entry was just appended").time_us += time.as_micros() as u64;
         story
     }
 
-    /// An operation without anything beside it.
+    /// Appends an invocation and its successful completion, with no concurrent operation between them.
     pub fn alone(self, process: Process, asked: Operation, told: Operation) -> Story {
         self.invoke(process, asked).ok(process, told)
     }

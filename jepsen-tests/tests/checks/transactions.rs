@@ -14,7 +14,7 @@ use jepsen_tests::history::{Act, Kind, Operation, Process, Step};
 
 // --- append -------------------------------------------------------------------------------------
 
-/// (list, what it was, what is appended).
+/// One step of a transaction: (list, contents read, appended element).
 type Micro<'a> = (u32, &'a [u64], Option<u64>);
 
 fn steps(micros: &[Micro<'_>], told: bool) -> Operation {
@@ -46,7 +46,7 @@ impl Transactions for Story {
     }
 }
 
-/// An append that reads nothing, as Elle's `[:append 1 1]`.
+/// Tests an append without a read, like Elle's `[:append 1 1]`.
 #[test]
 fn a_blind_append_is_no_read() {
     let append = |element| {
@@ -89,7 +89,7 @@ fn a_lost_append_is_rejected() {
     Story::default()
         .one(1, &[(1, &[], Some(1))])
         .one(2, &[(1, &[], Some(2))])
-        .is_rejected(Append, "neither begins with the other");
+        .is_rejected(Append, "neither is a prefix of the other");
 }
 
 #[test]
@@ -120,13 +120,13 @@ fn a_transaction_of_which_a_part_is_there_is_rejected() {
 fn a_part_of_a_transaction_of_unknown_outcome_is_rejected_only_once_it_is_known() {
     let unknown: &[Micro] = &[(1, &[], Some(1)), (2, &[], Some(2))];
     let story = || Story::default().begins(1, unknown).info(1, steps(unknown, false));
-    // However early in the history that is.
+    // The partial transaction must be detected even if many more entries follow it.
     let mut half = story().one(2, &[(1, &[1], None)]).one(2, &[(2, &[], None)]);
     for element in 0..4 {
         half = half.one(3, &[(3, &(10..10 + element).collect::<Vec<_>>(), Some(10 + element))]);
     }
-    half.is_rejected(Append, "list 2: of a transaction only a part is there");
-    // It took effect between the two last reads.
+    half.is_rejected(Append, "list 2: a transaction is only partially visible");
+    // Valid: the transaction was applied between the two reads.
     story().one(2, &[(2, &[], None)]).one(2, &[(1, &[1], None)]).is_valid(Append);
 }
 
@@ -170,7 +170,7 @@ fn a_stale_read_is_against_real_time() {
         .one(1, &[(1, &[], Some(1))])
         .one(2, &[(1, &[], None)])
         .one(2, &[(1, &[1], None)])
-        .is_rejected(Append, "real time");
+        .is_rejected(Append, "real-time order");
 }
 
 #[test]
@@ -237,20 +237,20 @@ fn a_lost_increment_a_stale_read_and_one_that_counts_twice_are_rejected() {
         .alone(1, increment(None), increment(Some(1)))
         .alone(2, increment(None), increment(Some(1)))
         .alone(2, count(None), count(Some(1)))
-        .is_rejected(Counter, "two increments came to 1");
+        .is_rejected(Counter, "two increments returned 1");
     Story::default()
         .alone(1, increment(None), increment(Some(1)))
         .alone(1, count(None), count(Some(0)))
-        .is_rejected(Counter, "though 1 was known before");
+        .is_rejected(Counter, "after 1 had been observed");
     Story::default()
         .alone(1, increment(None), increment(Some(1)))
         .alone(1, count(None), count(Some(2)))
-        .is_rejected(Counter, "though only 1 increments can have come to it");
-    // Nothing was known before.
+        .is_rejected(Counter, "at most 1 increments can have been applied");
+    // An increment must return at least 1, even if no value was observed before.
     Story::default()
         .alone(1, increment(None), increment(Some(0)))
-        .is_rejected(Counter, "0, though 0 was known before");
-    // The other increment came to more, so it was not yet there when this one came to 2.
+        .is_rejected(Counter, "returned 0 after 0 had been observed");
+    // The concurrent increment returned 3, so it cannot explain why the first one returned 2.
     Story::default()
         .invoke(1, increment(None))
         .invoke(2, increment(None))
@@ -259,7 +259,7 @@ fn a_lost_increment_a_stale_read_and_one_that_counts_twice_are_rejected() {
         .ok(2, increment(Some(3)))
         .info(3, increment(None))
         .alone(4, count(None), count(Some(3)))
-        .is_rejected(Counter, "2, though only 1 increments can have come to it");
+        .is_rejected(Counter, "returned 2, but at most 1 increments");
 }
 
 // --- exactly-once -------------------------------------------------------------------------------
@@ -270,7 +270,7 @@ fn own(act: Act, version: Option<i32>) -> Operation {
 
 fn refused(story: Story, act: Act, why: &str) -> Story {
     let mut story = story.invoke(1, own(act, None)).entry(1, Kind::Fail, own(act, None), None);
-    story.0.entries.last_mut().expect("just written").error = Some(why.into());
+    story.0.entries.last_mut().expect("an entry was just appended").error = Some(why.into());
     story
 }
 
@@ -294,9 +294,9 @@ fn nodes_of_ones_own_that_behave_are_accepted() {
 #[test]
 fn writes_that_took_effect_twice_are_rejected() {
     let created = || Story::default().alone(1, own(Act::Create, None), own(Act::Create, None));
-    refused(Story::default(), Act::Create, "NodeExists").is_rejected(ExactlyOnce, "Create refused");
+    refused(Story::default(), Act::Create, "NodeExists").is_rejected(ExactlyOnce, "Create rejected");
     created().alone(1, own(Act::Set, None), own(Act::Set, Some(2))).is_rejected(ExactlyOnce, "version 2");
-    refused(created(), Act::Delete, "NoNode").is_rejected(ExactlyOnce, "Delete refused");
+    refused(created(), Act::Delete, "NoNode").is_rejected(ExactlyOnce, "Delete rejected");
 }
 
 #[test]
@@ -308,10 +308,12 @@ fn a_node_made_anew_begins_anew() {
     };
     let again = act(act(lived(), Act::Create, None), Act::Set, Some(1));
     again.alone(0, there(None), there(Some(&[1]))).is_valid(ExactlyOnce);
-    act(lived(), Act::Delete, None).is_rejected(ExactlyOnce, "Delete acknowledged, though it was not there");
-    act(lived(), Act::Set, Some(1)).is_rejected(ExactlyOnce, "Set acknowledged, though it was not there");
+    act(lived(), Act::Delete, None)
+        .is_rejected(ExactlyOnce, "Delete acknowledged although the node did not exist");
+    act(lived(), Act::Set, Some(1))
+        .is_rejected(ExactlyOnce, "Set acknowledged although the node did not exist");
     let twice = act(act(Story::default(), Act::Create, None), Act::Create, None);
-    twice.is_rejected(ExactlyOnce, "created, though it was there");
+    twice.is_rejected(ExactlyOnce, "Create acknowledged although the node existed");
 }
 
 #[test]
@@ -320,10 +322,10 @@ fn nodes_that_came_back_or_went_by_themselves_are_rejected_at_the_end() {
     let deleted = || created().alone(1, own(Act::Delete, None), own(Act::Delete, None));
     let ends = |story: Story, nodes: &[u64]| story.alone(0, there(None), there(Some(nodes)));
     ends(created(), &[1]).is_valid(ExactlyOnce);
-    ends(created(), &[]).is_rejected(ExactlyOnce, "node 1: was created, not deleted, and is gone");
+    ends(created(), &[]).is_rejected(ExactlyOnce, "node 1: is missing from the final read");
     ends(deleted(), &[]).is_valid(ExactlyOnce);
-    ends(deleted(), &[1]).is_rejected(ExactlyOnce, "node 1: is there at the end");
-    ends(deleted(), &[2]).is_rejected(ExactlyOnce, "nobody made node 2");
+    ends(deleted(), &[1]).is_rejected(ExactlyOnce, "node 1: is in the final read");
+    ends(deleted(), &[2]).is_rejected(ExactlyOnce, "no client created node 2");
     let unknown = || created().invoke(1, own(Act::Delete, None)).info(1, own(Act::Delete, None));
     ends(unknown(), &[]).is_valid(ExactlyOnce);
     ends(unknown(), &[1]).is_valid(ExactlyOnce);
@@ -333,7 +335,7 @@ fn nodes_that_came_back_or_went_by_themselves_are_rejected_at_the_end() {
 
 // --- session order ------------------------------------------------------------------------------
 
-/// A pipeline each of whose requests was answered.
+/// Returns a pipeline operation in session 1 in which every request has a response.
 fn pipeline(sent: &[Option<u64>], told: Option<&[(u64, Option<u64>)]>) -> Operation {
     pipeline_in(1, sent, told)
 }
@@ -343,7 +345,7 @@ fn pipeline_in(session: u64, sent: &[Option<u64>], told: Option<&[(u64, Option<u
     Operation::Pipeline { session, sent: sent.to_vec(), told }
 }
 
-/// A client that was cut off goes on in another session before the members know that the first is over.
+/// A partitioned client continues in a new session before the cluster has expired its old one.
 #[test]
 fn a_write_of_unknown_outcome_may_take_effect_late_but_only_once() {
     let story = |reads: &[(u64, Option<u64>)]| {
@@ -356,7 +358,7 @@ fn a_write_of_unknown_outcome_may_take_effect_late_but_only_once() {
     };
     story(&[(5, Some(3)), (7, Some(1)), (8, Some(2))]).is_valid(SessionOrder);
     story(&[(5, Some(3)), (8, Some(2)), (8, Some(2))]).is_valid(SessionOrder);
-    // The second has overwritten the first for good, and nothing brings the third back.
+    // Once write 2 is visible, neither write 1 nor write 3 may reappear.
     story(&[(8, Some(2)), (9, Some(1))]).is_rejected(SessionOrder, "wrote 2 and then read 1");
     story(&[(8, Some(2)), (9, Some(3))]).is_rejected(SessionOrder, "wrote 2 and then read 3");
 }
@@ -397,14 +399,15 @@ fn a_session_that_goes_back_or_does_not_see_its_own_writes_is_rejected() {
         Story::default().alone(1, pipeline(&sent, None), pipeline(&sent, Some(told)))
     };
     story(&[(5, None), (5, Some(0))]).is_rejected(SessionOrder, "wrote 1 and then read 0");
-    story(&[(5, None), (4, Some(1))]).is_rejected(SessionOrder, "a read at zxid 4 behind one at 5");
+    story(&[(5, None), (4, Some(1))])
+        .is_rejected(SessionOrder, "a read at zxid 4 followed a response at zxid 5");
     let writes = [Some(1), Some(2)];
     Story::default()
         .alone(1, pipeline(&writes, None), pipeline(&writes, Some(&[(5, None), (5, None)])))
         .is_rejected(SessionOrder, "a write at zxid 5");
     story(&[(5, None), (5, Some(1))])
         .alone(1, pipeline(&[None], None), pipeline(&[None], Some(&[(3, Some(1))])))
-        .is_rejected(SessionOrder, "behind one at 5");
+        .is_rejected(SessionOrder, "followed a response at zxid 5");
 }
 
 #[test]
@@ -417,14 +420,14 @@ fn a_read_may_be_overtaken_but_nothing_else_goes_without_an_answer() {
     let (one, two) = (Some((5, None)), Some((7, None)));
     story(&[one, None, two, Some((7, Some(2)))]).is_valid(SessionOrder);
     story(&[one, None, two, None]).is_valid(SessionOrder);
-    // What is behind an overtaken read is judged as ever.
+    // Requests after an overtaken read are still checked.
     story(&[one, None, two, Some((7, Some(1)))]).is_rejected(SessionOrder, "wrote 2 and then read 1");
     story(&[one, None, two, Some((6, Some(2)))])
-        .is_rejected(SessionOrder, "a read at zxid 6 behind one at 7");
-    // The fault that made reads say so: one that was asked again behind what followed it.
+        .is_rejected(SessionOrder, "a read at zxid 6 followed a response at zxid 7");
+    // The bug that `Overtaken` prevents: a retried read sees a write that was sent after it.
     story(&[one, Some((7, Some(2))), two, None]).is_rejected(SessionOrder, "wrote 1 and then read 2");
-    story(&[one, None, None, Some((7, Some(2)))]).is_rejected(SessionOrder, "nothing of its write of 2");
-    story(&[one, None, two]).is_rejected(SessionOrder, "4 requests had 3 answers");
+    story(&[one, None, None, Some((7, Some(2)))]).is_rejected(SessionOrder, "no response to its write of 2");
+    story(&[one, None, two]).is_rejected(SessionOrder, "4 requests had 3 responses");
 }
 
 // --- ephemeral ----------------------------------------------------------------------------------
@@ -464,7 +467,7 @@ fn an_ephemeral_that_goes_too_early_or_too_late_is_rejected() {
     made()
         .alone(2, look(2, None), look(2, Some(&[])))
         .alone(1, look(1, None), look(1, Some(&[7])))
-        .is_rejected(Ephemeral, "is gone, though its session lived");
+        .is_rejected(Ephemeral, "is missing while its session is alive");
     made()
         .alone(1, end(true), end(true))
         .alone(2, look(2, None), look(2, Some(&[7])))
@@ -473,11 +476,11 @@ fn an_ephemeral_that_goes_too_early_or_too_late_is_rejected() {
         .alone(1, end(false), end(false))
         .stopped(LAST_PATIENCE)
         .alone(2, look(2, None), look(2, Some(&[7])))
-        .is_rejected(Ephemeral, "at the end, though its session has ended");
-    made().alone(2, look(2, None), look(2, Some(&[7, 8]))).is_rejected(Ephemeral, "nobody made node 8");
+        .is_rejected(Ephemeral, "in the final read although its session has ended");
+    made().alone(2, look(2, None), look(2, Some(&[7, 8]))).is_rejected(Ephemeral, "no client created node 8");
 }
 
-/// A client that gave its session up is gone, as one is that fell silent by itself.
+/// A session that the client gave up after a timeout must expire, like one abandoned on purpose.
 #[test]
 fn an_ephemeral_of_a_session_that_a_fault_ended_is_rejected_at_the_end() {
     let given_up = |nodes: &[u64]| {
@@ -491,7 +494,7 @@ fn an_ephemeral_of_a_session_that_a_fault_ended_is_rejected_at_the_end() {
             .alone(2, look(2, None), look(2, Some(nodes)))
     };
     given_up(&[]).is_valid(Ephemeral);
-    given_up(&[7]).is_rejected(Ephemeral, "at the end, though its session has ended");
+    given_up(&[7]).is_rejected(Ephemeral, "in the final read although its session has ended");
 }
 
 #[test]
@@ -514,7 +517,7 @@ fn an_ephemeral_of_unknown_outcome_that_was_seen_must_stay() {
         .alone(2, look(2, None), look(2, Some(&[7, 8])))
         .alone(2, look(2, None), look(2, Some(&[8])))
         .alone(1, look(1, None), look(1, Some(&[8])))
-        .is_rejected(Ephemeral, "node 7 is gone, though its session lived");
+        .is_rejected(Ephemeral, "node 7 is missing while its session is alive");
 }
 
 // --- leadership ---------------------------------------------------------------------------------
@@ -530,13 +533,13 @@ fn a_leader_who_comes_back_is_rejected() {
     first()
         .alone(1, observe(None), observe(Some(9)))
         .alone(2, observe(None), observe(Some(5)))
-        .is_rejected(Leadership, "leader 5 was told after leader 9");
-    // Nor when the new leader itself knows.
+        .is_rejected(Leadership, "leader 5 was observed after leader 9");
+    // Observing the old leader is also an anomaly after the new leader's campaign has completed.
     let lead = |token| Operation::Acquire { token };
     first()
         .alone(3, lead(None), lead(Some(9)))
         .alone(2, observe(None), observe(Some(5)))
-        .is_rejected(Leadership, "leader 5 was told after leader 9");
+        .is_rejected(Leadership, "leader 5 was observed after leader 9");
     Story::default().is_unknown(Leadership);
 }
 
@@ -546,7 +549,7 @@ fn follow(instances: Option<&[u64]>, ring: u64) -> Operation {
     Operation::Follow { instances: instances.map(<[u64]>::to_vec), ring: instances.map(|_| ring) }
 }
 
-/// What the members have.
+/// Returns an entry with the instance list as read from the members.
 fn have(instances: &[u64]) -> Operation {
     Operation::Follow { instances: Some(instances.to_vec()), ring: None }
 }
@@ -566,7 +569,9 @@ fn followers_that_converge_are_accepted_and_others_are_not() {
     };
     story().alone(2, follow(None, 0), follow(Some(&[0, 4]), 1)).is_valid(Registry);
     story().alone(2, follow(None, 0), follow(Some(&[0]), 1)).is_rejected(Registry, "different instances");
-    story().alone(2, follow(None, 0), follow(Some(&[0, 4]), 2)).is_rejected(Registry, "which owns which");
+    story()
+        .alone(2, follow(None, 0), follow(Some(&[0, 4]), 2))
+        .is_rejected(Registry, "map keys to different instances");
     let with = |known: &[u64]| {
         Story::default()
             .alone(1, register(0), register(0))
@@ -574,9 +579,9 @@ fn followers_that_converge_are_accepted_and_others_are_not() {
             .alone(2, deregister(5), deregister(5))
             .alone(1, follow(None, 0), follow(Some(known), 1))
     };
-    with(&[0, 5]).is_rejected(Registry, "was taken out and is there");
-    with(&[]).is_rejected(Registry, "the lasting instance is gone");
-    with(&[0, 6]).is_rejected(Registry, "nobody registered instance 6");
+    with(&[0, 5]).is_rejected(Registry, "is listed after it was deregistered");
+    with(&[]).is_rejected(Registry, "the persistent instance is missing");
+    with(&[0, 6]).is_rejected(Registry, "no client registered instance 6");
     Story::default().is_unknown(Registry);
 }
 
@@ -591,7 +596,7 @@ fn followers_that_agree_on_what_the_members_do_not_have_are_rejected() {
             .alone(2, follow(None, 0), follow(Some(&[0]), 1))
     };
     story().ok(1, have(&[0])).is_valid(Registry);
-    story().ok(1, have(&[0, 4])).is_rejected(Registry, "a follower knows [0], the members have [0, 4]");
+    story().ok(1, have(&[0, 4])).is_rejected(Registry, "a follower has [0], but the members have [0, 4]");
     story().is_unknown(Registry);
 }
 

@@ -47,12 +47,12 @@ impl Expectation {
 
     fn describe(self) -> &'static str {
         match self {
-            Expectation::VictimNamed => "cluster check names it and the cause",
+            Expectation::VictimNamed => "cluster check names the faulty member and the cause",
             Expectation::HealthyNotNamed => "cluster check names no healthy member",
-            Expectation::VictimUnready => "it is unready",
-            Expectation::VictimNotLeader => "it does not claim to lead",
-            Expectation::VictimReady => "it is ready",
-            Expectation::HealthyReady => "the others are ready",
+            Expectation::VictimUnready => "the faulty member is unready",
+            Expectation::VictimNotLeader => "the faulty member does not claim to lead",
+            Expectation::VictimReady => "the faulty member is ready",
+            Expectation::HealthyReady => "the healthy members are ready",
         }
     }
 
@@ -99,7 +99,7 @@ impl Expectation {
 
     /// Returns the time from the start of the fault to the first correct report after the last wrong one.
     fn met_after_us(self, history: &History, window: &Window) -> Option<u64> {
-        // What was already true before the fault needs no time, unless a report contradicts it.
+        // An expectation that held before the fault is met at time 0, unless a report contradicts it.
         let held_before = matches!(
             self,
             Expectation::HealthyNotNamed | Expectation::VictimReady | Expectation::HealthyReady
@@ -165,7 +165,7 @@ impl Checker for Health {
     }
 }
 
-/// Returns what `cluster check` last reported about the faulty member during the fault.
+/// Returns the last finding of `cluster check` about the faulty member during the fault.
 fn last_finding<'a>(history: &'a History, window: &Window) -> Option<&'a str> {
     let during = observations(history).filter(|(_, entry, _)| window.contains(entry.time_us));
     let texts = during.filter_map(|(_, _, observation)| match observation {

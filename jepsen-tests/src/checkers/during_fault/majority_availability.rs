@@ -24,7 +24,7 @@ impl Checker for MajorityAvailability {
     }
 
     fn check(&self, history: &History) -> Verdict {
-        // The time of each client's first entry, and those of its acknowledgements.
+        // Per client: the time of its first entry, and the times of its acknowledged writes.
         let mut clients: BTreeMap<(u64, bool), (u64, Vec<u64>)> = BTreeMap::new();
         for (_, entry, observation) in observations(history) {
             if let Observation::Write { member, is_pinned, .. } = *observation {

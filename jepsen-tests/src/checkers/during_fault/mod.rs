@@ -1,11 +1,11 @@
 //! Checkers for what clients and operators see while a fault lasts.
 //!
-//! - [`MutualExclusion`]: no two clients believe at once that they hold a lock;
+//! - [`MutualExclusion`]: no two clients act as the holder of a lock at the same time;
 //! - [`Staleness`]: every stream delivers an acknowledged change, or ends, within a bound;
 //! - [`MajorityAvailability`]: writes resume while a connected, working majority exists;
 //! - [`Health`]: health reports match what the harness did to the cluster.
 //!
-//! They read the [`Observation`]s of the `probes` workload, and report the figures that they measured.
+//! They read the [`Observation`]s of the `probes` workload, and report the times that they measured.
 
 mod health;
 mod majority_availability;
@@ -28,11 +28,12 @@ use crate::observation::{Impairment, Observation};
 /// How long the cluster may take to react to a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// Until writes resume, streams deliver or end, and the faulty member stops reporting ready.
+    /// The time limit for writes to resume, streams to deliver or end, and the faulty member to become
+    /// unready.
     pub failover: Duration,
-    /// Until `cluster check` names the faulty member.
+    /// The time limit for `cluster check` to name the faulty member.
     pub report: Duration,
-    /// For which healthy members may be unready after a follower fails.
+    /// How long healthy members may be unready after a follower fails.
     pub unready: Duration,
 }
 
@@ -41,7 +42,7 @@ impl Bounds {
     pub const TARGETS: Bounds =
         Bounds { failover: Duration::from_secs(5), report: Duration::from_secs(10), unready: Duration::ZERO };
 
-    /// Returns the same bound for everything.
+    /// Returns bounds that are all set to `bound`.
     pub fn uniform(bound: Duration) -> Bounds {
         Bounds { failover: bound, report: bound, unready: bound }
     }
@@ -58,7 +59,7 @@ pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
 
 /// A fault with a known [`Impairment`]. One that is not healed lasts to the end of the history.
 struct Window {
-    /// The index of its entry.
+    /// The history index of its `Impair` entry.
     index: usize,
     /// A description such as "cut-off of leader 1".
     name: String,

@@ -1,4 +1,4 @@
-//! Checks that no two clients believe at the same time that they hold a lock.
+//! Checks that no two clients consider themselves the holder of a lock at the same time.
 
 use std::collections::BTreeMap;
 

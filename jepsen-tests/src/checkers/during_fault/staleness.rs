@@ -1,7 +1,7 @@
 //! Checks that every stream delivers each acknowledged change, or ends, within a bound.
 //!
-//! A stream owes the changes that were invoked after it was opened. A later change stands for earlier ones,
-//! because some streams carry only the latest state.
+//! A stream must deliver the changes that were invoked after it was opened. Delivering a later change also
+//! covers earlier ones, because some streams carry only the latest state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,7 +23,7 @@ struct Stream<'a> {
     index: usize,
     opened_us: u64,
     closed_us: u64,
-    /// Numbers and times, both ascending.
+    /// (change number, delivery time in microseconds), ascending in both.
     deliveries: Vec<(u64, u64)>,
 }
 

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// An idle uplink saves up this much time, so that late timers do not lower the rate.
+/// The burst allowance of an idle uplink. It keeps late timers from lowering the rate.
 const BURST: Duration = Duration::from_millis(20);
 
-/// When each host's uplink has sent everything that is queued on it.
+/// For each host, the time at which its uplink will have sent all queued data.
 #[derive(Debug, Default)]
 pub(super) struct Uplinks(HashMap<u8, Instant>);
 

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 
-/// What a connection between two members carries.
+/// The kind of traffic on a connection between two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionKind {
     /// Request and response calls, such as votes and read index requests.

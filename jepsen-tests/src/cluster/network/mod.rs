@@ -1,19 +1,19 @@
-//! A network for the members: each is in a network namespace with one card. The other ends of all cards are
-//! in one switch in this process, which cuts, delays, loses, duplicates and reorders frames.
+//! A virtual network for the members. Each member runs in a network namespace with one TAP device. A software
+//! switch in this process connects the devices, and blocks, delays, drops, duplicates and reorders frames.
 //!
 //! ```text
-//!   harness ─ card ┐             ┌ card ─ namespace of member 1
-//!                  ├── switch ───┼ card ─ namespace of member 2
-//!                  │  (rules)    └ card ─ namespace of member 3
+//!   harness ─ TAP ─┐             ┌ TAP ─ namespace of member 1
+//!                  ├── switch ───┼ TAP ─ namespace of member 2
+//!                  │             └ TAP ─ namespace of member 3
 //! ```
 //!
-//! - [`namespaces`]: creates and removes them;
-//! - [`switch`]: the thread that moves frames; [`Weather`]: what it does to frames between two members;
+//! - [`namespaces`]: creates and removes the namespaces;
+//! - [`switch`]: the thread that forwards frames; [`Weather`]: the faults on a route between two hosts;
 //! - connections.rs: drops single TCP connections; bandwidth.rs: limits the rate of a host.
 //!
-//! The members use the kernel's own TCP, and no kernel module is needed. Namespaces need root. Without it, or
-//! by [`CHOICE`], members stay on loopback behind [`proxies`], which do all of this except
-//! duplication. Each run prints which of the two it uses.
+//! The members use the kernel's TCP stack, and no kernel module is needed. Namespaces require root. Without
+//! root, or if [`CHOICE`] is set, members stay on loopback behind [`proxies`], which support every fault
+//! except duplication. Each run prints which backend it uses.
 
 mod bandwidth;
 mod connections;
@@ -34,20 +34,21 @@ use namespaces::Namespace;
 use proxies::Proxies;
 use switch::Switch;
 
-/// Names the environment variable that chooses: `proxies`; by default namespaces where they can be had.
+/// The environment variable that selects the backend. Set it to `proxies`; the default is namespaces if
+/// available.
 pub const CHOICE: &str = "QUORATE_JEPSEN_NETWORK";
-/// The harness' own place on the network; members have their ids.
+/// The host number of the harness. A member's host number is normally its id.
 pub const HARNESS: u8 = 126;
-/// Addresses a network, one of which is the harness': as many as fit the range for each port block.
+/// The number of IP addresses in the subnet of each port block, including the harness's.
 const ADDRESSES: u32 = 128;
-/// The range for benchmarks of networks (RFC 2544): nobody routes it.
+/// The start of the address range reserved for network benchmarks (RFC 2544), which is not routed.
 const RANGE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 
-/// See the file's comment. Dropping it takes what it has made away.
+/// A virtual network between the members and the harness. Dropping it removes its namespaces or proxies.
 #[derive(Debug)]
 pub struct Network {
     wires: Wires,
-    /// Where members are that have another's place: those that replaced one.
+    /// The host numbers of replacement members, which reuse the host of the member that they replaced.
     moved: HashMap<u64, u8>,
     about: String,
 }
@@ -58,49 +59,53 @@ enum Wires {
     Proxies(Proxies),
 }
 
-/// What everybody is told of a member's host, and what the member itself has.
+/// A member's advertised IP address, and the one that it listens on.
 #[derive(Clone, Debug)]
 pub(super) struct Hosts {
     pub(super) told: String,
     pub(super) own: String,
-    /// Whether the member has the host to itself, and with it the usual ports.
+    /// Whether the member has its own IP address, and can therefore use the default ports.
     pub(super) is_alone: bool,
 }
 
 impl Network {
-    /// Makes the wires; members follow by [`Network::attach`]. `block` and `number` are the port
-    /// block's, which nobody else has: names and addresses are made of them.
+    /// Creates an empty network; [`Network::attach`] adds members. Names and addresses are derived from the
+    /// first port (`block`) and index (`number`) of the cluster's port block, so they are unique on this
+    /// machine.
     ///
     /// # Errors
-    /// [`ClusterError::Network`] says what the kernel did not allow.
+    /// [`ClusterError::Network`] if the backend cannot be set up.
     pub(super) fn create(block: u16, number: u16) -> Result<Network, ClusterError> {
         let why = match std::env::var(CHOICE).as_deref() {
-            Ok("proxies") => Some(format!("{CHOICE} says so")),
+            Ok("proxies") => Some(format!("selected by {CHOICE}")),
             Ok(other) => {
-                let reason = format!("{CHOICE}={other}: the choice is proxies, or nothing for namespaces");
+                let reason =
+                    format!("invalid {CHOICE}={other}: set it to proxies, or unset it to use namespaces");
                 return Err(ClusterError::Network(reason));
             }
-            Err(_) => namespaces::are_possible().err().map(|why| format!("no namespaces here: {why}")),
+            Err(_) => namespaces::are_possible()
+                .err()
+                .map(|why| format!("network namespaces are unavailable: {why}")),
         };
         let (wires, about) = match why {
             None => {
                 let cards = Cards::create(block, number)?;
-                (Wires::Cards(cards), "a network namespace a member, a switch between them".to_owned())
+                (Wires::Cards(cards), "one network namespace per member, connected by a switch".to_owned())
             }
             Some(why) => {
                 let proxies = Proxies::start().map_err(|error| ClusterError::Network(error.to_string()))?;
-                (Wires::Proxies(proxies), format!("loopback, a proxy before each member ({why})"))
+                (Wires::Proxies(proxies), format!("loopback, with a proxy in front of each member ({why})"))
             }
         };
         Ok(Network { wires, moved: HashMap::new(), about })
     }
 
-    /// What it is, for people.
+    /// Returns a human-readable description of the backend in use.
     pub fn about(&self) -> &str {
         &self.about
     }
 
-    /// A member's host.
+    /// Returns a member's advertised and listen IP addresses.
     pub(super) fn hosts_of(&self, id: u64) -> Hosts {
         match &self.wires {
             Wires::Cards(cards) => {
@@ -113,11 +118,11 @@ impl Network {
         }
     }
 
-    /// Makes a member's way to the others, for its doors at these ports: the namespace in which it
-    /// must run, if that is what it takes. Harmless if there is one.
+    /// Connects a member that listens on these ports to the network. Returns the namespace in which the
+    /// member must run, if the backend uses namespaces. An existing namespace is reused.
     ///
     /// # Errors
-    /// [`ClusterError::Network`].
+    /// [`ClusterError::Network`] if the namespace or a proxy cannot be created.
     pub(super) fn attach(&mut self, id: u64, ports: &[u16]) -> Result<Option<String>, ClusterError> {
         let place = self.place(id);
         match &mut self.wires {
@@ -125,7 +130,9 @@ impl Network {
             Wires::Proxies(proxies) => {
                 for port in ports {
                     proxies.open(place, *port).map_err(|error| {
-                        ClusterError::Network(format!("a front for member {id} at port {port}: {error}"))
+                        ClusterError::Network(format!(
+                            "cannot start a proxy for member {id} on port {port}: {error}"
+                        ))
                     })?;
                 }
                 Ok(None)
@@ -133,25 +140,26 @@ impl Network {
         }
     }
 
-    /// A member's process, from now on.
+    /// Records a member's process id, which the proxies use to identify its connections.
     pub(super) fn runs(&self, id: u64, pid: u32) {
         if let Wires::Proxies(proxies) = &self.wires {
             proxies.runs(self.place(id), pid);
         }
     }
 
-    /// A member has taken another's place.
+    /// Assigns the host of member `old` to its replacement, `new`.
     pub(super) fn replaced(&mut self, old: u64, new: u64) {
         let place = self.place(old);
         self.moved.insert(new, place);
     }
 
-    /// What happens between two members, one way; [`Weather::default`] is nothing.
+    /// Sets the network conditions from one member to another, in that direction only. The default has no
+    /// faults.
     pub fn set(&self, from: u64, to: u64, weather: Weather) {
         self.set_places(self.place(from), self.place(to), weather);
     }
 
-    /// What happens to everything that a member and the clients say to each other.
+    /// Sets the network conditions between a member and all clients, in both directions.
     pub fn set_clients(&self, id: u64, weather: Weather) {
         self.set_places(HARNESS, self.place(id), weather);
         self.set_places(self.place(id), HARNESS, weather);
@@ -185,12 +193,13 @@ impl Network {
         }
     }
 
-    /// Whether single frames pass through, which can arrive twice; a proxy moves streams of bytes.
+    /// Returns whether the backend forwards individual frames, which can be duplicated. Proxies forward byte
+    /// streams.
     pub fn moves_frames(&self) -> bool {
         matches!(self.wires, Wires::Cards(_))
     }
 
-    /// Puts everything right again.
+    /// Clears all network faults.
     pub fn calm(&self) {
         self.connections().heal();
         match &self.wires {
@@ -199,14 +208,14 @@ impl Network {
         }
     }
 
-    /// A member's place on the network.
+    /// Returns a member's host number.
     fn place(&self, id: u64) -> u8 {
         let own = || u8::try_from(id).ok().filter(|place| (1..HARNESS).contains(place));
-        self.moved.get(&id).copied().or_else(own).expect("a cluster has few members")
+        self.moved.get(&id).copied().or_else(own).expect("the member id is a valid host number")
     }
 }
 
-/// Cards in namespaces, and the switch.
+/// The namespace backend: one TAP device per host, connected by the switch.
 #[derive(Debug)]
 struct Cards {
     block: u16,
@@ -216,14 +225,15 @@ struct Cards {
 }
 
 impl Cards {
-    /// The switch and the harness' card.
+    /// Starts the switch and attaches the harness's TAP device to it.
     fn create(block: u16, number: u16) -> Result<Cards, ClusterError> {
         namespaces::sweep(block);
         let switch = Switch::start().map_err(|error| ClusterError::Network(error.to_string()))?;
         let cards = Cards { block, number, switch, namespaces: Vec::new() };
         let card = cards.card(HARNESS);
-        let file = tap_device::open(&card)
-            .map_err(|error| ClusterError::Network(format!("a card for the harness: {error}")))?;
+        let file = tap_device::open(&card).map_err(|error| {
+            ClusterError::Network(format!("cannot create the harness's TAP device: {error}"))
+        })?;
         namespaces::configure(None, &card, HARNESS, |place| cards.address(place))?;
         cards.switch.plug(HARNESS, file);
         Ok(cards)
@@ -234,8 +244,9 @@ impl Cards {
         if !self.namespaces.iter().any(|namespace| namespace.name() == name) {
             let namespace = Namespace::create(name.clone())?;
             let card = self.card(place);
-            let file = tap_device::open(&card)
-                .map_err(|error| ClusterError::Network(format!("a card for place {place}: {error}")))?;
+            let file = tap_device::open(&card).map_err(|error| {
+                ClusterError::Network(format!("cannot create the TAP device of host {place}: {error}"))
+            })?;
             namespace.take(&card)?;
             namespaces::configure(Some(&name), &card, place, |place| self.address(place))?;
             self.switch.plug(place, file);

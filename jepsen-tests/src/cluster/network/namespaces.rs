@@ -1,8 +1,8 @@
-//! Creates network namespaces and their cards with iproute2's `ip`.
+//! Creates network namespaces and configures their TAP devices with iproute2's `ip`.
 //!
-//! Their names have the port block of their cluster, which locks its block while it lives. A namespace whose
-//! block is not locked was left by a killed harness, and the next one removes it. Cards end with their
-//! process.
+//! A namespace's name contains the port block of its cluster, which holds a lock on the block while it
+//! exists. A namespace whose block is unlocked was left by a killed harness, and the next harness removes it.
+//! TAP devices disappear when their process exits.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -13,12 +13,12 @@ use super::super::ports;
 
 const PREFIX: &str = "quorate-jepsen-";
 
-/// A namespace's name.
+/// Returns the name of the namespace for a port block and host number.
 pub(super) fn name(block: u16, place: u8) -> String {
     format!("{PREFIX}{block}-{place}")
 }
 
-/// A namespace; dropping it removes it.
+/// A network namespace, which is deleted on drop.
 #[derive(Debug)]
 pub(super) struct Namespace(String);
 
@@ -32,7 +32,7 @@ impl Namespace {
         &self.0
     }
 
-    /// Moves a card into it.
+    /// Moves a network device into this namespace.
     pub(super) fn take(&self, card: &str) -> Result<(), ClusterError> {
         ip(&["link", "set", card, "netns", &self.0], "")
     }
@@ -46,7 +46,7 @@ impl Drop for Namespace {
     }
 }
 
-/// Whether namespaces and cards can be had here; if not, why.
+/// Checks that this process can create namespaces and TAP devices. The error gives the reason if it cannot.
 pub fn are_possible() -> Result<(), String> {
     // Once per process: the probe's names would collide between threads.
     static RESULT: std::sync::OnceLock<Result<(), String>> = std::sync::OnceLock::new();
@@ -62,8 +62,8 @@ fn probe() -> Result<(), String> {
         .map_err(|error| format!("/dev/net/tun: {error}"))
 }
 
-/// Removes what harnesses left that were killed: whatever carries a block that nobody has locked,
-/// and everything of `own`, which the caller has locked.
+/// Deletes namespaces left by killed harnesses: those of every unlocked port block, and those of block `own`,
+/// which the caller has locked.
 pub(super) fn sweep(own: u16) {
     let Ok(listed) = Command::new("ip").args(["netns", "list"]).output() else { return };
     let mut blocks: Vec<(u16, String)> = String::from_utf8_lossy(&listed.stdout)
@@ -76,7 +76,7 @@ pub(super) fn sweep(own: u16) {
         .collect();
     blocks.sort_unstable();
     for (block, name) in blocks {
-        // Locked while we remove: a new cluster cannot take the block meanwhile.
+        // Hold the lock while deleting, so that a new cluster cannot take the block in the meantime.
         let lock = if block == own { None } else { ports::try_lock(block) };
         if block == own || lock.is_some() {
             drop(Namespace(name));
@@ -84,8 +84,8 @@ pub(super) fn sweep(own: u16) {
     }
 }
 
-/// Gives a card its addresses and everybody else's, and switches it on. Nobody asks who has an
-/// address: a question lost in a fault would be mistaken for the fault's own work.
+/// Assigns a device its MAC and IP addresses, brings it up, and adds static ARP entries for all other hosts.
+/// Otherwise an ARP request lost during a fault would distort the fault's effect.
 pub(super) fn configure(
     namespace: Option<&str>,
     card: &str,
@@ -107,7 +107,7 @@ pub(super) fn configure(
     }
 }
 
-/// The last byte is the place: the switch reads nothing else.
+/// Returns a host's MAC address. Its last byte is the host number, which the switch uses for forwarding.
 fn hardware_address(place: u8) -> String {
     format!("02:51:4a:00:00:{place:02x}")
 }
@@ -122,7 +122,7 @@ fn ip(arguments: &[&str], input: &str) -> Result<(), ClusterError> {
         .spawn()
         .map_err(|error| failed(error.to_string()))?;
     if let Some(mut stdin) = child.stdin.take() {
-        // A child that reads nothing closes its end; its status says whether that matters.
+        // The write fails if `ip` exits without reading its input. Its exit status reports any real error.
         let _ = stdin.write_all(input.as_bytes());
     }
     let output = child.wait_with_output().map_err(|error| failed(error.to_string()))?;

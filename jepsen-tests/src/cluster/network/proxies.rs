@@ -1,15 +1,17 @@
-//! Network faults without root: a proxy in front of each member, on a loopback address of its own.
+//! Injects network faults without root, through a TCP proxy in front of each member on a second loopback
+//! address.
 //!
 //! ```text
 //!   harness  ──┐
-//!   member 1 ──┼──▶ 127.0.0.2:port, told to everybody ── proxy ──▶ 127.0.0.1:port, where member 2 listens
+//!   member 1 ──┼──▶ 127.0.0.2:port (advertised) ── proxy ──▶ 127.0.0.1:port, where member 2 listens
 //!   member 3 ──┘
 //! ```
 //!
-//! The kernel's tables show who has connected: the connection's inode, and the process that holds it. A proxy
-//! moves bytes, not frames. When a connection is cut, bytes wait; lost or reordered frames only arrive late,
-//! as with TCP, and none arrives twice ([`super::Network::moves_frames`]). The bytes of one read count as
-//! one packet: if it is too large for the route, the connection stalls there.
+//! The proxy identifies a connection's source through /proc: it finds the socket's inode, and then the
+//! process that holds it. It forwards bytes, not frames. During a partition, data is held back. Lost or
+//! reordered frames appear only as delay, as with TCP, and nothing is duplicated
+//! ([`super::Network::moves_frames`]). The bytes of one read count as one packet: if it is too large for the
+//! route, the connection stalls there.
 
 use std::collections::HashMap;
 use std::io;
@@ -29,36 +31,36 @@ use super::bandwidth::Uplinks;
 use super::connections::{ConnectionId, Connections};
 use super::{HARNESS, Weather};
 
-/// Where members listen.
+/// The IP address on which members listen.
 pub(super) const BEHIND: &str = "127.0.0.1";
-/// Where everybody connects.
+/// The IP address on which the proxies listen, and which members advertise.
 pub(super) const FRONT: &str = "127.0.0.2";
 
-/// Fronts that may wait for the thread: more than a cluster has.
+/// The capacity of the queue of new listeners for the proxy thread. A cluster has fewer listeners than this.
 const FRONTS: usize = 256;
-/// Read at once.
+/// The maximum number of bytes per read.
 const CHUNK: usize = 16 << 10;
-/// Read at once on a rate-limited route, so that its connections interleave.
+/// The maximum number of bytes per read on a rate-limited route. Smaller, so that its connections interleave.
 const CHUNK_LIMITED: usize = 4 << 10;
-/// Chunks of a stream that wait; beyond that its sender waits.
+/// The maximum number of buffered chunks per direction. Beyond it the proxy stops reading from the sender.
 const CHUNKS: usize = 64;
-/// How often it is looked at whether a cut was mended.
+/// How often a blocked connection checks whether its route has been healed.
 const LOOK: Duration = Duration::from_millis(5);
-/// How long TCP takes to send again what was lost: the least on Linux.
+/// The delay that simulates a lost packet: Linux's minimum TCP retransmission timeout.
 const SENT_AGAIN: Duration = Duration::from_millis(200);
-/// How long what arrives early waits for what it has overtaken.
+/// The delay that simulates reordering: the time for which the receiver waits for the late packet.
 const OVERTAKEN: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Default)]
 struct Shared {
     rules: Mutex<HashMap<(u8, u8), Weather>>,
-    /// The members' processes: whose connections are whose.
+    /// The process id of each host's member, used to identify the source of a connection.
     processes: Mutex<HashMap<u8, u32>>,
     connections: Mutex<Connections>,
     uplinks: Mutex<Uplinks>,
 }
 
-/// The address of one port of one member.
+/// The proxy listener for one port of one member.
 #[derive(Debug)]
 struct Front {
     place: u8,
@@ -67,7 +69,7 @@ struct Front {
     behind: SocketAddr,
 }
 
-/// The proxies and their thread: dropping it ends all.
+/// The proxies and the thread that runs them. Dropping this stops them all.
 #[derive(Debug)]
 pub(super) struct Proxies {
     shared: Arc<Shared>,
@@ -87,7 +89,7 @@ impl Proxies {
         Ok(Proxies { shared, fronts: Some(fronts), thread: Some(thread) })
     }
 
-    /// A proxy in front of this port of a member.
+    /// Starts a proxy in front of this port of a member.
     pub(super) fn open(&self, place: u8, port: u16) -> io::Result<()> {
         let address = SocketAddr::new(parse(FRONT), port);
         let listener = Bound::bind(address)?;
@@ -97,7 +99,7 @@ impl Proxies {
         fronts.try_send(front).map_err(io::Error::other)
     }
 
-    /// A member's process, from now on.
+    /// Records the process id of the member on this host.
     pub(super) fn runs(&self, place: u8, pid: u32) {
         lock(&self.shared.processes).insert(place, pid);
     }
@@ -121,7 +123,7 @@ impl Drop for Proxies {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            eprintln!("the proxies panicked");
+            eprintln!("the proxy thread panicked");
         }
     }
 }
@@ -138,7 +140,7 @@ impl Shared {
         }
     }
 
-    /// How long the next bytes take this way.
+    /// Returns the delay for the next chunk on this route, including simulated loss and reordering.
     fn delay(&self, way: (u8, u8)) -> Duration {
         let weather = self.weather(way);
         let (least, most) = weather.delay_ms;
@@ -152,7 +154,8 @@ impl Shared {
         delay
     }
 
-    /// Whose connection this is.
+    /// Returns the host that opened this connection. Defaults to the harness if no member process holds the
+    /// socket.
     fn owner(&self, from: SocketAddr, to: SocketAddr) -> u8 {
         let Some(socket) = inode(from, to).map(|inode| format!("socket:[{inode}]")) else { return HARNESS };
         let holds = |pid: u32| {
@@ -166,7 +169,7 @@ impl Shared {
     }
 }
 
-/// The inode of the connection between these two, as its beginner's side has it.
+/// Returns the inode of the connecting side's socket for this pair of addresses.
 fn inode(from: SocketAddr, to: SocketAddr) -> Option<u64> {
     let (from, to) = (kernel_form(from)?, kernel_form(to)?);
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
@@ -177,7 +180,7 @@ fn inode(from: SocketAddr, to: SocketAddr) -> Option<u64> {
     })
 }
 
-/// An address as /proc/net/tcp writes it.
+/// Formats an address as it appears in /proc/net/tcp.
 fn kernel_form(address: SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port()))
@@ -202,12 +205,12 @@ async fn accept(shared: Arc<Shared>, front: Front) {
                     connections.spawn(async move {
                         let id = ConnectionId { route: (shared.owner(from, address), place), port: from.port() };
                         lock(&shared.connections).open(id);
-                        // How it ended is for both sides to see, in their own streams.
+                        // Ignore the error: both endpoints see the failure on their own sockets.
                         let _ = carry(&shared, stream, id, behind).await;
                         lock(&shared.connections).close(id);
                     });
                 }
-                // Out of files, say: they come back.
+                // Accept errors, such as running out of file descriptors, are transient. Retry after a pause.
                 Err(_) => sleep(LOOK).await,
             },
             Some(_) = connections.join_next() => {}
@@ -215,7 +218,7 @@ async fn accept(shared: Arc<Shared>, front: Front) {
     }
 }
 
-/// Carries a connection for as long as both sides want it.
+/// Proxies one connection until both directions are closed or one fails.
 async fn carry(
     shared: &Shared,
     mut client: TcpStream,
@@ -223,7 +226,7 @@ async fn carry(
     behind: SocketAddr,
 ) -> io::Result<()> {
     let (way, back) = (id.route, (id.route.1, id.route.0));
-    // The first packets of a connection go both ways, and over a cut they arrive later.
+    // The TCP handshake needs both directions, so a partition in either one delays it.
     shared.passable(id, way, 0).await;
     shared.passable(id, back, 0).await;
     let mut member = TcpStream::connect(behind).await?;
@@ -238,7 +241,7 @@ async fn carry(
     Ok(())
 }
 
-/// One way of a connection, in order, until its sender has ended it.
+/// Forwards one direction of a connection, in order, until the sender closes it.
 async fn pump(
     shared: &Shared,
     mut from: ReadHalf<'_>,
@@ -256,7 +259,7 @@ async fn pump(
                 Ok(0) => return Ok(()),
                 Ok(count) => count,
                 Err(error) => {
-                    // A reset does not cross a cut either.
+                    // A partition also holds back a TCP reset.
                     shared.passable(id, way, 0).await;
                     return Err(error);
                 }
@@ -281,7 +284,7 @@ async fn pump(
             }
             to.write_all(&bytes).await?;
         }
-        // That it ends is said over the same wire.
+        // A partition also holds back the FIN.
         shared.passable(id, way, 0).await;
         to.shutdown().await
     };
@@ -293,7 +296,7 @@ fn parse(address: &str) -> IpAddr {
     address.parse().expect("a constant of this file")
 }
 
-/// The values are plain: they are whole even if a holder panicked.
+/// Locks a mutex and ignores poisoning, because the guarded values stay consistent if a holder panics.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -305,12 +308,12 @@ mod tests {
 
     use super::*;
 
-    /// A member that says back what it hears, and its front; the test's process is `place` 2's, so
-    /// that what connects from here is taken for that member.
+    /// Starts an echo server as host 1 and returns its proxy's address. Registers the test process as host 2,
+    /// so that the test's connections count as coming from that member.
     fn echoing(proxies: &Proxies) -> SocketAddr {
-        let listener = Bound::bind((BEHIND, 0)).expect("a free port");
-        let port = listener.local_addr().expect("bound").port();
-        proxies.open(1, port).expect("free on the other address too");
+        let listener = Bound::bind((BEHIND, 0)).expect("bind an ephemeral port");
+        let port = listener.local_addr().expect("the listener is bound").port();
+        proxies.open(1, port).expect("the port is also free on the proxy address");
         proxies.runs(2, std::process::id());
         std::thread::spawn(move || {
             while let Ok((mut stream, _)) = listener.accept() {
@@ -322,26 +325,27 @@ mod tests {
     }
 
     fn echoes(stream: &mut Stream, patience: Duration) -> bool {
-        stream.set_read_timeout(Some(patience)).expect("a socket");
-        stream.write_all(b"x").expect("open");
+        stream.set_read_timeout(Some(patience)).expect("set the read timeout");
+        stream.write_all(b"x").expect("write to the proxy");
         stream.read_exact(&mut [0]).is_ok()
     }
 
     #[test]
     fn bytes_wait_at_a_cut_between_two_members_and_come_once_it_is_mended() {
-        let proxies = Proxies::start().expect("a thread");
+        let proxies = Proxies::start().expect("start the proxy thread");
         let address = echoing(&proxies);
-        let mut stream = Stream::connect(address).expect("a front");
+        let mut stream = Stream::connect(address).expect("connect to the proxy");
         assert!(echoes(&mut stream, Duration::from_secs(10)));
-        // A rule of others is none of ours; one for this way is, in either direction.
+        // A partition of another route has no effect. A partition of this route, in either direction, blocks
+        // the echo.
         proxies.set(HARNESS, 1, Weather::cut());
         assert!(echoes(&mut stream, Duration::from_secs(10)));
         for way in [(2, 1), (1, 2)] {
             proxies.set(way.0, way.1, Weather::cut());
             assert!(!echoes(&mut stream, Duration::from_millis(100)));
             proxies.calm();
-            stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a socket");
-            stream.read_exact(&mut [0]).expect("what waited comes");
+            stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set the read timeout");
+            stream.read_exact(&mut [0]).expect("held-back data arrives after healing");
         }
     }
 }

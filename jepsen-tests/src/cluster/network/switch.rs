@@ -1,9 +1,9 @@
-//! The switch: a thread that reads frames from every card and writes them to the card of their destination,
-//! as the rules between the two allow.
+//! The software switch: a thread that reads frames from every TAP device and writes them to the destination's
+//! device, subject to the network conditions of the route.
 //!
-//! It reads TCP headers only to track connections. A cut route is one whose frames do not arrive; the kernels treat
-//! it like a broken cable. The number of waiting frames is limited, and further ones are lost, as in any
-//! switch.
+//! It reads TCP headers only to track connections. A partitioned route drops all frames, which the kernel
+//! treats like an unplugged cable. The queue of delayed frames is bounded, and further frames are dropped, as
+//! in a real switch.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -22,38 +22,38 @@ use super::connections::{Connections, ETHERNET_BYTES};
 
 /// A rate-limited uplink drops frames that would wait longer than this.
 const BACKLOG_MAX: Duration = Duration::from_millis(50);
-/// Frames that wait for their time; more are lost.
+/// The maximum number of queued frames. Further frames are dropped.
 const WAITING_MAX: usize = 20_000;
-/// How long the thread sleeps at most: within this it notices new cards and its end.
+/// The longest poll timeout. The thread notices new devices and a stop request within this time.
 const NAP: Duration = Duration::from_millis(20);
-/// How much later a reordered frame arrives: others overtake it.
+/// The extra delay of a reordered frame, which lets later frames overtake it.
 const OVERTAKEN_BY: Duration = Duration::from_millis(30);
-/// A frame with its header, at the cards' usual size.
+/// The size of the read buffer. It fits one frame with its header at the default MTU.
 const FRAME_BYTES: usize = 2048;
-/// IPv4, in a frame's header: everything else is the kernels' small talk.
+/// The EtherType of IPv4. The switch drops frames of all other types.
 const IPV4: [u8; 2] = [0x08, 0x00];
 
-/// What happens to frames from one place to another.
+/// The network conditions on a route from one host to another. The default has no faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Weather {
-    /// None arrives.
+    /// Whether the route is partitioned, so that all frames are dropped.
     pub is_cut: bool,
-    /// How long each takes, from and to, in milliseconds; they stay in order.
+    /// The minimum and maximum delay of a frame, in milliseconds. Delayed frames stay in order.
     pub delay_ms: (u64, u64),
-    /// How many of a thousand are lost.
+    /// The share of frames that are dropped, per mille.
     pub lost: u32,
-    /// How many of a thousand arrive twice.
+    /// The share of frames that are duplicated, per mille.
     pub doubled: u32,
-    /// How many of a thousand are overtaken by those behind them.
+    /// The share of frames that are reordered, per mille.
     pub overtaken: u32,
-    /// Larger IP packets are dropped.
+    /// The maximum size of an IP packet in bytes. Larger packets are dropped.
     pub packet_bytes_max: Option<usize>,
     /// The sender's bandwidth, shared with its other limited routes.
     pub bits_per_second: Option<u64>,
 }
 
 impl Weather {
-    /// Nothing arrives.
+    /// Returns the conditions of a partitioned route, which drops all frames.
     pub fn cut() -> Weather {
         Weather { is_cut: true, ..Weather::default() }
     }
@@ -72,7 +72,7 @@ struct Shared {
     stop: AtomicBool,
 }
 
-/// The thread's owner: dropping it ends the thread and closes the cards.
+/// A handle to the switch thread. Dropping it stops the thread and closes the TAP devices.
 #[derive(Debug)]
 pub(super) struct Switch {
     shared: Arc<Shared>,
@@ -110,25 +110,25 @@ impl Drop for Switch {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            eprintln!("the switch panicked");
+            eprintln!("the switch thread panicked");
         }
     }
 }
 
-/// The values are plain: they are whole even if a holder panicked.
+/// Locks a mutex and ignores poisoning, because the guarded values stay consistent if a holder panics.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A frame that waits: when it is due, its place among those that are due then, for whom, what.
+/// A delayed frame: (due time, sequence number for ties, destination host, frame).
 type Late = (Instant, u64, u8, Vec<u8>);
 
-/// Frames that wait, the earliest first; equal times keep their order.
+/// The queue of delayed frames, earliest first. Frames with the same due time keep their order.
 #[derive(Default)]
 struct Waiting {
     heap: BinaryHeap<Reverse<Late>>,
     count: u64,
-    /// When the last ordered frame of each way is due.
+    /// The due time of the last in-order frame on each route.
     last: HashMap<(u8, u8), Instant>,
     uplinks: Uplinks,
 }
@@ -162,7 +162,7 @@ fn serve(shared: &Shared) {
             cards.iter().map(|(_, card)| PollFd::new(card.as_ref(), PollFlags::IN)).collect();
         let timeout = Timespec { tv_sec: 0, tv_nsec: nap.subsec_nanos().max(10_000).into() };
         if poll(&mut ready, Some(&timeout)).is_err() {
-            // Interrupted: look again.
+            // A signal interrupted the poll, so retry.
             continue;
         }
         let readable: Vec<bool> = ready.iter().map(|fd| !fd.revents().is_empty()).collect();
@@ -181,7 +181,8 @@ fn serve(shared: &Shared) {
     }
 }
 
-/// For whom a frame is, by the last byte of its hardware address.
+/// Returns the destination host of a unicast IPv4 frame, which is the last byte of its destination MAC
+/// address.
 fn destination(frame: &[u8]) -> Option<u8> {
     let is_one = *frame.first()? & 1 == 0;
     (frame.get(12..14)? == IPV4 && is_one).then_some(frame[5])
@@ -210,7 +211,7 @@ fn forward(
     if random.u32(..1000) < weather.overtaken {
         due += OVERTAKEN_BY;
     } else {
-        // A way keeps its order, also when its delay has just ended.
+        // Keep the route's frames in order, even if its delay has just been removed.
         due = due.max(waiting.last.get(&way).copied().unwrap_or(due));
         waiting.last.insert(way, due);
     }
@@ -225,7 +226,7 @@ fn forward(
 
 fn deliver(cards: &[(u8, Arc<File>)], to: u8, frame: &[u8]) {
     if let Some((_, card)) = cards.iter().find(|(place, _)| *place == to) {
-        // A card that takes nothing loses the frame, as cards do.
+        // If the device does not accept the frame, it is lost, as on a real network.
         let _ = card.as_ref().write(frame);
     }
 }

@@ -1,8 +1,9 @@
-//! Records the intervals in which clients believe that they hold a lock.
+//! Records the intervals in which clients consider themselves the holder of a lock.
 //!
-//! Each member has one lock for each protocol. The holder is pinned to the member and never releases the lock.
-//! The contender uses the other members, and holds the lock briefly whenever it gets it. An interval covers only
-//! times at which the belief was confirmed, so a slow harness shortens it.
+//! Each member has one lock for each protocol. The holder is pinned to the member and never releases the
+//! lock. The contender uses the other members, and holds the lock briefly whenever it gets it. An interval
+//! extends only to the last time at which the client confirmed that it held the lock, so a slow harness
+//! shortens it.
 
 use std::process::Stdio;
 use std::rc::Rc;
@@ -22,7 +23,7 @@ use crate::zookeeper::Client as ZooKeeper;
 
 /// How long a contender holds the lock.
 const CONTENDER_HOLD_US: u64 = 200_000;
-/// How often an SDK client confirms its belief.
+/// How often an SDK client confirms that it still holds the lock.
 const CONFIRM: Duration = Duration::from_millis(20);
 /// The resolution of /proc/uptime, which the CLI's command reads.
 const UPTIME_RESOLUTION_US: u64 = 10_000;
@@ -37,7 +38,8 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Tar
             let client = LockClient { lock: format!("{LOCKS}/{protocol}-{}", target.id), probe, is_holder };
             tasks.spawn_local(async move {
                 loop {
-                    // A failed attempt is retried with a new session; only beliefs matter here.
+                    // Retry a failed attempt with a new session. Only the hold intervals are checked, not
+                    // errors.
                     let _: Option<()> = match protocol {
                         "sdk" => client.sdk().await,
                         "cli" => client.cli().await,
@@ -56,7 +58,7 @@ struct LockClient {
     is_holder: bool,
 }
 
-/// An interval of belief. It is recorded when it is dropped.
+/// An interval in which a client considers itself the lock holder. It is recorded on drop.
 struct Belief<'a> {
     client: &'a LockClient,
     from_us: u64,
@@ -93,7 +95,7 @@ impl LockClient {
         if self.is_holder { vec![self.probe.target.clone()] } else { self.probe.others() }
     }
 
-    /// Believes from `acquire` until `lost` returns.
+    /// Holds the lock through the SDK. The interval lasts from `acquire` until `lost` returns.
     async fn sdk(&self) -> Option<()> {
         let builder = Client::builder().endpoints(self.targets().into_iter().map(|target| target.client));
         let client = builder.session_timeout(self.probe.context.session_timeout).connect().await.ok()?;
@@ -111,7 +113,8 @@ impl LockClient {
         client.close().await.ok()
     }
 
-    /// Believes for as long as the command under `quorate lock` runs, by the command's own timestamps.
+    /// Holds the lock through `quorate lock`. The interval lasts while the child command runs, by that
+    /// command's own timestamps.
     async fn cli(&self) -> Option<()> {
         let session_timeout = format!("{}ms", self.probe.context.session_timeout.as_millis());
         let mut command = cli(&self.targets());
@@ -134,8 +137,9 @@ impl LockClient {
         child.wait().await.ok().map(drop)
     }
 
-    /// Keeps reading and never pings. Believes until the connection closes, or until two thirds of the session
-    /// timeout pass without a response, as ZooKeeper's clients do.
+    /// Holds the lock over the ZooKeeper protocol, sending reads instead of pings. The interval lasts until
+    /// the connection closes, or until two thirds of the session timeout pass without a response, as in
+    /// ZooKeeper's clients.
     async fn zookeeper(&self) -> Option<()> {
         let session_timeout = self.probe.context.session_timeout;
         let read_timeout = session_timeout * 2 / 3;

@@ -36,7 +36,7 @@ const CHANGES: &str = "/probes/changes";
 const SERVICE: &str = "probes";
 /// The parent of all locks.
 const LOCKS: &str = "/probes/locks";
-/// The pause between two polls, and before a retry.
+/// The delay between two polls, and before a retry.
 const POLL: Duration = Duration::from_millis(200);
 /// How long probes may take to reach their steady state in a healthy cluster.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -79,12 +79,12 @@ impl Topology {
     }
 }
 
-/// Which probes run.
+/// Selects which probes run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// All of them.
+    /// Runs every probe.
     All,
-    /// Only the sessions and the streams whose volume does not depend on other clients.
+    /// Runs only the sessions, and the streams whose volume does not depend on other clients.
     Connections,
 }
 
@@ -161,7 +161,7 @@ impl ProbeSet {
     /// Creates the probes' znodes, starts the probes and waits until they are settled.
     ///
     /// # Errors
-    /// The cluster does not serve them.
+    /// Fails if a request fails or the probes do not settle in time.
     pub async fn start(
         recorder: Recorder,
         topology: Topology,
@@ -215,7 +215,9 @@ impl ProbeSet {
             }
             if started.elapsed() > SETTLE_TIMEOUT {
                 let names = unsettled.join(", ");
-                return Err(quorate::Error::Connect(format!("not served after {SETTLE_TIMEOUT:?}: {names}")));
+                return Err(quorate::Error::Connect(format!(
+                    "probes did not settle within {SETTLE_TIMEOUT:?}: {names}"
+                )));
             }
         }
     }
@@ -275,7 +277,7 @@ impl Workload for Probes {
     }
 
     fn work(&self, _: Arena, _: Process, _: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
-        // The probes are tasks of their own, from `prepare` to `finish`.
+        // There are no workers: the probes run as separate tasks from `prepare` to `finish`.
         async {}.boxed_local()
     }
 

@@ -22,9 +22,9 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(400);
 /// values of that size.
 const PADDED: &str = "/probes";
 const PADDING: &[u8] = &[b' '; 2000];
-/// Precedes the number in a change's data.
+/// The prefix of the change number in a znode's data.
 const MARKER: &str = "probe-change-";
-/// An instance's address is this plus the change's number.
+/// The base IPv4 address. An instance's address is this value plus the change's number.
 const ADDRESS_BASE: u32 = 10 << 24;
 
 pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Target) {
@@ -88,7 +88,7 @@ async fn roaming([probe, watcher, follower]: [Probe; 3]) {
                 () = moved => {}
             }
         }
-        // The request is sent without being awaited.
+        // `close` sends its request immediately, so the future need not be awaited.
         drop(client.close());
     }
 }

@@ -44,7 +44,8 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Tar
         let probe = Probe::new(context, target, name);
         tasks.spawn_local(async move {
             loop {
-                // A stream that cannot be opened owes nothing, and one that was open has recorded its end.
+                // Ignore the result: a stream that failed to open is not checked, and an open one has
+                // recorded its end.
                 let _: Option<()> = match api {
                     Api::Watch => watch(&probe).await,
                     Api::WatchService => watch_service(&probe).await,
@@ -58,7 +59,7 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Tar
     }
 }
 
-/// Records the life of one stream. Dropping it records the end.
+/// Records the opening and the deliveries of one stream. Dropping it records that the stream closed.
 pub(super) struct OpenStream<'a> {
     probe: &'a Probe,
     delivered: u64,
@@ -174,7 +175,8 @@ async fn log(probe: &Probe) -> Option<()> {
     }
 }
 
-/// Sets a one-shot watch again after each event. In between it reads another znode and never pings.
+/// Watches over the ZooKeeper protocol, re-registering the one-shot watch after each event. Between events it
+/// reads another znode instead of sending pings.
 async fn zookeeper(probe: &Probe) -> Option<()> {
     let session_timeout = probe.context.session_timeout;
     let read_timeout = session_timeout * 2 / 3;
