@@ -26,7 +26,7 @@ pub type Process = u32;
 /// The process that injects faults.
 pub const NEMESIS: Process = 1_000_000;
 /// The process that records the harness's own checks of the cluster, such as the final digest comparison.
-pub const JUDGE: Process = 1_000_001;
+pub const HARNESS_PROCESS: Process = 1_000_001;
 
 /// The type of a history entry: an invocation, or one of three outcomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub enum Kind {
 
 /// The response to one pipelined request: (zxid, value). For a read, the zxid is the member's last applied
 /// one. For a write, the value is `None`.
-pub type Told = (u64, Option<u64>);
+pub type PipelineResponse = (u64, Option<u64>);
 
 /// An operation in a history. The completion repeats the invocation's fields, with the result filled in.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -187,7 +187,8 @@ pub enum Operation {
         sent: Vec<Option<u64>>,
         /// The result: the response to each request. It is `None` for a read that failed with
         /// `Error::Overtaken`.
-        told: Option<Vec<Option<Told>>>,
+        #[serde(rename = "told")]
+        responses: Option<Vec<Option<PipelineResponse>>>,
     },
     /// Creates an ephemeral node.
     CreateEphemeral {
@@ -259,9 +260,9 @@ pub enum Operation {
 
 impl Operation {
     /// Returns a copy with the result fields cleared, for comparing a completion with its invocation.
-    fn asked(&self) -> Operation {
-        let mut asked = self.clone();
-        match &mut asked {
+    fn invocation(&self) -> Operation {
+        let mut invocation = self.clone();
+        match &mut invocation {
             Operation::Read { value, .. } => *value = None,
             Operation::Write { version, .. } | Operation::Own { version, .. } => *version = None,
             Operation::CompareAndSet { applied, .. } => *applied = None,
@@ -277,7 +278,7 @@ impl Operation {
             Operation::Transfer { amount, .. } => *amount = 0,
             Operation::ReadBalances { balances } => *balances = None,
             Operation::Increment { value } | Operation::ReadCounter { value } => *value = None,
-            Operation::Pipeline { told, .. } => *told = None,
+            Operation::Pipeline { responses, .. } => *responses = None,
             Operation::ReadEphemerals { names, .. } => *names = None,
             Operation::Follow { instances, ring } => (*instances, *ring) = (None, None),
             Operation::Digest { agree, members } => (*agree, *members) = (None, None),
@@ -296,7 +297,7 @@ impl Operation {
             | Operation::Probe(_)
             | Operation::Stop => {}
         }
-        asked
+        invocation
     }
 }
 
@@ -393,11 +394,11 @@ impl History {
         let error = |line, reason| HistoryError { path: path.into(), line, reason };
         let file = File::open(path).map_err(|source| error(None, source.to_string()))?;
         let mut entries = Vec::new();
-        let mut order = Order::default();
+        let mut order = Validator::default();
         for (index, line) in BufReader::new(file).lines().enumerate() {
             let line = line.map_err(|source| error(Some(index + 1), source.to_string()))?;
             let entry = serde_json::from_str(&line).map_err(|bad| error(Some(index + 1), bad.to_string()))?;
-            order.admits(&entry).map_err(|reason| error(Some(index + 1), reason))?;
+            order.validate(&entry).map_err(|reason| error(Some(index + 1), reason))?;
             entries.push(entry);
         }
         Ok(History { entries })
@@ -455,13 +456,13 @@ impl History {
 
 /// Validates each entry of a history file against the entries before it.
 #[derive(Default)]
-struct Order {
+struct Validator {
     time_us: u64,
-    under_way: BTreeMap<Process, Operation>,
+    in_flight: BTreeMap<Process, Operation>,
 }
 
-impl Order {
-    fn admits(&mut self, entry: &Entry) -> Result<(), String> {
+impl Validator {
+    fn validate(&mut self, entry: &Entry) -> Result<(), String> {
         if entry.time_us < self.time_us {
             return Err(format!("time_us decreases from {} to {}", self.time_us, entry.time_us));
         }
@@ -470,14 +471,14 @@ impl Order {
             return Ok(());
         }
         let process = entry.process;
-        match (entry.kind, self.under_way.remove(&process)) {
+        match (entry.kind, self.in_flight.remove(&process)) {
             (Kind::Invoke, Some(_)) => Err(format!("process {process} already has an operation in flight")),
             (Kind::Invoke, None) => {
-                self.under_way.insert(process, entry.operation.asked());
+                self.in_flight.insert(process, entry.operation.invocation());
                 Ok(())
             }
-            (_, Some(asked)) if asked != entry.operation.asked() => {
-                Err(format!("completion of process {process} does not match its invocation: {asked:?}"))
+            (_, Some(invocation)) if invocation != entry.operation.invocation() => {
+                Err(format!("completion of process {process} does not match its invocation: {invocation:?}"))
             }
             _ => Ok(()),
         }
@@ -541,25 +542,25 @@ impl Recorder {
 
     /// Records the invocation of an operation.
     pub fn invoke(&self, process: Process, operation: Operation) {
-        self.note(process, Kind::Invoke, operation, None, None);
+        self.record(process, Kind::Invoke, operation, None, None);
     }
 
     /// Records that an operation was applied.
     pub fn ok(&self, process: Process, operation: Operation, zxid: Option<u64>) {
-        self.note(process, Kind::Ok, operation, zxid, None);
+        self.record(process, Kind::Ok, operation, zxid, None);
     }
 
     /// Records that an operation was not applied.
     pub fn fail(&self, process: Process, operation: Operation, zxid: Option<u64>, error: String) {
-        self.note(process, Kind::Fail, operation, zxid, Some(error));
+        self.record(process, Kind::Fail, operation, zxid, Some(error));
     }
 
     /// Records an unknown outcome, or an informational entry such as a fault.
     pub fn info(&self, process: Process, operation: Operation, error: Option<String>) {
-        self.note(process, Kind::Info, operation, None, error);
+        self.record(process, Kind::Info, operation, None, error);
     }
 
-    fn note(
+    fn record(
         &self,
         process: Process,
         kind: Kind,

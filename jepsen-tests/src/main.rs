@@ -53,7 +53,7 @@ enum Command {
         #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
         rate: u32,
         /// Client protocol: grpc or zookeeper.
-        #[arg(long, default_value = "grpc", value_parser = parse_door)]
+        #[arg(long = "door", default_value = "grpc", value_parser = parse_protocol)]
         door: Door,
         /// Minimum duration of each long fault.
         #[arg(long, default_value = "15s", value_parser = parse_duration)]
@@ -62,8 +62,8 @@ enum Command {
         #[arg(long, value_parser = parse_duration)]
         bound: Option<Duration>,
         /// Output directory for the history, the report and the members' logs.
-        #[arg(long)]
-        folder: Option<PathBuf>,
+        #[arg(long = "folder")]
+        dir: Option<PathBuf>,
     },
     /// List the workloads, nemeses and scenarios.
     List,
@@ -79,7 +79,7 @@ enum Command {
     /// Check a saved run again and regenerate its report.html.
     Report {
         /// Output directory of the run.
-        folder: PathBuf,
+        dir: PathBuf,
     },
     /// Run each combination of workload and nemesis.
     Matrix(series::matrix::Arguments),
@@ -89,8 +89,8 @@ enum Command {
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
         /// Output directory for the histories.
-        #[arg(long)]
-        folder: Option<PathBuf>,
+        #[arg(long = "folder")]
+        dir: Option<PathBuf>,
     },
     /// Run random combinations of workloads and faults for hours.
     Soak(series::soak::Arguments),
@@ -189,8 +189,8 @@ fn main() -> ExitCode {
         return compiled;
     }
     let Arguments { released, command } = Arguments::parse();
-    if let Some(folder) = released {
-        Released::name_folder(folder);
+    if let Some(dir) = released {
+        Released::set_dir(dir);
     }
     let result = match command {
         Command::Run {
@@ -204,22 +204,22 @@ fn main() -> ExitCode {
             door,
             fault_time,
             bound,
-            folder,
+            dir,
         } => {
             let seed = seed.unwrap_or_else(|| fastrand::u64(..1 << 32));
             let time_ms = time.as_millis() as u64;
             let bound_ms = bound.map(|bound| bound.as_millis() as u64);
             let long = LongFaults { fault_ms: fault_time.as_millis() as u64, bound_ms };
             let plan = Plan { workload, nemesis, members, time_ms, seed, workers, rate, door, long };
-            start(&plan, folder)
+            start(&plan, dir)
         }
         Command::List => {
             list();
             Ok(true)
         }
-        Command::Check { history, workload: Some(workload) } => of_ones_own(&history, &workload),
-        Command::Check { history, workload: None } => again(&history, false),
-        Command::Report { folder } => again(&folder.join(run::HISTORY_FILE), true),
+        Command::Check { history, workload: Some(workload) } => check_standalone(&history, &workload),
+        Command::Check { history, workload: None } => recheck(&history, false),
+        Command::Report { dir } => recheck(&dir.join(run::HISTORY_FILE), true),
         Command::Matrix(arguments) => match series::matrix::run(arguments) {
             Ok(is_valid) => Ok(is_valid),
             Err(reason) => {
@@ -227,7 +227,7 @@ fn main() -> ExitCode {
                 return ExitCode::from(2);
             }
         },
-        Command::Calibrate { time, folder } => calibrate(time, folder),
+        Command::Calibrate { time, dir } => calibrate(time, dir),
         Command::Soak(arguments) => series::soak::run(&arguments).map_err(RunError::from),
         Command::Simulate { seed: Some(seed), time, trace, json, log, .. } => {
             return simulation::main::one(seed, time, trace.as_deref(), json, log);
@@ -251,39 +251,39 @@ fn main() -> ExitCode {
     }
 }
 
-fn start(plan: &Plan, folder: Option<PathBuf>) -> Result<bool, RunError> {
-    let folder = folder.unwrap_or_else(|| {
+fn start(plan: &Plan, dir: Option<PathBuf>) -> Result<bool, RunError> {
+    let dir = dir.unwrap_or_else(|| {
         let runs = std::env::temp_dir().join("quorate-jepsen-runs");
         let name = format!("{}-{}-{}", plan.workload, plan.nemesis.join("+"), plan.seed);
-        let again = (1..).map(|count| runs.join(format!("{name}.{count}")));
-        std::iter::once(runs.join(&name)).chain(again).find(|folder| !folder.exists()).unwrap_or(runs)
+        let numbered = (1..).map(|count| runs.join(format!("{name}.{count}")));
+        std::iter::once(runs.join(&name)).chain(numbered).find(|dir| !dir.exists()).unwrap_or(runs)
     });
     println!("{}", plan.command());
-    let outcome = run_local(run::run(plan, &folder))?;
-    show(&outcome, &folder);
+    let outcome = run_local(run::run(plan, &dir))?;
+    show(&outcome, &dir);
     Ok(outcome.is_valid())
 }
 
-fn calibrate(time: Duration, folder: Option<PathBuf>) -> Result<bool, RunError> {
+fn calibrate(time: Duration, dir: Option<PathBuf>) -> Result<bool, RunError> {
     let name = format!("calibrate-{}", std::process::id());
-    let folder = folder.unwrap_or_else(|| std::env::temp_dir().join("quorate-jepsen-runs").join(name));
-    let found = run_local(calibrate::run(time, &folder))?;
+    let dir = dir.unwrap_or_else(|| std::env::temp_dir().join("quorate-jepsen-runs").join(name));
+    let found = run_local(calibrate::run(time, &dir))?;
     for (checker, verdict) in [("linearizable", &found.stale_reads), ("fencing", &found.unfenced_lock)] {
         show_finding(&Finding { checker: checker.into(), verdict: verdict.clone() });
     }
     let word = if found.is_passed() { "both found" } else { "NOT BOTH FOUND" };
-    println!("expected ZooKeeper anomalies (stale reads, unfenced lock): {word}; {}", folder.display());
+    println!("expected ZooKeeper anomalies (stale reads, unfenced lock): {word}; {}", dir.display());
     Ok(found.is_passed())
 }
 
-fn show(outcome: &Outcome, folder: &Path) {
-    println!("network: {}", outcome.wires);
+fn show(outcome: &Outcome, dir: &Path) {
+    println!("network: {}", outcome.network_description);
     outcome.findings.iter().for_each(show_finding);
     for panic in &outcome.panics {
         println!("  members        INVALID  {panic}");
     }
     let verdict = if outcome.is_valid() { "valid" } else { "NOT VALID" };
-    println!("{verdict}; {}", folder.join("report.html").display());
+    println!("{verdict}; {}", dir.join("report.html").display());
 }
 
 fn show_finding(finding: &Finding) {
@@ -299,23 +299,23 @@ fn show_finding(finding: &Finding) {
 }
 
 /// Checks a history that has no run.json, using the checkers of this workload. Returns whether it is valid.
-fn of_ones_own(path: &Path, workload: &str) -> Result<bool, RunError> {
-    let findings = run::judge_alone(workload, &History::read(path)?)?;
+fn check_standalone(path: &Path, workload: &str) -> Result<bool, RunError> {
+    let findings = run::check_with_workload(workload, &History::read(path)?)?;
     findings.iter().for_each(show_finding);
     Ok(findings.iter().all(|finding| finding.verdict.is_valid()))
 }
 
 /// Checks the history of a saved run again, and optionally rewrites its report. Returns whether the run is
 /// valid.
-fn again(path: &Path, with_report: bool) -> Result<bool, RunError> {
-    let folder = path.parent().unwrap_or(Path::new("."));
+fn recheck(path: &Path, with_report: bool) -> Result<bool, RunError> {
+    let dir = path.parent().unwrap_or(Path::new("."));
     let history = History::read(path)?;
-    let mut outcome = run::load(folder)?;
+    let mut outcome = run::load(dir)?;
     outcome.findings = judge(&run::checkers(&outcome.plan)?, &history);
     if with_report {
-        run::save(folder, &outcome, &history)?;
+        run::save(dir, &outcome, &history)?;
     }
-    show(&outcome, folder);
+    show(&outcome, dir);
     Ok(outcome.is_valid())
 }
 
@@ -391,7 +391,7 @@ fn rolling_upgrades(orders: u32, seed: u64) -> Result<Measured, Failure> {
     Ok(Measured(vec![format!("{orders} upgrade orders tested")]))
 }
 
-fn parse_door(text: &str) -> Result<Door, String> {
+fn parse_protocol(text: &str) -> Result<Door, String> {
     let known = [Door::Grpc, Door::Zookeeper];
     known
         .into_iter()

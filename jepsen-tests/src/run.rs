@@ -12,7 +12,7 @@ use crate::checkers::digest::Digest;
 use crate::checkers::during_fault::{self, Bounds};
 use crate::checkers::{Checker, Finding, judge};
 use crate::cluster::{Cluster, ClusterError, Options, admin};
-use crate::history::{History, HistoryError, JUDGE, NEMESIS, Operation, Recorder};
+use crate::history::{HARNESS_PROCESS, History, HistoryError, NEMESIS, Operation, Recorder};
 use crate::nemesis::{self, Nemesis, Schedule};
 use crate::workloads::probes::Topology;
 use crate::workloads::{self, Arena, Door, Workload};
@@ -25,7 +25,7 @@ pub const RUN_FILE: &str = "run.json";
 /// The maximum time from healing a fault to the next successful operation.
 const RECOVERY_MAX: Duration = Duration::from_secs(10);
 /// How long each worker may take to finish after the stop signal.
-const END_PATIENCE: Duration = Duration::from_secs(120);
+const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The parameters of a run.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub struct Plan {
     /// The maximum number of operations per second, across all workers.
     pub rate: u32,
     /// The protocol of the clients.
-    #[serde(default)]
+    #[serde(default, rename = "door")]
     pub door: Door,
     /// The timing of long faults.
     #[serde(default)]
@@ -107,8 +107,8 @@ pub struct Outcome {
     /// The parameters of the run.
     pub plan: Plan,
     /// A description of the network between the members.
-    #[serde(default)]
-    pub wires: String,
+    #[serde(default, rename = "wires")]
+    pub network_description: String,
     /// The verdict of each checker.
     pub findings: Vec<Finding>,
     /// The members' logged panics and unexpected exits. Any entry makes the run invalid.
@@ -142,7 +142,7 @@ pub enum RunError {
     },
     /// The workload does not support the requested protocol.
     #[error("workload {workload} does not support the {door} protocol")]
-    NoDoor {
+    UnsupportedProtocol {
         /// The workload's name.
         workload: String,
         /// The name of the requested protocol.
@@ -164,25 +164,28 @@ pub enum RunError {
     #[error("{0}")]
     File(#[from] std::io::Error),
     /// The workers did not finish in time.
-    #[error("workers did not finish within {END_PATIENCE:?} of the stop signal")]
+    #[error("workers did not finish within {WORKER_STOP_TIMEOUT:?} of the stop signal")]
     WorkersHang,
 }
 
-/// Executes a plan and returns its outcome. Writes the history, report and member logs to `folder`.
+/// Executes a plan and returns its outcome. Writes the history, report and member logs to `dir`.
 ///
 /// # Errors
 /// [`RunError`] if the run could not reach a verdict.
-pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
+pub async fn run(plan: &Plan, dir: &Path) -> Result<Outcome, RunError> {
     let workload: Rc<dyn Workload> = find_workload(&plan.workload)?.into();
     let nemeses = plan.nemesis.iter().map(|name| find_nemesis(name)).collect::<Result<Vec<_>, _>>()?;
-    if !workload.doors().contains(&plan.door) {
-        return Err(RunError::NoDoor { workload: plan.workload.clone(), door: plan.door.name() });
+    if !workload.protocols().contains(&plan.door) {
+        return Err(RunError::UnsupportedProtocol {
+            workload: plan.workload.clone(),
+            door: plan.door.name(),
+        });
     }
-    if folder.join(HISTORY_FILE).exists() || folder.join("members").exists() {
-        return Err(RunError::Used(folder.into()));
+    if dir.join(HISTORY_FILE).exists() || dir.join("members").exists() {
+        return Err(RunError::Used(dir.into()));
     }
-    std::fs::create_dir_all(folder)?;
-    let options = Options::members(plan.members).folder(folder.join("members"));
+    std::fs::create_dir_all(dir)?;
+    let options = Options::members(plan.members).dir(dir.join("members"));
     // Checkpoint often and keep the log short, so that faults coincide with checkpoints and log purges.
     let options = options.flag("--checkpoint-seconds", 2).flag("--checkpoint-log-mb", 1);
     let guest = workload.needs_guest();
@@ -190,7 +193,7 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     let options = Options { zookeeper, guest, ..options };
     let options = nemeses.iter().fold(options, |options, nemesis| nemesis.needs().add_to(options));
     let mut cluster = Cluster::start(options).await?;
-    let recorder = Recorder::start(Some(&folder.join(HISTORY_FILE)))?;
+    let recorder = Recorder::start(Some(&dir.join(HISTORY_FILE)))?;
     let topology = Topology::default();
     topology.update(&cluster);
     let arena = Arena {
@@ -217,27 +220,28 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
 
     let length = Duration::from_millis(plan.time_ms);
     let _progress = Progress::start(recorder.clone(), length);
-    let healed = hurt(&mut cluster, &arena, workload.as_ref(), &nemeses, plan).await?;
+    let healed = inject_faults(&mut cluster, &arena, workload.as_ref(), &nemeses, plan).await?;
     // Extend the run if healing took long, so that recovery from the last fault can still be checked.
-    let end = healed.map_or(length, |healed| length.max(healed + Schedule::calm_end(length.max(healed))));
+    let end = healed.map_or(length, |healed| length.max(healed + Schedule::quiet_end(length.max(healed))));
     if let Some(left) = end.checked_sub(recorder.elapsed()) {
         tokio::time::sleep(left).await;
     }
     recorder.info(NEMESIS, Operation::Stop, None);
     arena.stop.set(true);
     for worker in workers {
-        let ended = tokio::time::timeout(END_PATIENCE, worker).await.map_err(|_| RunError::WorkersHang)?;
+        let ended =
+            tokio::time::timeout(WORKER_STOP_TIMEOUT, worker).await.map_err(|_| RunError::WorkersHang)?;
         if let Err(error) = ended {
             std::panic::resume_unwind(error.into_panic());
         }
     }
     workload.finish(arena).await?;
-    ask_digests(&cluster, &recorder).await;
-    cluster.notice_ends()?;
+    record_digests(&cluster, &recorder).await;
+    cluster.detect_exits()?;
     let history = recorder.finish()?;
     let outcome = Outcome {
         plan: plan.clone(),
-        wires: cluster.wires().to_owned(),
+        network_description: cluster.network_description().to_owned(),
         findings: judge(&checkers(plan)?, &history),
         panics: cluster.panics(),
         operations: recorder.completed(),
@@ -246,14 +250,14 @@ pub async fn run(plan: &Plan, folder: &Path) -> Result<Outcome, RunError> {
     drop(cluster);
     if outcome.is_valid() {
         // The members' data is not needed after a valid run. Keep only their logs.
-        for entry in std::fs::read_dir(folder.join("members"))? {
+        for entry in std::fs::read_dir(dir.join("members"))? {
             let path = entry?.path();
             if path.is_dir() {
                 std::fs::remove_dir_all(path)?;
             }
         }
     }
-    save(folder, &outcome, &history)?;
+    save(dir, &outcome, &history)?;
     Ok(outcome)
 }
 
@@ -282,7 +286,7 @@ impl Drop for Progress {
 
 /// Injects and heals the scheduled faults until the run is nearly over. Returns the time at which the last
 /// one was healed.
-async fn hurt(
+async fn inject_faults(
     cluster: &mut Cluster,
     arena: &Arena,
     workload: &dyn Workload,
@@ -301,14 +305,14 @@ async fn hurt(
         let lasts = if nemesis.is_long() { Duration::from_millis(plan.long.fault_ms) } else { lasts };
         // Skip faults that leave no time for recovery. The first fault is exempt, so that a short run has
         // one.
-        let calm_end = if index == 0 { Duration::ZERO } else { Schedule::calm_end(length) };
-        if index >= required && recorder.elapsed() + pause + lasts + calm_end > length {
+        let quiet_end = if index == 0 { Duration::ZERO } else { Schedule::quiet_end(length) };
+        if index >= required && recorder.elapsed() + pause + lasts + quiet_end > length {
             break;
         }
         tokio::time::sleep(pause).await;
         // Record unexpected exits, which make the run invalid, and restart those members so that it can
         // continue.
-        for id in cluster.notice_ends()? {
+        for id in cluster.detect_exits()? {
             cluster.restart(id).await?;
         }
         if nemesis.is_long() {
@@ -318,14 +322,14 @@ async fn hurt(
         let mut random = Schedule::choices(plan.seed, index);
         // Record the fault only after injection, so that earlier successes do not count as being under the
         // fault.
-        let members = nemesis.inflict(cluster, &mut random).await?;
+        let members = nemesis.inject(cluster, &mut random).await?;
         if members.is_empty() {
             arena.topology.update(cluster);
             continue;
         }
-        let note =
+        let fault_entry =
             |healed| Operation::Fault { nemesis: nemesis.name().into(), healed, members: members.clone() };
-        recorder.info(NEMESIS, note(false), None);
+        recorder.info(NEMESIS, fault_entry(false), None);
         if let Some(impairment) = nemesis.impairment() {
             recorder.info(NEMESIS, Operation::Impair(impairment), None);
             tokio::time::sleep(Duration::from_millis(impairment.in_flight_ms)).await;
@@ -337,7 +341,7 @@ async fn hurt(
         nemesis.heal(cluster, &members).await?;
         // Record the healing before waiting for the cluster, because recovery time is measured from this
         // entry.
-        recorder.info(NEMESIS, note(true), None);
+        recorder.info(NEMESIS, fault_entry(true), None);
         last = Some(recorder.elapsed());
         nemesis.settle(cluster, &members).await?;
         arena.topology.update(cluster);
@@ -369,24 +373,25 @@ async fn wait_for_reaction(
 }
 
 /// Polls the members' digests until all agree or the retries run out, and records the last result.
-async fn ask_digests(cluster: &Cluster, recorder: &Recorder) {
-    recorder.invoke(JUDGE, Operation::Digest { agree: None, members: None });
-    let wanted = cluster.ids().len();
+async fn record_digests(cluster: &Cluster, recorder: &Recorder) {
+    recorder.invoke(HARNESS_PROCESS, Operation::Digest { agree: None, members: None });
+    let expected = cluster.ids().len();
     let mut last = None;
     for _ in 0..50 {
         for id in cluster.running() {
-            if let Ok(answer) = admin::digest(&cluster.member(id).client).await {
+            if let Ok(response) = admin::digest(&cluster.member(id).client).await {
                 let equal = |digest: &quorate_proto::v1::MemberDigest| {
                     digest.problem.is_empty() && digest.digest == digest.recomputed
                 };
-                let answered = answer.digests.iter().filter(|digest| equal(digest)).count();
-                let all = answer.agree && answered == wanted;
-                last = Some(Operation::Digest { agree: Some(answer.agree), members: Some(answered as u32) });
+                let responded = response.digests.iter().filter(|digest| equal(digest)).count();
+                let all = response.agree && responded == expected;
+                last =
+                    Some(Operation::Digest { agree: Some(response.agree), members: Some(responded as u32) });
                 if all {
                     recorder.ok(
-                        JUDGE,
-                        Operation::Digest { agree: Some(true), members: Some(wanted as u32) },
-                        Some(answer.zxid),
+                        HARNESS_PROCESS,
+                        Operation::Digest { agree: Some(true), members: Some(expected as u32) },
+                        Some(response.zxid),
                     );
                     return;
                 }
@@ -395,10 +400,14 @@ async fn ask_digests(cluster: &Cluster, recorder: &Recorder) {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
     match last {
-        Some(answer) => recorder.ok(JUDGE, answer, None),
+        Some(response) => recorder.ok(HARNESS_PROCESS, response, None),
         None => {
-            let asked = Operation::Digest { agree: None, members: None };
-            recorder.info(JUDGE, asked, Some("no member responded to the digest request".into()));
+            let invocation = Operation::Digest { agree: None, members: None };
+            recorder.info(
+                HARNESS_PROCESS,
+                invocation,
+                Some("no member responded to the digest request".into()),
+            );
         }
     }
 }
@@ -418,7 +427,7 @@ pub fn checkers(plan: &Plan) -> Result<Vec<Box<dyn Checker>>, RunError> {
 ///
 /// # Errors
 /// [`RunError::Unknown`] if the workload does not exist.
-pub fn judge_alone(workload: &str, history: &History) -> Result<Vec<Finding>, RunError> {
+pub fn check_with_workload(workload: &str, history: &History) -> Result<Vec<Finding>, RunError> {
     Ok(judge(&checkers_of(workload, Bounds::TARGETS)?, history))
 }
 
@@ -435,11 +444,11 @@ fn checkers_of(workload: &str, bounds: Bounds) -> Result<Vec<Box<dyn Checker>>, 
 ///
 /// # Errors
 /// [`RunError::File`] if a file cannot be written.
-pub fn save(folder: &Path, outcome: &Outcome, history: &History) -> Result<(), RunError> {
+pub fn save(dir: &Path, outcome: &Outcome, history: &History) -> Result<(), RunError> {
     let text = serde_json::to_string_pretty(outcome).map_err(std::io::Error::other)?;
-    std::fs::write(folder.join(RUN_FILE), text + "\n")?;
-    std::fs::write(folder.join("report.html"), report::html(outcome, history))?;
-    edn::write(history, &folder.join("history.edn"))?;
+    std::fs::write(dir.join(RUN_FILE), text + "\n")?;
+    std::fs::write(dir.join("report.html"), report::html(outcome, history))?;
+    edn::write(history, &dir.join("history.edn"))?;
     Ok(())
 }
 
@@ -447,8 +456,8 @@ pub fn save(folder: &Path, outcome: &Outcome, history: &History) -> Result<(), R
 ///
 /// # Errors
 /// [`RunError::File`] if run.json is missing or malformed.
-pub fn load(folder: &Path) -> Result<Outcome, RunError> {
-    let path: PathBuf = folder.join(RUN_FILE);
+pub fn load(dir: &Path) -> Result<Outcome, RunError> {
+    let path: PathBuf = dir.join(RUN_FILE);
     let text = std::fs::read_to_string(&path).map_err(|error| {
         std::io::Error::other(format!(
             "{}: {error} (to check a history without run.json, use `check --workload <name>`)",

@@ -43,10 +43,10 @@ impl Checker for Append {
         if known == 0 {
             return Verdict::Unknown { reason: "no transaction was acknowledged".into() };
         }
-        let mut judge = Judge { transactions: &transactions, anomalies: Vec::new() };
+        let mut judge = Analysis { transactions: &transactions, anomalies: Vec::new() };
         let lists = judge.lists();
         judge.elements(&lists);
-        judge.halves(&lists);
+        judge.check_atomicity(&lists);
         judge.cycles(&lists);
         Verdict::of(judge.anomalies, format!("{known} transactions on {} lists", lists.len()))
     }
@@ -62,12 +62,12 @@ fn transaction<'a>(pair: &Pair<'a>) -> Option<Transaction<'a>> {
     Some(Transaction { kind: pair.kind(), begin: pair.begin, end, steps })
 }
 
-struct Judge<'a> {
+struct Analysis<'a> {
     transactions: &'a [Transaction<'a>],
     anomalies: Vec<Anomaly>,
 }
 
-impl Judge<'_> {
+impl Analysis<'_> {
     fn anomaly(&mut self, what: String, transactions: &[usize]) {
         let entries: BTreeSet<usize> = transactions
             .iter()
@@ -152,7 +152,7 @@ impl Judge<'_> {
 
     /// Checks that transactions are atomic. Once a transaction is acknowledged or one of its elements has
     /// been read, later reads must contain all of its elements.
-    fn halves(&mut self, lists: &BTreeMap<u32, Vec<u64>>) {
+    fn check_atomicity(&mut self, lists: &BTreeMap<u32, Vec<u64>>) {
         let mut last_read: BTreeMap<u32, usize> = BTreeMap::new();
         for transaction in self.transactions.iter().filter(|transaction| transaction.kind == Kind::Ok) {
             for step in transaction.steps.iter().filter(|step| step.before.is_some()) {
@@ -163,12 +163,12 @@ impl Judge<'_> {
         let first_seen = self.first_seen();
         let transactions = self.transactions;
         for (index, transaction) in transactions.iter().enumerate() {
-            let there = |step: &Step| {
+            let is_visible = |step: &Step| {
                 step.append.map(|element| lists.get(&step.list).is_some_and(|list| list.contains(&element)))
             };
-            let is_there = transaction.steps.iter().any(|step| there(step) == Some(true));
+            let is_present = transaction.steps.iter().any(|step| is_visible(step) == Some(true));
             // An acknowledged transaction must be visible. One of unknown outcome may be absent entirely.
-            if !is_there && transaction.kind != Kind::Ok {
+            if !is_present && transaction.kind != Kind::Ok {
                 continue;
             }
             let seen = |step: &Step| first_seen.get(&(step.list, step.append?)).copied();
@@ -176,7 +176,7 @@ impl Judge<'_> {
             for step in transaction.steps {
                 let was_read =
                     last_read.get(&step.list).is_some_and(|read| known.is_some_and(|known| *read > known));
-                if there(step) == Some(false) && was_read {
+                if is_visible(step) == Some(false) && was_read {
                     let what = format!("list {}: a transaction is only partially visible", step.list);
                     self.anomaly(what, &[index]);
                 }

@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use super::{Anomaly, Checker, Verdict};
-use crate::history::{Entry, History, JUDGE, Kind, NEMESIS, Operation};
+use crate::history::{Entry, HARNESS_PROCESS, History, Kind, NEMESIS, Operation};
 
 /// A run of at least this length must end with a fault-free period of at least `recovery_max`.
-const LONG: Duration = Duration::from_secs(60);
+const LONG_RUN: Duration = Duration::from_secs(60);
 
 /// Checks that the cluster recovers in time after each fault is healed.
 #[derive(Clone, Copy, Debug)]
@@ -39,8 +39,8 @@ fn successes(history: &History) -> Vec<(u64, u64)> {
 /// Returns the earliest completion time among the operations invoked at or after `from`. Earlier operations
 /// prove nothing, because their responses may already have been in flight.
 fn first_from(successes: &[(u64, u64)], from: u64) -> Option<u64> {
-    let behind = successes.partition_point(|(begin, _)| *begin < from);
-    successes[behind..].iter().map(|(_, end)| *end).min()
+    let start = successes.partition_point(|(begin, _)| *begin < from);
+    successes[start..].iter().map(|(_, end)| *end).min()
 }
 
 /// Returns, for each fault, the time from its start to the next successful operation.
@@ -64,11 +64,10 @@ pub fn longest_pause(history: &History, from: Duration, to: Duration) -> Duratio
 
 /// Returns the time of the workload's last invocation, in microseconds.
 fn last_invocation(history: &History) -> u64 {
-    let asked = history
-        .entries
-        .iter()
-        .filter(|entry| entry.process < NEMESIS && entry.process != JUDGE && entry.kind == Kind::Invoke);
-    asked.map(|entry| entry.time_us).max().unwrap_or(0)
+    let invocations = history.entries.iter().filter(|entry| {
+        entry.process < NEMESIS && entry.process != HARNESS_PROCESS && entry.kind == Kind::Invoke
+    });
+    invocations.map(|entry| entry.time_us).max().unwrap_or(0)
 }
 
 impl Checker for Availability {
@@ -97,9 +96,9 @@ impl Checker for Availability {
             }
             let fault = |entry: &Entry| matches!(entry.operation, Operation::Fault { healed: false, .. });
             let next_fault = history.entries[index..].iter().find(|entry| fault(entry));
-            let calm_end = next_fault.map_or(work_end, |entry| entry.time_us);
+            let quiet_end = next_fault.map_or(work_end, |entry| entry.time_us);
             recoveries.extend(next.map(|next| next - entry.time_us));
-            let waited = next.unwrap_or(u64::MAX).min(calm_end).saturating_sub(entry.time_us);
+            let waited = next.unwrap_or(u64::MAX).min(quiet_end).saturating_sub(entry.time_us);
             if waited > limit {
                 anomalies.push(Anomaly::new(
                     format!("no operation succeeded for {} ms after {nemesis} was healed", waited / 1000),
@@ -128,10 +127,10 @@ impl Checker for Availability {
             Operation::Fault { healed, .. } => Some(healed.then_some(entry.time_us)),
             _ => None,
         });
-        let is_judged =
+        let is_checked =
             healed.is_none_or(|healed| healed.is_some_and(|healed| work_end.saturating_sub(healed) >= limit));
-        let is_long = stop.is_some_and(|stop| stop >= LONG.as_micros() as u64);
-        if anomalies.is_empty() && is_long && !is_judged {
+        let is_long = stop.is_some_and(|stop| stop >= LONG_RUN.as_micros() as u64);
+        if anomalies.is_empty() && is_long && !is_checked {
             let reason = format!("the run ended less than {:?} after the last fault", self.recovery_max);
             return Verdict::Unknown { reason };
         }
@@ -161,17 +160,17 @@ mod tests {
 
     /// Builds a history with a fault from second 20 to `healed`, and successes at second 1 and at the given
     /// seconds.
-    fn run(healed: u64, answered: &[u64], stop: Option<u64>) -> History {
+    fn run(healed: u64, successes: &[u64], stop: Option<u64>) -> History {
         let mut entries: Vec<Entry> = success(1).into();
         entries.extend([fault(20, false), fault(healed, true)]);
-        entries.extend(answered.iter().flat_map(|second| success(*second)));
+        entries.extend(successes.iter().flat_map(|second| success(*second)));
         entries.extend(stop.map(|stop| entry(stop, NEMESIS, Kind::Info, Operation::Stop)));
         entries.sort_by_key(|entry| entry.time_us);
         History { entries }
     }
 
     #[test]
-    fn the_longest_pause_is_one_that_touches_the_time_asked_for() {
+    fn longest_pause_considers_gaps_that_overlap_the_interval() {
         let history = run(45, &[2, 10, 12, 15, 40], None);
         let pause = |from, to| longest_pause(&history, Duration::from_secs(from), Duration::from_secs(to));
         assert_eq!(pause(3, 14), Duration::from_secs(8));
@@ -180,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_that_wait_in_vain_do_not_shorten_the_judged_time() {
+    fn blocked_workers_do_not_shorten_the_checked_period() {
         let dead = run(45, &[], Some(60));
         assert!(matches!(CHECKER.check(&dead), Verdict::Invalid { .. }));
         // The only success after healing comes later than the limit.
@@ -190,13 +189,13 @@ mod tests {
     }
 
     #[test]
-    fn a_history_without_a_stop_is_judged_up_to_its_last_invocation() {
+    fn history_without_stop_is_checked_up_to_its_last_invocation() {
         assert!(CHECKER.check(&run(45, &[], None)).is_valid());
         assert!(matches!(CHECKER.check(&run(45, &[58], None)), Verdict::Invalid { .. }));
     }
 
     #[test]
-    fn a_run_of_a_minute_without_time_behind_its_last_fault_is_not_judged() {
+    fn long_run_that_ends_soon_after_a_fault_is_unknown() {
         assert!(matches!(CHECKER.check(&run(55, &[56], Some(61))), Verdict::Unknown { .. }));
         assert!(CHECKER.check(&run(50, &[51], Some(61))).is_valid());
         let mut never_healed = run(45, &[46], Some(61));
@@ -204,7 +203,7 @@ mod tests {
         assert!(matches!(CHECKER.check(&never_healed), Verdict::Unknown { .. }));
         // Short runs and runs without faults get a verdict regardless of how they end.
         assert!(CHECKER.check(&run(25, &[26], Some(30))).is_valid());
-        let calm = History { entries: success(1).into() };
-        assert!(CHECKER.check(&calm).is_valid());
+        let fault_free = History { entries: success(1).into() };
+        assert!(CHECKER.check(&fault_free).is_valid());
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::known::Greatest;
+use super::known::RunningMax;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
@@ -32,11 +32,11 @@ impl Checker for Counter {
         for pair in &pairs {
             let is_increment = matches!(pair.invoke.operation, Operation::Increment { .. });
             if is_increment && pair.kind() != Kind::Fail {
-                let told = match pair.completion.map(|completion| &completion.operation) {
+                let returned = match pair.completion.map(|completion| &completion.operation) {
                     Some(Operation::Increment { value }) if pair.kind() == Kind::Ok => *value,
                     _ => None,
                 };
-                begun.push((pair.begin, told));
+                begun.push((pair.begin, returned));
             }
             let (Kind::Ok, Some(completion), Some(end)) = (pair.kind(), pair.completion, pair.end) else {
                 continue;
@@ -57,15 +57,15 @@ impl Checker for Counter {
                 _ => {}
             }
         }
-        let known = Greatest::of(known);
-        let mut answers: Vec<_> = pairs.iter().filter(|pair| pair.kind() == Kind::Ok).collect();
-        answers.sort_unstable_by_key(|pair| pair.end);
-        let mut possible = Possible::default();
+        let known = RunningMax::of(known);
+        let mut acknowledged: Vec<_> = pairs.iter().filter(|pair| pair.kind() == Kind::Ok).collect();
+        acknowledged.sort_unstable_by_key(|pair| pair.end);
+        let mut possible = InvokedIncrements::default();
         let mut begun = begun.into_iter().peekable();
-        for pair in answers {
+        for pair in acknowledged {
             let (Some(completion), Some(end)) = (pair.completion, pair.end) else { continue };
-            while let Some((_, told)) = begun.next_if(|(begin, _)| *begin < end) {
-                possible.begins(told);
+            while let Some((_, returned)) = begun.next_if(|(begin, _)| *begin < end) {
+                possible.record(returned);
             }
             let (value, least) = match completion.operation {
                 Operation::Increment { value: Some(value) } => (value, 1),
@@ -74,10 +74,10 @@ impl Checker for Counter {
             };
             // If no value has been observed yet, the floor is zero. An increment must return more than the
             // floor.
-            let (floor, told) = known.before(pair.begin).unwrap_or((0, pair.begin));
+            let (floor, returned) = known.before(pair.begin).unwrap_or((0, pair.begin));
             if value < floor.saturating_add(least) {
                 let what = format!("counter returned {value} after {floor} had been observed");
-                anomalies.push(Anomaly::new(what, [told, pair.begin, end]));
+                anomalies.push(Anomaly::new(what, [returned, pair.begin, end]));
             }
             let possible = possible.up_to(value);
             if value > possible {
@@ -98,19 +98,19 @@ impl Checker for Counter {
 
 /// The increments that have been invoked so far.
 #[derive(Default)]
-struct Possible {
+struct InvokedIncrements {
     /// The values that acknowledged increments returned, sorted. Values grow over time, so inserts are near
     /// the end.
-    told: Vec<u64>,
+    returned: Vec<u64>,
     others: usize,
 }
 
-impl Possible {
-    fn begins(&mut self, told: Option<u64>) {
-        match told {
+impl InvokedIncrements {
+    fn record(&mut self, returned: Option<u64>) {
+        match returned {
             Some(value) => {
-                let place = self.told.partition_point(|other| *other < value);
-                self.told.insert(place, value);
+                let index = self.returned.partition_point(|other| *other < value);
+                self.returned.insert(index, value);
             }
             None => self.others += 1,
         }
@@ -118,6 +118,6 @@ impl Possible {
 
     /// Returns how many increments may have been applied when the counter had this value.
     fn up_to(&self, value: u64) -> u64 {
-        (self.others + self.told.partition_point(|other| *other <= value)) as u64
+        (self.others + self.returned.partition_point(|other| *other <= value)) as u64
     }
 }

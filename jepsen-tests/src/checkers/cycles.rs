@@ -47,9 +47,9 @@ impl Graph {
         ];
         let mut found = Vec::new();
         for (name, edges) in kinds {
-            for knot in self.knots(edges, self.count) {
-                let name = if name.is_empty() { self.name_with_reads(&knot) } else { name };
-                found.push((name, knot));
+            for component in self.components(edges, self.count) {
+                let name = if name.is_empty() { self.classify_anti_dependency(&component) } else { name };
+                found.push((name, component));
             }
             if !found.is_empty() {
                 return found;
@@ -57,11 +57,11 @@ impl Graph {
         }
         let nodes = self.count + self.add_time(times);
         let all = [Edge::WriteWrite, Edge::WriteRead, Edge::ReadWrite, Edge::Time];
-        let knots = self.knots(&all, nodes).into_iter();
-        knots
-            .map(|mut knot| {
-                knot.retain(|node| *node < self.count);
-                ("real-time order violation", knot)
+        let components = self.components(&all, nodes).into_iter();
+        components
+            .map(|mut component| {
+                component.retain(|node| *node < self.count);
+                ("real-time order violation", component)
             })
             .collect()
     }
@@ -71,10 +71,10 @@ impl Graph {
         let mut ends: Vec<(usize, usize)> =
             times.iter().enumerate().filter_map(|(index, (_, end))| Some(((*end)?, index))).collect();
         ends.sort_unstable();
-        for (place, (_, transaction)) in ends.iter().enumerate() {
-            self.edge(*transaction, self.count + place, Edge::Time);
-            if place + 1 < ends.len() {
-                self.edge(self.count + place, self.count + place + 1, Edge::Time);
+        for (position, (_, transaction)) in ends.iter().enumerate() {
+            self.edge(*transaction, self.count + position, Edge::Time);
+            if position + 1 < ends.len() {
+                self.edge(self.count + position, self.count + position + 1, Edge::Time);
             }
         }
         for (index, (begin, _)) in times.iter().enumerate() {
@@ -88,11 +88,11 @@ impl Graph {
 
     /// Classifies a component with rw edges: G-single if it has a cycle with exactly one rw edge, otherwise
     /// G2.
-    fn name_with_reads(&self, knot: &[usize]) -> &'static str {
+    fn classify_anti_dependency(&self, component: &[usize]) -> &'static str {
         let others = [Edge::WriteWrite, Edge::WriteRead];
-        for from in knot {
+        for from in component {
             for (to, edge) in self.edges.get(from).into_iter().flatten() {
-                if *edge == Edge::ReadWrite && knot.contains(to) && self.reaches(*to, *from, &others) {
+                if *edge == Edge::ReadWrite && component.contains(to) && self.reaches(*to, *from, &others) {
                     return "G-single";
                 }
             }
@@ -118,12 +118,12 @@ impl Graph {
 
     /// Returns the strongly connected components with two or more nodes. Uses Tarjan's algorithm with an
     /// explicit stack, because a cycle may be as long as the history.
-    fn knots(&self, allowed: &[Edge], nodes: usize) -> Vec<Vec<usize>> {
+    fn components(&self, allowed: &[Edge], nodes: usize) -> Vec<Vec<usize>> {
         const UNSEEN: usize = usize::MAX;
         let mut order = vec![UNSEEN; nodes];
         let mut low = vec![0; nodes];
         let mut is_open = vec![false; nodes];
-        let (mut open, mut knots, mut count) = (Vec::new(), Vec::new(), 0);
+        let (mut open, mut components, mut count) = (Vec::new(), Vec::new(), 0);
         let none = Vec::new();
         for root in 0..nodes {
             if order[root] != UNSEEN {
@@ -157,16 +157,16 @@ impl Graph {
                         }
                         if low[node] == order[node] {
                             let from = open.iter().rposition(|other| *other == node).unwrap_or(0);
-                            let knot = open.split_off(from);
-                            knot.iter().for_each(|node| is_open[*node] = false);
-                            if knot.len() > 1 {
-                                knots.push(knot);
+                            let component = open.split_off(from);
+                            component.iter().for_each(|node| is_open[*node] = false);
+                            if component.len() > 1 {
+                                components.push(component);
                             }
                         }
                     }
                 }
             }
         }
-        knots
+        components
     }
 }

@@ -3,20 +3,20 @@
 //! - a node appears in every read that starts after its creation was observed and completes before its
 //!   session's last successful request;
 //! - a node appears in no read that starts after its session's close was acknowledged;
-//! - a node whose session ended more than [`LAST_PATIENCE`] before the final read does not appear in that
+//! - a node whose session ended more than [`EXPIRY_TIMEOUT`] before the final read does not appear in that
 //!   read. If a session ended later, the verdict is unknown;
 //! - no read contains a node that no client created.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::known::note;
+use super::known::note_earliest;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
 /// How long the nodes of an ended session may remain. Spans several session timeouts, because each election
 /// restarts the session timers.
-pub const LAST_PATIENCE: Duration = Duration::from_secs(40);
+pub const EXPIRY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Checks the lifetime of ephemeral nodes against their sessions.
 #[derive(Clone, Copy, Debug)]
@@ -27,9 +27,9 @@ struct Node {
     session: u64,
     begin: usize,
     /// The history index at which its creation was first acknowledged or seen in a read.
-    made: Option<usize>,
+    created: Option<usize>,
     /// Whether its creation was rejected, in which case no read may contain it.
-    is_refused: bool,
+    is_rejected: bool,
 }
 
 /// What the history shows about one session.
@@ -57,9 +57,9 @@ impl Checker for Ephemeral {
             let is_ok = pair.kind() == Kind::Ok;
             match &pair.completion.unwrap_or(pair.invoke).operation {
                 Operation::CreateEphemeral { name, session } => {
-                    let made = pair.end.filter(|_| is_ok);
-                    let is_refused = pair.kind() == Kind::Fail;
-                    nodes.insert(*name, Node { session: *session, begin: pair.begin, made, is_refused });
+                    let created = pair.end.filter(|_| is_ok);
+                    let is_rejected = pair.kind() == Kind::Fail;
+                    nodes.insert(*name, Node { session: *session, begin: pair.begin, created, is_rejected });
                     let session = sessions.entry(*session).or_default();
                     session.alive = session.alive.max(if is_ok { pair.begin } else { 0 });
                 }
@@ -79,7 +79,7 @@ impl Checker for Ephemeral {
         for (_, end, names) in &reads {
             for name in *names {
                 if let Some(node) = nodes.get_mut(name) {
-                    note(&mut node.made, *end);
+                    note_earliest(&mut node.created, *end);
                 }
             }
         }
@@ -87,23 +87,23 @@ impl Checker for Ephemeral {
         for (begin, end, names) in &reads {
             for (name, node) in &nodes {
                 let session = &sessions[&node.session];
-                let is_there = names.contains(name);
-                if let Some(made) = node.made
-                    && made < *begin
+                let is_present = names.contains(name);
+                if let Some(created) = node.created
+                    && created < *begin
                     && *end < session.alive
-                    && !is_there
+                    && !is_present
                 {
                     let what = format!("node {name} is missing while its session is alive");
-                    anomalies.push(Anomaly::new(what, [made, *begin, *end, session.alive]));
+                    anomalies.push(Anomaly::new(what, [created, *begin, *end, session.alive]));
                 }
                 if let Some(closed) = session.closed
                     && closed < *begin
-                    && is_there
+                    && is_present
                 {
                     let what = format!("node {name} exists after its session was closed");
                     anomalies.push(Anomaly::new(what, [closed, *begin, *end]));
                 }
-                if is_there && (node.is_refused || node.begin > *end) {
+                if is_present && (node.is_rejected || node.begin > *end) {
                     let what =
                         format!("node {name} exists although its create was rejected or not yet invoked");
                     anomalies.push(Anomaly::new(what, [node.begin, *begin, *end]));
@@ -116,28 +116,31 @@ impl Checker for Ephemeral {
         let Some((begin, end, last)) = reads.last() else {
             return Verdict::Unknown { reason: "the nodes were never read".into() };
         };
-        let time = |place: usize| Duration::from_micros(history.entries[place].time_us);
-        let mut unjudged = None;
-        for (name, node) in nodes.iter().filter(|(_, node)| node.made.is_some()) {
+        let time = |index: usize| Duration::from_micros(history.entries[index].time_us);
+        let mut unchecked = None;
+        for (name, node) in nodes.iter().filter(|(_, node)| node.created.is_some()) {
             let Some(ended) = sessions[&node.session].ended else { continue };
-            let is_there = last.contains(name);
-            if ended > *begin || is_there && time(*begin).saturating_sub(time(ended)) < LAST_PATIENCE {
-                unjudged = Some(name);
-            } else if is_there {
+            let is_present = last.contains(name);
+            if ended > *begin || is_present && time(*begin).saturating_sub(time(ended)) < EXPIRY_TIMEOUT {
+                unchecked = Some(name);
+            } else if is_present {
                 let what = format!("node {name} is in the final read although its session has ended");
                 anomalies.push(Anomaly::new(what, [ended, *begin, *end]));
             }
         }
-        let made = nodes.values().filter(|node| node.made.is_some()).count();
+        let created = nodes.values().filter(|node| node.created.is_some()).count();
         if anomalies.is_empty() {
-            if made == 0 {
+            if created == 0 {
                 return Verdict::Unknown { reason: "no node was created".into() };
             }
-            if let Some(name) = unjudged {
+            if let Some(name) = unchecked {
                 let reason = format!("the final read came too soon after the session of node {name} ended");
                 return Verdict::Unknown { reason };
             }
         }
-        Verdict::of(anomalies, format!("{made} nodes of {} sessions, {} reads", sessions.len(), reads.len()))
+        Verdict::of(
+            anomalies,
+            format!("{created} nodes of {} sessions, {} reads", sessions.len(), reads.len()),
+        )
     }
 }

@@ -37,7 +37,7 @@ impl Checker for ExactlyOnce {
     fn check(&self, history: &History) -> Verdict {
         let mut anomalies = Vec::new();
         let mut nodes: BTreeMap<u64, Node> = BTreeMap::new();
-        let mut judged = 0;
+        let mut checked = 0;
         // The history index of the last write, and the final read as (invocation index, completion index,
         // nodes).
         let mut acted = 0;
@@ -45,9 +45,10 @@ impl Checker for ExactlyOnce {
         for pair in history.pairs() {
             let entry = pair.completion.unwrap_or(pair.invoke);
             let end = pair.end.unwrap_or(pair.begin);
-            if let (Kind::Ok, Operation::ReadSet { elements: Some(there) }) = (pair.kind(), &entry.operation)
+            if let (Kind::Ok, Operation::ReadSet { elements: Some(present) }) =
+                (pair.kind(), &entry.operation)
             {
-                last = Some((pair.begin, end, there.iter().copied().collect()));
+                last = Some((pair.begin, end, present.iter().copied().collect()));
             }
             let Operation::Own { node: number, act, version } = entry.operation else { continue };
             let node = nodes.entry(number).or_default();
@@ -81,38 +82,38 @@ impl Checker for ExactlyOnce {
                     let why = entry.error.as_deref().unwrap_or_default();
                     // Only these two errors indicate a duplicate. A request that was never sent also counts
                     // as failed.
-                    let was_there = act == Act::Create && why.contains("NodeExists");
-                    let was_gone = act != Act::Create && node.created && why.contains("NoNode");
-                    if (was_there || was_gone) && !node.is_unknown {
+                    let already_existed = act == Act::Create && why.contains("NodeExists");
+                    let was_missing = act != Act::Create && node.created && why.contains("NoNode");
+                    if (already_existed || was_missing) && !node.is_unknown {
                         anomaly(format!("{act:?} rejected: {why}"));
                     }
                 }
             }
-            judged += usize::from(pair.kind() == Kind::Ok);
+            checked += usize::from(pair.kind() == Kind::Ok);
             node.last = end;
         }
         let last = last.filter(|(begin, _, _)| *begin > acted);
-        if let Some((begin, end, there)) = &last {
+        if let Some((begin, end, present)) = &last {
             for (number, node) in nodes.iter().filter(|(_, node)| !node.is_unknown) {
-                let what = match (node.created, there.contains(number)) {
+                let what = match (node.created, present.contains(number)) {
                     (true, false) => "is missing from the final read although it was created and not deleted",
                     (false, true) => "is in the final read although it was deleted or never created",
                     _ => continue,
                 };
                 anomalies.push(Anomaly::new(format!("node {number}: {what}"), [node.last, *begin, *end]));
             }
-            for number in there.iter().filter(|number| !nodes.contains_key(number)) {
+            for number in present.iter().filter(|number| !nodes.contains_key(number)) {
                 anomalies.push(Anomaly::new(format!("no client created node {number}"), [*begin, *end]));
             }
         }
         if anomalies.is_empty() {
-            if judged == 0 {
+            if checked == 0 {
                 return Verdict::Unknown { reason: "no write was acknowledged".into() };
             }
             if last.is_none() {
                 return Verdict::Unknown { reason: "the nodes were not read after the last write".into() };
             }
         }
-        Verdict::of(anomalies, format!("{judged} acknowledged writes on {} nodes", nodes.len()))
+        Verdict::of(anomalies, format!("{checked} acknowledged writes on {} nodes", nodes.len()))
     }
 }

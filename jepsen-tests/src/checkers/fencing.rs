@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::known::Greatest;
+use super::known::RunningMax;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
@@ -30,7 +30,7 @@ impl Checker for Fencing {
         let mut released: BTreeMap<u64, usize> = BTreeMap::new();
         // (zxid, token, invocation index, completion index) of every accepted guarded write.
         let mut uses: Vec<(Option<u64>, u64, usize, usize)> = Vec::new();
-        let mut refused = 0;
+        let mut rejected = 0;
         for pair in history.pairs() {
             let (Kind::Ok, Some(completion), Some(end)) = (pair.kind(), pair.completion, pair.end) else {
                 continue;
@@ -49,12 +49,12 @@ impl Checker for Fencing {
                 Operation::UseLock { token, accepted: Some(true) } => {
                     uses.push((completion.zxid, token, pair.begin, end));
                 }
-                Operation::UseLock { accepted: Some(false), .. } => refused += 1,
+                Operation::UseLock { accepted: Some(false), .. } => rejected += 1,
                 _ => {}
             }
         }
         let granted = grants.iter().map(|(_, end, token)| (*end, *token));
-        let greatest = Greatest::of(granted.chain(uses.iter().map(|(_, token, _, end)| (*end, *token))));
+        let greatest = RunningMax::of(granted.chain(uses.iter().map(|(_, token, _, end)| (*end, *token))));
         for (begin, end, token) in &grants {
             if let Some((greater, known)) = greatest.before(*begin)
                 && greater >= *token
@@ -78,12 +78,12 @@ impl Checker for Fencing {
             }
         }
         for (zxid, token, begin, end) in &uses {
-            let place = zxid.map(|zxid| format!(" at zxid {zxid}")).unwrap_or_default();
+            let at_zxid = zxid.map(|zxid| format!(" at zxid {zxid}")).unwrap_or_default();
             if let Some(release) = released.get(token)
                 && release < begin
             {
                 anomalies.push(Anomaly::new(
-                    format!("token {token} was accepted{place}, after its release"),
+                    format!("token {token} was accepted{at_zxid}, after its release"),
                     [*release, *begin, *end],
                 ));
             }
@@ -92,7 +92,7 @@ impl Checker for Fencing {
                 && greater > *token
             {
                 anomalies.push(Anomaly::new(
-                    format!("token {token} was accepted{place}, after the grant of token {greater}"),
+                    format!("token {token} was accepted{at_zxid}, after the grant of token {greater}"),
                     [known, *begin, *end],
                 ));
             }
@@ -102,7 +102,7 @@ impl Checker for Fencing {
         }
         Verdict::of(
             anomalies,
-            format!("{} grants, {} guarded writes accepted, {refused} rejected", grants.len(), uses.len()),
+            format!("{} grants, {} guarded writes accepted, {rejected} rejected", grants.len(), uses.len()),
         )
     }
 }

@@ -2,33 +2,33 @@
 
 /// A running maximum over a history. Each item is (index, (greatest value so far, index at which it was
 /// observed)).
-pub(super) struct Greatest(Vec<(usize, (u64, usize))>);
+pub(super) struct RunningMax(Vec<(usize, (u64, usize))>);
 
-impl Greatest {
+impl RunningMax {
     /// Builds the running maximum from (history index, observed value) pairs.
-    pub(super) fn of(known: impl IntoIterator<Item = (usize, u64)>) -> Greatest {
+    pub(super) fn of(known: impl IntoIterator<Item = (usize, u64)>) -> RunningMax {
         let mut known: Vec<(usize, u64)> = known.into_iter().collect();
         known.sort_unstable();
         let mut greatest = (0, 0);
-        Greatest(
+        RunningMax(
             known
                 .into_iter()
-                .map(|(place, number)| {
-                    greatest = greatest.max((number, place));
-                    (place, greatest)
+                .map(|(index, number)| {
+                    greatest = greatest.max((number, index));
+                    (index, greatest)
                 })
                 .collect(),
         )
     }
 
     /// Returns the greatest value observed before this history index, and the index at which it was observed.
-    pub(super) fn before(&self, place: usize) -> Option<(u64, usize)> {
-        let count = self.0.partition_point(|(known, _)| *known < place);
+    pub(super) fn before(&self, index: usize) -> Option<(u64, usize)> {
+        let count = self.0.partition_point(|(known, _)| *known < index);
         count.checked_sub(1).map(|last| self.0[last].1)
     }
 }
 
 /// Records an observation at this history index, keeping the earliest one in `known`.
-pub(super) fn note(known: &mut Option<usize>, place: usize) {
-    *known = Some(known.map_or(place, |before| before.min(place)));
+pub(super) fn note_earliest(known: &mut Option<usize>, index: usize) {
+    *known = Some(known.map_or(index, |before| before.min(index)));
 }

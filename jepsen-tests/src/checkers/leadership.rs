@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::known::Greatest;
+use super::known::RunningMax;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
@@ -34,16 +34,16 @@ impl Checker for Leadership {
                 _ => {}
             }
         }
-        let known = Greatest::of(known);
+        let known = RunningMax::of(known);
         for pair in pairs.iter().filter(|pair| pair.kind() == Kind::Ok) {
             let (Some(completion), Some(end)) = (pair.completion, pair.end) else { continue };
             let Operation::Observe { token: Some(token) } = completion.operation else { continue };
-            if let Some((newest, told)) = known.before(pair.begin)
+            if let Some((newest, observed_at)) = known.before(pair.begin)
                 && token > 0
                 && token < newest
             {
                 let what = format!("leader {token} was observed after leader {newest}");
-                anomalies.push(Anomaly::new(what, [told, pair.begin, end]));
+                anomalies.push(Anomaly::new(what, [observed_at, pair.begin, end]));
             }
         }
         if anomalies.is_empty() && observed.is_empty() {

@@ -168,7 +168,7 @@ struct Node {
 struct List {
     nodes: Vec<Node>,
     /// For each call, the index in `nodes` of its invocation and of its completion, if any.
-    places: Vec<(usize, Option<usize>)>,
+    positions: Vec<(usize, Option<usize>)>,
 }
 
 impl List {
@@ -182,38 +182,38 @@ impl List {
         let last = points.len();
         let mut nodes =
             vec![Node { call: usize::MAX, is_begin: false, previous: last, next: usize::from(last > 0) }];
-        let mut places = vec![(0, None); calls.len()];
+        let mut positions = vec![(0, None); calls.len()];
         for (index, (_, is_begin, call)) in points.into_iter().enumerate() {
-            let place = index + 1;
+            let position = index + 1;
             nodes.push(Node {
                 call,
                 is_begin,
                 previous: index,
-                next: if place == last { 0 } else { place + 1 },
+                next: if position == last { 0 } else { position + 1 },
             });
             if is_begin {
-                places[call].0 = place;
+                positions[call].0 = position;
             } else {
-                places[call].1 = Some(place);
+                positions[call].1 = Some(position);
             }
         }
-        List { nodes, places }
+        List { nodes, positions }
     }
 
-    fn unlink(&mut self, place: usize) {
-        let Node { previous, next, .. } = self.nodes[place];
+    fn unlink(&mut self, position: usize) {
+        let Node { previous, next, .. } = self.nodes[position];
         self.nodes[previous].next = next;
         self.nodes[next].previous = previous;
     }
 
-    fn relink(&mut self, place: usize) {
-        let Node { previous, next, .. } = self.nodes[place];
-        self.nodes[previous].next = place;
-        self.nodes[next].previous = place;
+    fn relink(&mut self, position: usize) {
+        let Node { previous, next, .. } = self.nodes[position];
+        self.nodes[previous].next = position;
+        self.nodes[next].previous = position;
     }
 
     fn lift(&mut self, call: usize) {
-        let (begin, end) = self.places[call];
+        let (begin, end) = self.positions[call];
         self.unlink(begin);
         if let Some(end) = end {
             self.unlink(end);
@@ -222,7 +222,7 @@ impl List {
 
     /// Undoes [`List::lift`]. Calls must be restored in the reverse order of their removal.
     fn put_back(&mut self, call: usize) {
-        let (begin, end) = self.places[call];
+        let (begin, end) = self.positions[call];
         if let Some(end) = end {
             self.relink(end);
         }
@@ -232,9 +232,9 @@ impl List {
 
 /// A bit set of the calls that have been linearized.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Taken(Vec<u64>);
+struct Linearized(Vec<u64>);
 
-impl Taken {
+impl Linearized {
     fn flip(&mut self, call: usize) {
         self.0[call / 64] ^= 1 << (call % 64);
     }
@@ -243,48 +243,48 @@ impl Taken {
 fn search(calls: &[Call], initial: Register) -> Search {
     let mut list = List::new(calls);
     let mut register = initial;
-    let mut taken = Taken(vec![0; calls.len().div_ceil(64)]);
+    let mut linearized = Linearized(vec![0; calls.len().div_ceil(64)]);
     let mut left = calls.iter().filter(|call| call.is_known).count();
-    let mut seen: HashSet<(Taken, Register)> = HashSet::new();
+    let mut seen: HashSet<(Linearized, Register)> = HashSet::new();
     let mut stack: Vec<(usize, Register)> = Vec::new();
-    let mut place = list.nodes[0].next;
+    let mut position = list.nodes[0].next;
     let mut farthest = 0;
     let mut steps = 0_u64;
     while left > 0 {
         steps += 1;
-        if steps > STEPS_MAX || seen.len() * size_of_val(&taken.0[..]) > SEEN_BYTES_MAX {
+        if steps > STEPS_MAX || seen.len() * size_of_val(&linearized.0[..]) > SEEN_BYTES_MAX {
             return Search::TooLong;
         }
-        let node = list.nodes[place];
-        if place != 0 && node.is_begin {
+        let node = list.nodes[position];
+        if position != 0 && node.is_begin {
             let call = &calls[node.call];
             if let Some(next) = call.action.apply(register) {
-                taken.flip(node.call);
-                if seen.insert((taken.clone(), next)) {
+                linearized.flip(node.call);
+                if seen.insert((linearized.clone(), next)) {
                     stack.push((node.call, register));
                     register = next;
                     left -= usize::from(call.is_known);
                     list.lift(node.call);
-                    place = list.nodes[0].next;
+                    position = list.nodes[0].next;
                     continue;
                 }
-                taken.flip(node.call);
+                linearized.flip(node.call);
             }
-            place = node.next;
+            position = node.next;
             continue;
         }
         // Reached the end of the history or the completion of a call that is not linearized: backtrack.
-        if place != 0 {
+        if position != 0 {
             farthest = farthest.max(calls[node.call].end.unwrap_or(0));
         }
         let Some((call, before)) = stack.pop() else {
             return Search::Stuck(around(calls, farthest));
         };
         list.put_back(call);
-        taken.flip(call);
+        linearized.flip(call);
         register = before;
         left += usize::from(calls[call].is_known);
-        place = list.nodes[list.places[call].0].next;
+        position = list.nodes[list.positions[call].0].next;
     }
     Search::Linearizable
 }

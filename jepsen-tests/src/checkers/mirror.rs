@@ -49,8 +49,8 @@ impl Checker for Mirror {
         for (begin, end, seen) in &reads {
             let before = shown.iter().filter(|(ended, _)| ended < begin).map(|(_, state)| *state);
             let least = before.max().unwrap_or(0);
-            let is_it = |state: &&usize| states[**state].0 == *seen && states[**state].1 <= *end;
-            match (least..states.len()).collect::<Vec<_>>().iter().find(is_it) {
+            let matches_read = |state: &&usize| states[**state].0 == *seen && states[**state].1 <= *end;
+            match (least..states.len()).collect::<Vec<_>>().iter().find(matches_read) {
                 Some(state) => shown.push((*end, *state)),
                 None => {
                     let ever = states.iter().any(|(state, _)| state == seen);

@@ -112,9 +112,9 @@ pub struct Finding {
 
 /// Runs every checker on the history and returns their verdicts.
 pub fn judge(checkers: &[Box<dyn Checker>], history: &History) -> Vec<Finding> {
-    let judge = |checker: &dyn Checker| Finding {
+    let check = |checker: &dyn Checker| Finding {
         checker: checker.name().to_owned(),
         verdict: checker.check(history),
     };
-    checkers.iter().map(|checker| judge(checker.as_ref())).collect()
+    checkers.iter().map(|checker| check(checker.as_ref())).collect()
 }

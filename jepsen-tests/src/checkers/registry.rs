@@ -58,13 +58,13 @@ impl Checker for Registry {
             }
         }
         for (instance, (operation, kind, end)) in &instances {
-            let is_there = known.contains(instance);
+            let is_present = known.contains(instance);
             match (operation, kind) {
-                (Operation::Deregister { .. }, Kind::Ok) if is_there => {
+                (Operation::Deregister { .. }, Kind::Ok) if is_present => {
                     let what = format!("instance {instance} is listed after it was deregistered");
                     anomalies.push(Anomaly::new(what, [*end, *first]));
                 }
-                (Operation::Register { .. }, Kind::Fail) if is_there => {
+                (Operation::Register { .. }, Kind::Fail) if is_present => {
                     let what =
                         format!("instance {instance} is listed although its registration was rejected");
                     anomalies.push(Anomaly::new(what, [*end, *first]));

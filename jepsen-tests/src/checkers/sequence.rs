@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::known::{Greatest, note};
+use super::known::{RunningMax, note_earliest};
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
@@ -66,22 +66,22 @@ impl Checker for Sequence {
             }
         }
         let acknowledged = attempts.values().filter_map(|attempt| attempt.acknowledged);
-        let (told, last) = (acknowledged.clone().count(), acknowledged.max());
+        let (returned, last) = (acknowledged.clone().count(), acknowledged.max());
         for listing in &listings {
             for (number, tag) in listing.nodes {
                 let Some(attempt) = attempts.get_mut(tag) else { continue };
-                note(&mut attempt.known, listing.end);
+                note_earliest(&mut attempt.known, listing.end);
                 attempt.number = attempt.number.or(Some(*number));
             }
         }
-        anomalies.extend(given_twice(&attempts));
+        anomalies.extend(duplicate_numbers(&attempts));
         anomalies.extend(out_of_order(&attempts));
         for listing in &listings {
-            anomalies.extend(listing.strange(&attempts));
+            anomalies.extend(listing.unexpected(&attempts));
             anomalies.extend(listing.lost(&attempts));
         }
         if anomalies.is_empty() {
-            if told == 0 {
+            if returned == 0 {
                 return Verdict::Unknown { reason: "no create was acknowledged".into() };
             }
             if listings.last().map(|listing| listing.begin) < last {
@@ -89,13 +89,13 @@ impl Checker for Sequence {
             }
         }
         let unknown = attempts.values().filter(|attempt| attempt.kind == Kind::Info).count();
-        Verdict::of(anomalies, format!("{told} acknowledged creates, {unknown} of unknown outcome"))
+        Verdict::of(anomalies, format!("{returned} acknowledged creates, {unknown} of unknown outcome"))
     }
 }
 
 impl Listing<'_> {
     /// Returns anomalies for listed nodes that are duplicated, should not exist, or have the wrong number.
-    fn strange(&self, attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
+    fn unexpected(&self, attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
         let mut anomalies = Vec::new();
         let mut by_tag: BTreeMap<u64, u64> = BTreeMap::new();
         let mut by_number: BTreeMap<u64, u64> = BTreeMap::new();
@@ -118,8 +118,8 @@ impl Listing<'_> {
                 Some(Attempt { begin, .. }) if *begin > self.end => {
                     anomaly(format!("create {tag} was listed before it was invoked"));
                 }
-                Some(Attempt { number: Some(told), .. }) if told != number => {
-                    anomaly(format!("create {tag} returned number {told}, but is listed as {number}"));
+                Some(Attempt { number: Some(returned), .. }) if returned != number => {
+                    anomaly(format!("create {tag} returned number {returned}, but is listed as {number}"));
                 }
                 Some(_) => {}
             }
@@ -143,7 +143,7 @@ impl Listing<'_> {
 }
 
 /// Returns an anomaly for each sequence number that was assigned to two creates.
-fn given_twice(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
+fn duplicate_numbers(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
     let mut by_number: BTreeMap<u64, usize> = BTreeMap::new();
     let mut anomalies = Vec::new();
     for attempt in attempts.values() {
@@ -158,7 +158,7 @@ fn given_twice(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
 /// Returns an anomaly for each create whose number is lower than one observed before its invocation.
 fn out_of_order(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
     let known = |attempt: &Attempt| Some((attempt.known?, attempt.number?));
-    let greatest = Greatest::of(attempts.values().filter_map(known));
+    let greatest = RunningMax::of(attempts.values().filter_map(known));
     let mut anomalies = Vec::new();
     for attempt in attempts.values() {
         let Some((end, number)) = known(attempt) else { continue };

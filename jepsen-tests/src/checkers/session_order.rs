@@ -31,24 +31,24 @@ impl Checker for SessionOrder {
         // Writes of unknown outcome, by process and session. Each may still be applied once, because a
         // partitioned client gives up its session and opens a new one before the cluster expires the old one.
         let mut late: BTreeMap<(Process, u64), BTreeSet<u64>> = BTreeMap::new();
-        let (mut judged, mut overtaken) = (0, 0);
+        let (mut checked, mut overtaken) = (0, 0);
         for pair in history.pairs() {
             let entry = pair.completion.unwrap_or(pair.invoke);
-            let Operation::Pipeline { session, sent, told } = &entry.operation else { continue };
+            let Operation::Pipeline { session, sent, responses } = &entry.operation else { continue };
             let process = pair.invoke.process;
-            let (Kind::Ok, Some(told), Some(end)) = (pair.kind(), told, pair.end) else {
+            let (Kind::Ok, Some(responses), Some(end)) = (pair.kind(), responses, pair.end) else {
                 // Each write of this pipeline may have been applied, or may be applied later.
                 late.entry((process, *session)).or_default().extend(sent.iter().flatten());
                 continue;
             };
             let mut last = written.get(&process).copied().unwrap_or(0);
-            let (mut before, mut place) = reached.get(session).copied().unwrap_or((0, pair.begin));
-            if sent.len() != told.len() {
-                let what = format!("{} requests had {} responses", sent.len(), told.len());
+            let (mut before, mut last_index) = reached.get(session).copied().unwrap_or((0, pair.begin));
+            if sent.len() != responses.len() {
+                let what = format!("{} requests had {} responses", sent.len(), responses.len());
                 anomalies.push(Anomaly::new(what, [pair.begin, end]));
             }
-            for (number, answer) in sent.iter().zip(told) {
-                let Some((zxid, read)) = answer else {
+            for (number, response) in sent.iter().zip(responses) {
+                let Some((zxid, read)) = response else {
                     match number {
                         Some(number) => {
                             let what = format!("process {process} got no response to its write of {number}");
@@ -59,7 +59,7 @@ impl Checker for SessionOrder {
                     }
                     continue;
                 };
-                judged += 1;
+                checked += 1;
                 let (word, is_late) = match number {
                     Some(_) => ("write", *zxid <= before),
                     None => ("read", *zxid < before),
@@ -68,9 +68,9 @@ impl Checker for SessionOrder {
                     let what = format!(
                         "session {session:x}: a {word} at zxid {zxid} followed a response at zxid {before}"
                     );
-                    anomalies.push(Anomaly::new(what, [place, pair.begin, end]));
+                    anomalies.push(Anomaly::new(what, [last_index, pair.begin, end]));
                 }
-                (before, place) = (before.max(*zxid), end);
+                (before, last_index) = (before.max(*zxid), end);
                 let mut own = late.range_mut((process, 0)..=(process, u64::MAX)).map(|(_, late)| late);
                 if let Some(seen) = read
                     && let Some(late) = own.find(|late| late.contains(seen))
@@ -89,12 +89,12 @@ impl Checker for SessionOrder {
                 }
             }
             written.insert(process, last);
-            reached.insert(*session, (before, place));
+            reached.insert(*session, (before, last_index));
         }
-        if anomalies.is_empty() && judged == 0 {
+        if anomalies.is_empty() && checked == 0 {
             return Verdict::Unknown { reason: "no pipeline was acknowledged".into() };
         }
-        let facts = format!("{judged} requests in {} sessions, {overtaken} reads overtaken", reached.len());
+        let facts = format!("{checked} requests in {} sessions, {overtaken} reads overtaken", reached.len());
         Verdict::of(anomalies, facts)
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::known::note;
+use super::known::note_earliest;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
@@ -45,7 +45,7 @@ impl Checker for Set {
             reads.push((pair.begin, end, elements));
             for element in elements {
                 if let Some(attempt) = attempts.get_mut(element) {
-                    note(&mut attempt.known, end);
+                    note_earliest(&mut attempt.known, end);
                 }
             }
         }

@@ -22,12 +22,12 @@ type Events = BTreeMap<(u64, u32), (u64, usize)>;
 
 /// The events that one watcher received.
 #[derive(Default)]
-struct Heard {
+struct WatcherState {
     since: Option<(u64, usize)>,
     last: Option<(u64, u32, usize)>,
     events: Events,
     gaps: usize,
-    caught: bool,
+    is_caught_up: bool,
 }
 
 impl Checker for Watch {
@@ -37,15 +37,15 @@ impl Checker for Watch {
 
     fn check(&self, history: &History) -> Verdict {
         let mut anomalies = Vec::new();
-        let mut watchers: BTreeMap<Process, Heard> = BTreeMap::new();
+        let mut watchers: BTreeMap<Process, WatcherState> = BTreeMap::new();
         let mut changes = Events::new();
         let mut attempted: BTreeSet<(u32, u64)> = BTreeSet::new();
-        let mut refused: BTreeMap<(u32, u64), usize> = BTreeMap::new();
+        let mut rejected: BTreeMap<(u32, u64), usize> = BTreeMap::new();
         for pair in history.pairs() {
             if let Operation::Change { node, number } = pair.invoke.operation {
                 attempted.insert((node, number));
                 if pair.kind() == Kind::Fail {
-                    refused.insert((node, number), pair.begin);
+                    rejected.insert((node, number), pair.begin);
                 }
                 let (Kind::Ok, Some(completion), Some(end)) = (pair.kind(), pair.completion, pair.end) else {
                     continue;
@@ -62,38 +62,38 @@ impl Checker for Watch {
             }
         }
         // Maps each (node, change number) to its zxid and the index of the history entry that reports it.
-        let mut places: BTreeMap<(u32, u64), (u64, usize)> =
+        let mut zxids: BTreeMap<(u32, u64), (u64, usize)> =
             changes.iter().map(|((zxid, node), (number, end))| ((*node, *number), (*zxid, *end))).collect();
-        let mut all_heard = Events::new();
+        let mut all_received = Events::new();
         for (index, entry) in history.entries.iter().enumerate() {
             if entry.kind == Kind::Invoke {
                 continue;
             }
-            let heard = watchers.entry(entry.process).or_default();
+            let watcher = watchers.entry(entry.process).or_default();
             match entry.operation {
-                Operation::Watch { since: Some(since) } => heard.since = Some((since, index)),
-                Operation::Caught => heard.caught = true,
+                Operation::Watch { since: Some(since) } => watcher.since = Some((since, index)),
+                Operation::Caught => watcher.is_caught_up = true,
                 Operation::Gap => {
-                    heard.gaps += 1;
+                    watcher.gaps += 1;
                     let zxid = entry.zxid.unwrap_or(0);
-                    heard.since = Some((zxid, index));
-                    heard.last = None;
+                    watcher.since = Some((zxid, index));
+                    watcher.last = None;
                     // Events before the gap are checked only for their order, not for completeness.
-                    heard.events.clear();
+                    watcher.events.clear();
                 }
                 Operation::Event { node, number, ordinal } => {
                     let zxid = entry.zxid.unwrap_or(0);
-                    anomalies.extend(heard.event(zxid, ordinal, index));
-                    heard.events.insert((zxid, node), (number, index));
-                    all_heard.entry((zxid, node)).or_insert((number, index));
-                    let (place, told) = *places.entry((node, number)).or_insert((zxid, index));
-                    if place != zxid {
+                    anomalies.extend(watcher.event(zxid, ordinal, index));
+                    watcher.events.insert((zxid, node), (number, index));
+                    all_received.entry((zxid, node)).or_insert((number, index));
+                    let (applied_at, reported) = *zxids.entry((node, number)).or_insert((zxid, index));
+                    if applied_at != zxid {
                         anomalies.push(Anomaly::new(
                             format!(
-                                "watcher {} received change {number} of node {node} at zxid {zxid}, but it was applied at {place}",
+                                "watcher {} received change {number} of node {node} at zxid {zxid}, but it was applied at {applied_at}",
                                 entry.process
                             ),
-                            [told, index],
+                            [reported, index],
                         ));
                     }
                     if !attempted.contains(&(node, number)) {
@@ -105,7 +105,7 @@ impl Checker for Watch {
                             [index],
                         ));
                     }
-                    if let Some(begin) = refused.get(&(node, number)) {
+                    if let Some(begin) = rejected.get(&(node, number)) {
                         anomalies.push(Anomaly::new(
                             format!(
                                 "watcher {} received change {number} of node {node}, which was rejected",
@@ -118,20 +118,21 @@ impl Checker for Watch {
                 _ => {}
             }
         }
-        watchers.retain(|_, heard| heard.since.is_some());
+        watchers.retain(|_, watcher| watcher.since.is_some());
         let mut events = 0;
-        for (process, heard) in &watchers {
-            events += heard.events.len();
-            let (since, started) = heard.since.unwrap_or_default();
+        for (process, watcher) in &watchers {
+            events += watcher.events.len();
+            let (since, started) = watcher.since.unwrap_or_default();
             // Also expect the unacknowledged changes that other watchers saw, up to this watcher's last
             // event.
-            let reached = heard.events.keys().next_back().map_or(since, |(zxid, _)| *zxid);
-            let behind = (since.saturating_add(1), 0)..;
-            let told = all_heard.range(behind.clone()).take_while(|((zxid, _), _)| *zxid <= reached);
-            let told = told.filter(|(place, _)| !changes.contains_key(place));
-            for ((zxid, node), (number, end)) in changes.range(behind).chain(told) {
-                match heard.events.get(&(*zxid, *node)) {
-                    Some((heard_number, _)) if heard_number == number => {}
+            let reached = watcher.events.keys().next_back().map_or(since, |(zxid, _)| *zxid);
+            let after_start = (since.saturating_add(1), 0)..;
+            let reported =
+                all_received.range(after_start.clone()).take_while(|((zxid, _), _)| *zxid <= reached);
+            let reported = reported.filter(|(applied_at, _)| !changes.contains_key(applied_at));
+            for ((zxid, node), (number, end)) in changes.range(after_start).chain(reported) {
+                match watcher.events.get(&(*zxid, *node)) {
+                    Some((received_number, _)) if received_number == number => {}
                     Some((other, index)) => anomalies.push(Anomaly::new(
                         format!(
                             "watcher {process} received change {other} of node {node} at zxid {zxid}, expected change {number}"
@@ -149,13 +150,13 @@ impl Checker for Watch {
             if events == 0 || changes.is_empty() {
                 return Verdict::Unknown { reason: "no watcher received an event".into() };
             }
-            if let Some((process, _)) = watchers.iter().find(|(_, heard)| !heard.caught) {
+            if let Some((process, _)) = watchers.iter().find(|(_, watcher)| !watcher.is_caught_up) {
                 return Verdict::Unknown {
                     reason: format!("watcher {process} did not reach the last change"),
                 };
             }
         }
-        let gaps: usize = watchers.values().map(|heard| heard.gaps).sum();
+        let gaps: usize = watchers.values().map(|watcher| watcher.gaps).sum();
         Verdict::of(
             anomalies,
             format!(
@@ -167,7 +168,7 @@ impl Checker for Watch {
     }
 }
 
-impl Heard {
+impl WatcherState {
     /// Records an event's position. Returns an anomaly unless it is after the start of the watch and the
     /// previous event.
     fn event(&mut self, zxid: u64, ordinal: u32, index: usize) -> Option<Anomaly> {

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 /// How long a member may take to respond to a request of the harness.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends an HTTP GET request and returns the status code and body.
 pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String> {
@@ -23,9 +23,9 @@ pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String
         stream.read_to_end(&mut bytes).await?;
         std::io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
     };
-    let text = tokio::time::timeout(PATIENCE, fetch)
+    let text = tokio::time::timeout(TIMEOUT, fetch)
         .await
-        .map_err(|_| format!("{address}{page}: no response within {PATIENCE:?}"))?
+        .map_err(|_| format!("{address}{page}: no response within {TIMEOUT:?}"))?
         .map_err(|error| format!("{address}{page}: {error}"))?;
     let status = text.split(' ').nth(1).and_then(|word| word.parse().ok());
     let body = text.split_once("\r\n\r\n").map(|(_, body)| body.to_owned());
@@ -36,7 +36,7 @@ pub async fn http_get(address: &str, page: &str) -> Result<(u16, String), String
 pub async fn channel(address: &str) -> Result<Channel, String> {
     Endpoint::from_shared(format!("http://{address}"))
         .map_err(|error| format!("{address}: {error}"))?
-        .connect_timeout(PATIENCE)
+        .connect_timeout(TIMEOUT)
         .timeout(Duration::from_secs(30))
         .connect()
         .await
@@ -45,19 +45,19 @@ pub async fn channel(address: &str) -> Result<Channel, String> {
 
 /// Fetches a member's view of the cluster status.
 pub async fn status(address: &str) -> Result<v1::StatusResponse, String> {
-    let ask = async {
+    let request = async {
         let mut client = ClusterClient::new(channel(address).await?);
-        let answer = client.status(v1::StatusRequest {}).await;
-        answer.map(tonic::Response::into_inner).map_err(|status| format!("{address}: {status}"))
+        let response = client.status(v1::StatusRequest {}).await;
+        response.map(tonic::Response::into_inner).map_err(|status| format!("{address}: {status}"))
     };
-    tokio::time::timeout(PATIENCE, ask)
+    tokio::time::timeout(TIMEOUT, request)
         .await
-        .map_err(|_| format!("{address}: status request timed out after {PATIENCE:?}"))?
+        .map_err(|_| format!("{address}: status request timed out after {TIMEOUT:?}"))?
 }
 
 /// Fetches all members' digests at the same log index, recomputed from their records.
 pub async fn digest(address: &str) -> Result<v1::DigestResponse, String> {
     let mut client = ClusterClient::new(channel(address).await?);
-    let answer = client.digest(v1::DigestRequest { verify: true }).await;
-    answer.map(tonic::Response::into_inner).map_err(|status| format!("{address}: {status}"))
+    let response = client.digest(v1::DigestRequest { verify: true }).await;
+    response.map(tonic::Response::into_inner).map_err(|status| format!("{address}: {status}"))
 }

@@ -32,7 +32,7 @@ impl Binaries {
 fn find_or_build() -> Result<Binaries, String> {
     let executable =
         std::env::current_exe().map_err(|error| format!("cannot locate the running executable: {error}"))?;
-    let profile = profile_folder(&executable).ok_or_else(|| {
+    let profile = profile_dir(&executable).ok_or_else(|| {
         format!("{} is not in a Cargo target directory; set QUORATED and QUORATE", executable.display())
     })?;
     let locate = |variable: &str, name: &str| match std::env::var_os(variable) {
@@ -53,9 +53,9 @@ fn find_or_build() -> Result<Binaries, String> {
 }
 
 /// Returns an executable's profile directory, such as target/debug for target/debug/deps/some_test.
-pub(super) fn profile_folder(executable: &Path) -> Option<&Path> {
-    let folder = executable.parent()?;
-    if folder.ends_with("deps") { folder.parent() } else { Some(folder) }
+pub(super) fn profile_dir(executable: &Path) -> Option<&Path> {
+    let dir = executable.parent()?;
+    if dir.ends_with("deps") { dir.parent() } else { Some(dir) }
 }
 
 fn build(profile: &Path) -> Result<(), String> {

@@ -15,13 +15,13 @@ const PREFIX: &str = "quorate-jepsen-";
 const BALLAST: &str = "ballast";
 
 /// Mounts a tmpfs of `megabytes` MiB on a member's data directory.
-pub(super) fn mount(block: u16, id: u64, folder: &Path, megabytes: u64) -> Result<(), ClusterError> {
-    std::fs::create_dir_all(folder).map_err(|source| ClusterError::Files { path: folder.into(), source })?;
+pub(super) fn mount(block: u16, id: u64, dir: &Path, megabytes: u64) -> Result<(), ClusterError> {
+    std::fs::create_dir_all(dir).map_err(|source| ClusterError::Files { path: dir.into(), source })?;
     let output = Command::new("mount")
         .args(["-t", "tmpfs", "-o"])
         .arg(format!("size={megabytes}m"))
         .arg(format!("{PREFIX}{block}-{id}"))
-        .arg(folder)
+        .arg(dir)
         .output()
         .map_err(|source| ClusterError::Spawn { program: "mount".into(), source })?;
     match output.status.success() {
@@ -36,25 +36,25 @@ pub(super) fn sweep(own: u16) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {
         let mut words = line.split(' ');
-        let (Some(name), Some(folder)) = (words.next(), words.next()) else { continue };
+        let (Some(name), Some(dir)) = (words.next(), words.next()) else { continue };
         let block = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse().ok());
         let Some(block) = block else { continue };
         let lock = if block == own { None } else { ports::try_lock(block) };
         if block == own || lock.is_some() {
-            let unmounted = Command::new("umount").args(["-l", folder]).status();
+            let unmounted = Command::new("umount").args(["-l", dir]).status();
             if !unmounted.is_ok_and(|status| status.success()) {
-                eprintln!("failed to unmount {folder}");
+                eprintln!("failed to unmount {dir}");
             }
         }
     }
 }
 
-/// Fills the file system that contains `folder` until no space is left.
+/// Fills the file system that contains `dir` until no space is left.
 ///
 /// # Errors
 /// Returns any I/O error other than "no space left".
-pub fn fill(folder: &Path) -> io::Result<()> {
-    let mut file = std::fs::File::create(folder.join(BALLAST))?;
+pub fn fill(dir: &Path) -> io::Result<()> {
+    let mut file = std::fs::File::create(dir.join(BALLAST))?;
     // Write large chunks first and then smaller ones, so that no free space remains.
     for piece in [1 << 20, 4096, 64] {
         let bytes = vec![0x5a; piece];
@@ -73,13 +73,13 @@ pub fn fill(folder: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the ballast file cannot be removed.
-pub fn relieve(folder: &Path) -> io::Result<()> {
-    std::fs::remove_file(folder.join(BALLAST))
+pub fn remove_ballast(dir: &Path) -> io::Result<()> {
+    std::fs::remove_file(dir.join(BALLAST))
 }
 
 /// Removes a directory and its contents, if it exists. A mount point is only emptied.
-pub(super) fn empty(folder: &Path) -> io::Result<()> {
-    match std::fs::remove_dir_all(folder) {
+pub(super) fn empty(dir: &Path) -> io::Result<()> {
+    match std::fs::remove_dir_all(dir) {
         Err(error) if matches!(error.kind(), io::ErrorKind::ResourceBusy | io::ErrorKind::NotFound) => Ok(()),
         other => other,
     }

@@ -53,7 +53,7 @@ pub enum ClusterError {
     },
     /// The member's process did not exit in time.
     #[error("member {member} is still running after {patience:?}")]
-    StillRuns {
+    StillRunning {
         /// The member's id.
         member: u64,
         /// How long the harness waited.

@@ -24,12 +24,12 @@ pub struct Faults {
     page: PathBuf,
     file: File,
     sequence: i64,
-    told: Told,
+    settings: Settings,
 }
 
 /// The fields of the control page, except its sequence counter. shim/faults.c documents them.
 #[derive(Clone, Copy, Debug, Default)]
-struct Told {
+struct Settings {
     wall_ahead_ns: i64,
     drift_ppm: i64,
     anchor_ns: i64,
@@ -46,8 +46,8 @@ impl Faults {
     }
 
     /// Writes the shim library into a directory and returns its path.
-    pub(super) fn install(folder: &Path) -> Result<PathBuf, ClusterError> {
-        let path = folder.join("faults.so");
+    pub(super) fn install(dir: &Path) -> Result<PathBuf, ClusterError> {
+        let path = dir.join("faults.so");
         std::fs::write(&path, LIBRARY)
             .map_err(|source| ClusterError::Files { path: path.clone(), source })?;
         Ok(path)
@@ -58,7 +58,7 @@ impl Faults {
         let failed = |source| ClusterError::Files { path: page.clone(), source };
         let file = File::options().create(true).truncate(true).write(true).open(&page).map_err(failed)?;
         file.set_len(4096).map_err(failed)?;
-        Ok(Faults { page, file, sequence: 0, told: Told::default() })
+        Ok(Faults { page, file, sequence: 0, settings: Settings::default() })
     }
 
     /// Returns the path of the control page.
@@ -71,7 +71,7 @@ impl Faults {
     /// # Errors
     /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn jump(&mut self, seconds: i64) -> Result<(), ClusterError> {
-        self.told.wall_ahead_ns = seconds * 1_000_000_000;
+        self.settings.wall_ahead_ns = seconds * 1_000_000_000;
         self.write()
     }
 
@@ -84,9 +84,9 @@ impl Faults {
         let now = now.tv_sec * 1_000_000_000 + i64::from(now.tv_nsec as i32);
         // Keep the drift accumulated so far: a monotonic clock may change its rate, but must never go
         // backwards.
-        self.told.drifted_ns += (now - self.told.anchor_ns) / 1_000_000 * self.told.drift_ppm;
-        self.told.anchor_ns = now;
-        self.told.drift_ppm = ppm;
+        self.settings.drifted_ns += (now - self.settings.anchor_ns) / 1_000_000 * self.settings.drift_ppm;
+        self.settings.anchor_ns = now;
+        self.settings.drift_ppm = ppm;
         self.write()
     }
 
@@ -95,7 +95,7 @@ impl Faults {
     /// # Errors
     /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn slow_sync(&mut self, delay: Duration) -> Result<(), ClusterError> {
-        self.told.sync_delay_us = delay.as_micros() as i64;
+        self.settings.sync_delay_us = delay.as_micros() as i64;
         self.write()
     }
 
@@ -104,7 +104,7 @@ impl Faults {
     /// # Errors
     /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn fail_sync(&mut self, fails: bool) -> Result<(), ClusterError> {
-        self.told.sync_errno = if fails { rustix::io::Errno::IO.raw_os_error().into() } else { 0 };
+        self.settings.sync_errno = if fails { rustix::io::Errno::IO.raw_os_error().into() } else { 0 };
         self.write()
     }
 
@@ -113,7 +113,7 @@ impl Faults {
     /// # Errors
     /// [`ClusterError::Files`] if the control page cannot be written.
     pub fn hang_sync(&mut self, hangs: bool) -> Result<(), ClusterError> {
-        self.told.sync_hangs = hangs.into();
+        self.settings.sync_hangs = hangs.into();
         self.write()
     }
 
@@ -130,16 +130,16 @@ impl Faults {
     }
 
     fn write(&mut self) -> Result<(), ClusterError> {
-        let told = self.told;
+        let settings = self.settings;
         let fields: [i64; FIELDS] = [
             self.sequence + 1,
-            told.wall_ahead_ns,
-            told.drift_ppm,
-            told.anchor_ns,
-            told.drifted_ns,
-            told.sync_delay_us,
-            told.sync_errno,
-            told.sync_hangs,
+            settings.wall_ahead_ns,
+            settings.drift_ppm,
+            settings.anchor_ns,
+            settings.drifted_ns,
+            settings.sync_delay_us,
+            settings.sync_errno,
+            settings.sync_hangs,
         ];
         let bytes: Vec<u8> = fields.iter().flat_map(|field| field.to_ne_bytes()).collect();
         self.sequence += 2;

@@ -52,13 +52,13 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Starts the cleanup shell. If `folder` is given, the shell also kills unregistered members whose data
+    /// Starts the cleanup shell. If `dir` is given, the shell also kills unregistered members whose data
     /// is in that directory, and deletes the directory if `removes` is set.
-    pub(crate) fn start(folder: Option<&Path>, removes: bool) -> Result<Guard, ClusterError> {
-        let folder = folder.map(Path::as_os_str).unwrap_or_default();
+    pub(crate) fn start(dir: Option<&Path>, removes: bool) -> Result<Guard, ClusterError> {
+        let dir = dir.map(Path::as_os_str).unwrap_or_default();
         let mut shell = Command::new("/bin/sh")
             .args(["-c", SCRIPT, "quorate-guard"])
-            .arg(folder)
+            .arg(dir)
             .arg(if removes { "remove" } else { "keep" })
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
@@ -72,25 +72,25 @@ impl Guard {
 
     /// Registers a process to be killed when the harness exits.
     pub(crate) fn add(&mut self, pid: u32) -> Result<(), ClusterError> {
-        self.tell("add", pid)
+        self.send("add", pid)
     }
 
     /// Unregisters a process that has been reaped, because the kernel may reuse its pid.
     pub(crate) fn forget(&mut self, pid: u32) -> Result<(), ClusterError> {
-        self.tell("forget", pid)
+        self.send("forget", pid)
     }
 
     /// Registers a network namespace to be deleted when the harness exits.
     pub(super) fn namespace(&mut self, name: &str) -> Result<(), ClusterError> {
-        self.tell("namespace", name)
+        self.send("namespace", name)
     }
 
     /// Registers a mount point to be unmounted when the harness exits.
-    pub(super) fn mount(&mut self, folder: &Path) -> Result<(), ClusterError> {
-        self.tell("mount", folder.display())
+    pub(super) fn mount(&mut self, dir: &Path) -> Result<(), ClusterError> {
+        self.send("mount", dir.display())
     }
 
-    fn tell(&mut self, word: &str, what: impl std::fmt::Display) -> Result<(), ClusterError> {
+    fn send(&mut self, word: &str, what: impl std::fmt::Display) -> Result<(), ClusterError> {
         let Some(pipe) = &mut self.pipe else { return Ok(()) };
         writeln!(pipe, "{word} {what}")
             .map_err(|source| ClusterError::Spawn { program: "the cleanup guard".into(), source })

@@ -47,14 +47,14 @@ pub use released::{Build, Release, Released, VARIABLE as RELEASED};
 pub(crate) use guard::Guard;
 
 /// The environment variable that names a directory in which to keep the data and logs of temporary clusters.
-const KEEP: &str = "QUORATE_JEPSEN_KEEP";
+const KEEP_VARIABLE: &str = "QUORATE_JEPSEN_KEEP";
 /// How long members may take to become ready. Debug builds on a busy machine are slow.
-const READY_PATIENCE: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The id of the guest: a separate single-member cluster for testing links. Faults are never injected into
 /// it.
 pub const GUEST: u64 = 100;
 /// The interval between two polls while waiting for a condition.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A cluster of real `quorated` processes. Dropping it kills them.
 #[derive(Debug)]
@@ -62,11 +62,11 @@ pub struct Cluster {
     members: Vec<Member>,
     flags: Vec<String>,
     /// The `--initial-cluster` value of each site.
-    founders: BTreeMap<u64, String>,
+    initial_clusters: BTreeMap<u64, String>,
     /// The number of initial members per site.
     site: u64,
     binaries: Binaries,
-    folder: PathBuf,
+    dir: PathBuf,
     /// How many slots of the port block have been assigned to members.
     slots: u16,
     /// The highest member id assigned so far.
@@ -116,13 +116,13 @@ impl Cluster {
             Released::find(release)?;
         }
         let ports = PortBlock::take()?;
-        let kept = std::env::var_os(KEEP).map(|folder| {
-            let folder = PathBuf::from(folder).join(format!("cluster-{}", ports.member(0).0));
-            eprintln!("keeping data and logs in {}", folder.display());
-            folder
+        let kept = std::env::var_os(KEEP_VARIABLE).map(|dir| {
+            let dir = PathBuf::from(dir).join(format!("cluster-{}", ports.member(0).0));
+            eprintln!("keeping data and logs in {}", dir.display());
+            dir
         });
-        let (folder, temporary) = match options.folder.or(kept) {
-            Some(folder) => (folder, None),
+        let (dir, temporary) = match options.dir.or(kept) {
+            Some(dir) => (dir, None),
             None => {
                 let temporary = tempfile::Builder::new()
                     .prefix("quorate-jepsen-")
@@ -131,8 +131,7 @@ impl Cluster {
                 (temporary.path().to_owned(), Some(temporary))
             }
         };
-        std::fs::create_dir_all(&folder)
-            .map_err(|source| ClusterError::Files { path: folder.clone(), source })?;
+        std::fs::create_dir_all(&dir).map_err(|source| ClusterError::Files { path: dir.clone(), source })?;
         disk::sweep(ports.first());
         let network = match options.network {
             true => Some(Network::create(ports.first(), ports.number())?),
@@ -144,17 +143,17 @@ impl Cluster {
                     "no C compiler was found to build the fault shim".into(),
                 ));
             }
-            true => Some(Faults::install(&folder)?),
+            true => Some(Faults::install(&dir)?),
             false => None,
         };
-        let guard = Guard::start(Some(&folder), temporary.is_some())?;
+        let guard = Guard::start(Some(&dir), temporary.is_some())?;
         let mut cluster = Cluster {
             members: Vec::new(),
             flags: options.flags,
-            founders: BTreeMap::new(),
+            initial_clusters: BTreeMap::new(),
             site: options.members.div_ceil(options.sites).max(1),
             binaries,
-            folder,
+            dir,
             ports,
             slots: 0,
             highest: 0,
@@ -176,17 +175,18 @@ impl Cluster {
             cluster.add_slot(GUEST, false)?;
             cluster.highest = highest;
         }
-        cluster.name_founders();
+        cluster.update_initial_clusters();
         Ok(cluster)
     }
 
-    fn name_founders(&mut self) {
+    fn update_initial_clusters(&mut self) {
         let mut sites: BTreeMap<u64, Vec<String>> = BTreeMap::new();
         for member in self.members.iter().filter(|member| !member.join) {
             let address = format!("{}={}/{}", member.id, member.peer, member.client);
             sites.entry(self.site_of(member.id)).or_default().push(address);
         }
-        self.founders = sites.into_iter().map(|(site, addresses)| (site, addresses.join(","))).collect();
+        self.initial_clusters =
+            sites.into_iter().map(|(site, addresses)| (site, addresses.join(","))).collect();
     }
 
     /// Returns the site of an initial member. Each site is a separate cluster on the same network.
@@ -219,9 +219,9 @@ impl Cluster {
     /// # Panics
     /// If the cluster was started without this flag.
     pub fn set_flag(&mut self, name: &str, value: impl ToString) {
-        let place =
+        let index =
             self.flags.iter().position(|flag| flag == name).expect("the cluster was started with this flag");
-        self.flags[place + 1] = value.to_string();
+        self.flags[index + 1] = value.to_string();
     }
 
     /// Assigns new loopback ports to stopped members. Members learn the new addresses on their next start;
@@ -240,7 +240,7 @@ impl Cluster {
             member.listens = [client.clone(), peer.clone(), zookeeper.clone()];
             (member.client, member.peer, member.http, member.zookeeper) = (client, peer, http, zookeeper);
         }
-        self.name_founders();
+        self.update_initial_clusters();
     }
 
     /// Allocates ports, a data directory and fault injection resources for a new member. [`Cluster::launch`]
@@ -251,9 +251,10 @@ impl Cluster {
     pub fn add_slot(&mut self, id: u64, join: bool) -> Result<&Member, ClusterError> {
         // A member in its own namespace has its own IP address and uses the default ports. On loopback, each
         // member takes a slot of the port block.
-        let loopback = || Hosts { told: "127.0.0.1".into(), own: "127.0.0.1".into(), is_alone: false };
+        let loopback =
+            || Hosts { advertised: "127.0.0.1".into(), own: "127.0.0.1".into(), has_own_address: false };
         let hosts = self.network.as_ref().map_or_else(loopback, |network| network.hosts_of(id));
-        let (client, peer, http, zookeeper) = match hosts.is_alone {
+        let (client, peer, http, zookeeper) = match hosts.has_own_address {
             true => (7400, 7401, 7480, 2181),
             false => {
                 self.slots += 1;
@@ -268,10 +269,10 @@ impl Cluster {
             self.guard.namespace(name)?;
         }
         let faults = match &self.library {
-            Some(_) => Some(Faults::create(self.folder.join(format!("member-{id}.faults")))?),
+            Some(_) => Some(Faults::create(self.dir.join(format!("member-{id}.faults")))?),
             None => None,
         };
-        let data_dir = self.folder.join(format!("member-{id}"));
+        let data_dir = self.dir.join(format!("member-{id}"));
         if let Some(megabytes) = self.disk_mb {
             self.guard.mount(&data_dir)?;
             disk::mount(self.ports.first(), id, &data_dir, megabytes)?;
@@ -279,13 +280,13 @@ impl Cluster {
         self.highest = self.highest.max(id);
         self.members.push(Member {
             id,
-            client: format!("{}:{client}", hosts.told),
-            peer: format!("{}:{peer}", hosts.told),
+            client: format!("{}:{client}", hosts.advertised),
+            peer: format!("{}:{peer}", hosts.advertised),
             http: format!("{}:{http}", hosts.own),
-            zookeeper: format!("{}:{zookeeper}", hosts.told),
+            zookeeper: format!("{}:{zookeeper}", hosts.advertised),
             listens: [client, peer, zookeeper].map(|port| format!("{}:{port}", hosts.own)),
             data_dir,
-            log: self.folder.join(format!("member-{id}.log")),
+            log: self.dir.join(format!("member-{id}.log")),
             join,
             build: Build::Today,
             namespace,
@@ -309,7 +310,7 @@ impl Cluster {
     }
 
     /// Returns a human-readable description of the network between the members.
-    pub fn wires(&self) -> &str {
+    pub fn network_description(&self) -> &str {
         self.network.as_ref().map_or("loopback (no network faults requested)", Network::about)
     }
 
@@ -372,7 +373,7 @@ impl Cluster {
 
     /// Returns the directory with the members' data and logs.
     pub fn folder(&self) -> &Path {
-        &self.folder
+        &self.dir
     }
 }
 

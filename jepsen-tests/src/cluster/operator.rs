@@ -3,7 +3,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use super::{Cluster, ClusterError, READY_PATIENCE};
+use super::{Cluster, ClusterError, READY_TIMEOUT};
 
 impl Cluster {
     /// Replaces a member using `cluster replace`, and returns the new id. The new member has the same address
@@ -15,8 +15,8 @@ impl Cluster {
         self.kill(old)?;
         self.wipe(old)?;
         let new = self.new_id();
-        let place = self.members.iter().position(|member| member.id == old);
-        let mut member = self.members.remove(place.ok_or(ClusterError::NotRunning { member: old })?);
+        let index = self.members.iter().position(|member| member.id == old);
+        let mut member = self.members.remove(index.ok_or(ClusterError::NotRunning { member: old })?);
         member.id = new;
         member.join = true;
         let (peer, client) = (member.peer.clone(), member.client.clone());
@@ -93,10 +93,10 @@ impl Cluster {
             if output.status.success() {
                 return Ok(());
             }
-            if started.elapsed() > READY_PATIENCE {
+            if started.elapsed() > READY_TIMEOUT {
                 return Err(ClusterError::TooLate {
                     what: format!("`quorate cluster {}` to succeed", arguments.join(" ")),
-                    patience: READY_PATIENCE,
+                    patience: READY_TIMEOUT,
                     detail: String::from_utf8_lossy(&output.stderr).into_owned(),
                 });
             }

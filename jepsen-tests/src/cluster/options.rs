@@ -17,7 +17,7 @@ pub struct Options {
     pub flags: Vec<String>,
     /// The directory in which to keep data and logs. The default is a temporary directory that is removed at
     /// the end.
-    pub folder: Option<PathBuf>,
+    pub dir: Option<PathBuf>,
     /// Whether to put the members on a virtual network, which network faults require.
     pub network: bool,
     /// Whether to preload the shim that injects clock and fsync faults.
@@ -38,7 +38,7 @@ impl Options {
             sites: 1,
             guest: false,
             flags: Vec::new(),
-            folder: None,
+            dir: None,
             network: false,
             faults: false,
             disk_mb: None,
@@ -84,8 +84,8 @@ impl Options {
     }
 
     /// Keeps data and logs in this directory.
-    pub fn folder(mut self, folder: impl Into<PathBuf>) -> Options {
-        self.folder = Some(folder.into());
+    pub fn dir(mut self, dir: impl Into<PathBuf>) -> Options {
+        self.dir = Some(dir.into());
         self
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use super::{ASK_AGAIN, Cluster, ClusterError, ConnectionKind, READY_PATIENCE, Weather};
+use super::{Cluster, ClusterError, ConnectionKind, POLL_INTERVAL, READY_TIMEOUT, Weather};
 
 /// The largest IP packet that passes [`Cluster::drop_large_packets`]. Members send up to 1,500 bytes.
 const PACKET_BYTES_MAX: usize = 1400;
@@ -51,15 +51,15 @@ impl Cluster {
         kind: ConnectionKind,
     ) -> Result<usize, ClusterError> {
         let started = Instant::now();
-        while started.elapsed() < READY_PATIENCE {
+        while started.elapsed() < READY_TIMEOUT {
             match self.network()?.drop_connections(from, to, kind) {
-                0 => tokio::time::sleep(ASK_AGAIN).await,
+                0 => tokio::time::sleep(POLL_INTERVAL).await,
                 count => return Ok(count),
             }
         }
         Err(ClusterError::TooLate {
             what: format!("a connection of kind {kind:?} from member {from} to member {to}"),
-            patience: READY_PATIENCE,
+            patience: READY_TIMEOUT,
             detail: "no such connection was open".into(),
         })
     }
@@ -108,11 +108,11 @@ impl Cluster {
         self.calm(&all)
     }
 
-    fn set_peer_routes(&self, id: u64, weather: Weather) -> Result<(), ClusterError> {
+    fn set_peer_routes(&self, id: u64, conditions: Weather) -> Result<(), ClusterError> {
         let network = self.network()?;
         for peer in self.ids().into_iter().filter(|peer| *peer != id) {
-            network.set(id, peer, weather);
-            network.set(peer, id, weather);
+            network.set(id, peer, conditions);
+            network.set(peer, id, conditions);
         }
         Ok(())
     }

@@ -31,8 +31,8 @@ impl PortBlock {
     /// # Errors
     /// [`ClusterError::Ports`] if no block is free.
     pub fn take() -> Result<PortBlock, ClusterError> {
-        let folder = folder();
-        std::fs::create_dir_all(&folder).map_err(|error| ClusterError::Ports(error.to_string()))?;
+        let dir = dir();
+        std::fs::create_dir_all(&dir).map_err(|error| ClusterError::Ports(error.to_string()))?;
         let blocks = (LAST - FIRST) / BLOCK;
         // Start at a random block, so that concurrent harnesses rarely contend.
         let start = fastrand::u16(..blocks);
@@ -78,7 +78,7 @@ fn probe(port: u16) -> std::io::Result<()> {
 /// Locks the block that starts at port `first`, or returns `None` if it is locked. Mounts and namespaces are
 /// named after their block, so a free lock shows that they were left by a killed harness.
 pub(super) fn try_lock(first: u16) -> Option<File> {
-    let path = folder().join(format!("{first}.lock"));
+    let path = dir().join(format!("{first}.lock"));
     let lock = File::options().create(true).truncate(false).write(true).open(&path).ok()?;
     match lock.try_lock() {
         Ok(()) => Some(lock),
@@ -86,6 +86,6 @@ pub(super) fn try_lock(first: u16) -> Option<File> {
     }
 }
 
-fn folder() -> PathBuf {
+fn dir() -> PathBuf {
     std::env::temp_dir().join("quorate-jepsen-ports")
 }

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::{ASK_AGAIN, Build, Cluster, ClusterError, Member, Released, disk};
+use super::{Build, Cluster, ClusterError, Member, POLL_INTERVAL, Released, disk};
 
 /// How long a process may take to exit after SIGKILL.
-const KILL_PATIENCE: Duration = Duration::from_secs(10);
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Cluster {
     /// Starts a member's process without waiting for it to become ready.
@@ -21,7 +21,7 @@ impl Cluster {
         let mut arguments: Vec<String> = [
             ("--member-id", id.to_string()),
             ("--data-dir", member.data_dir.display().to_string()),
-            ("--initial-cluster", self.known_to(member)),
+            ("--initial-cluster", self.initial_cluster_for(member)),
             ("--client-listen", member.listens[0].clone()),
             ("--client-advertise", member.client.clone()),
             ("--peer-listen", member.listens[1].clone()),
@@ -44,23 +44,23 @@ impl Cluster {
             Build::Today => self.binaries.quorated.clone(),
             Build::Released(release) => {
                 let released = Released::find(release)?;
-                arguments = released.understood(&arguments);
+                arguments = released.supported_flags(&arguments);
                 released.binaries.quorated.clone()
             }
         };
         arguments.insert(0, "serve".into());
         let pid = self.member_mut(id).spawn(&program, &arguments)?;
         if let Some(network) = &self.network {
-            network.runs(id, pid);
+            network.set_pid(id, pid);
         }
         self.guard.add(pid)
     }
 
     /// Returns a member's `--initial-cluster` value. An initial member gets all initial members of its site.
     /// A joining member gets the other current members, as the CLI recommends.
-    fn known_to(&self, member: &Member) -> String {
+    fn initial_cluster_for(&self, member: &Member) -> String {
         if !member.join {
-            return self.founders[&self.site_of(member.id)].clone();
+            return self.initial_clusters[&self.site_of(member.id)].clone();
         }
         let others = self.own().filter(|other| other.id != member.id);
         let addresses: Vec<String> =
@@ -83,7 +83,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the signal cannot be sent or the process does not exit in time.
     pub fn kill(&mut self, id: u64) -> Result<(), ClusterError> {
-        self.notice_end(id)?;
+        self.detect_exit(id)?;
         if self.member(id).child.is_none() {
             return Ok(());
         }
@@ -91,14 +91,14 @@ impl Cluster {
         let started = Instant::now();
         // Wait synchronously: `Drop` also calls this, and it takes only milliseconds.
         loop {
-            if let Some(status) = self.has_ended(id)? {
+            if let Some(status) = self.has_exited(id)? {
                 if status.signal() != Some(Signal::KILL.as_raw()) {
-                    self.note_end(id, status);
+                    self.record_exit(id, status);
                 }
                 return Ok(());
             }
-            if started.elapsed() > KILL_PATIENCE {
-                return Err(ClusterError::StillRuns { member: id, patience: KILL_PATIENCE });
+            if started.elapsed() > KILL_TIMEOUT {
+                return Err(ClusterError::StillRunning { member: id, patience: KILL_TIMEOUT });
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -108,9 +108,9 @@ impl Cluster {
     /// unexpected exit.
     ///
     /// # Errors
-    /// [`ClusterError::StillRuns`] if the process does not exit in time.
+    /// [`ClusterError::StillRunning`] if the process does not exit in time.
     pub async fn terminate(&mut self, id: u64, patience: Duration) -> Result<ExitStatus, ClusterError> {
-        if let Some(status) = self.notice_end(id)? {
+        if let Some(status) = self.detect_exit(id)? {
             return Ok(status);
         }
         self.member(id).signal(Signal::TERM)?;
@@ -124,17 +124,17 @@ impl Cluster {
     /// Waits for a member that is expected to exit on its own, and returns its exit status.
     ///
     /// # Errors
-    /// [`ClusterError::StillRuns`] if the process does not exit in time.
+    /// [`ClusterError::StillRunning`] if the process does not exit in time.
     pub async fn reap(&mut self, id: u64, patience: Duration) -> Result<ExitStatus, ClusterError> {
         let started = Instant::now();
         loop {
-            if let Some(status) = self.has_ended(id)? {
+            if let Some(status) = self.has_exited(id)? {
                 return Ok(status);
             }
             if started.elapsed() > patience {
-                return Err(ClusterError::StillRuns { member: id, patience });
+                return Err(ClusterError::StillRunning { member: id, patience });
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -143,17 +143,17 @@ impl Cluster {
     /// # Errors
     /// Fails if the process's status cannot be read.
     pub fn has_stopped(&mut self, id: u64) -> Result<bool, ClusterError> {
-        Ok(self.member(id).pid().is_none() || self.has_ended(id)?.is_some())
+        Ok(self.member(id).pid().is_none() || self.has_exited(id)?.is_some())
     }
 
     /// Records every member that has exited unexpectedly, and returns their ids.
     ///
     /// # Errors
     /// Fails if a process's status cannot be read.
-    pub fn notice_ends(&mut self) -> Result<Vec<u64>, ClusterError> {
+    pub fn detect_exits(&mut self) -> Result<Vec<u64>, ClusterError> {
         let mut ended = Vec::new();
         for id in self.ids() {
-            if self.notice_end(id)?.is_some() {
+            if self.detect_exit(id)?.is_some() {
                 ended.push(id);
             }
         }
@@ -161,18 +161,18 @@ impl Cluster {
     }
 
     /// If the member has exited, records the exit as unexpected and returns its status.
-    pub(super) fn notice_end(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
+    pub(super) fn detect_exit(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
         if self.member(id).child.is_none() {
             return Ok(None);
         }
-        let status = self.has_ended(id)?;
+        let status = self.has_exited(id)?;
         if let Some(status) = status {
-            self.note_end(id, status);
+            self.record_exit(id, status);
         }
         Ok(status)
     }
 
-    fn note_end(&mut self, id: u64, status: ExitStatus) {
+    fn record_exit(&mut self, id: u64, status: ExitStatus) {
         // A removed member may exit.
         if !self.member(id).is_removed {
             self.ended.push(format!("member {id} exited unexpectedly: {status}"));
@@ -181,7 +181,7 @@ impl Cluster {
 
     /// Reaps the member's process and returns its status if it has exited. Later calls return
     /// [`ClusterError::NotRunning`].
-    fn has_ended(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
+    fn has_exited(&mut self, id: u64) -> Result<Option<ExitStatus>, ClusterError> {
         let member = self.member_mut(id);
         let pid = member.pid();
         let status = member.try_wait()?;
@@ -197,7 +197,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Signal`] if the signal cannot be sent.
     pub fn pause(&mut self, id: u64) -> Result<(), ClusterError> {
-        self.notice_end(id)?;
+        self.detect_exit(id)?;
         let member = self.member_mut(id);
         member.signal(Signal::STOP)?;
         member.paused = member.child.is_some();
@@ -237,18 +237,18 @@ mod tests {
     use super::super::{Binaries, Guard, PortBlock};
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Returns a single-member cluster whose member process is a shell that runs this script.
-    fn shell(folder: &Path, script: &str) -> Result<Cluster, ClusterError> {
+    fn shell(dir: &Path, script: &str) -> Result<Cluster, ClusterError> {
         let program = "/bin/sh".into();
         let mut cluster = Cluster {
             members: Vec::new(),
             flags: Vec::new(),
-            founders: [(0, String::new())].into(),
+            initial_clusters: [(0, String::new())].into(),
             site: 1,
             binaries: Binaries { quorated: program, quorate: "/bin/false".into() },
-            folder: folder.into(),
+            dir: dir.into(),
             ports: PortBlock::take()?,
             slots: 0,
             highest: 0,
@@ -268,67 +268,67 @@ mod tests {
         Ok(cluster)
     }
 
-    fn wait_until(is_so: impl Fn() -> bool) {
+    fn wait_until(condition: impl Fn() -> bool) {
         let started = Instant::now();
-        while !is_so() {
-            assert!(started.elapsed() < PATIENCE, "condition not met within {PATIENCE:?}");
+        while !condition() {
+            assert!(started.elapsed() < TIMEOUT, "condition not met within {TIMEOUT:?}");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Waits until member 1 has exited, without reaping it.
-    fn wait_ended(cluster: &Cluster) {
+    fn wait_exited(cluster: &Cluster) {
         let stat = format!("/proc/{}/stat", cluster.member(1).pid().expect("the member was started"));
         wait_until(|| std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") Z ")));
     }
 
     #[tokio::test]
-    async fn a_member_that_ended_by_itself_is_told_whoever_hurts_it_next() -> Result<(), ClusterError> {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        for hurt in 0..4 {
-            let mut cluster = shell(folder.path(), "exit 3")?;
-            wait_ended(&cluster);
-            match hurt {
+    async fn unexpected_exit_is_reported_by_any_later_operation() -> Result<(), ClusterError> {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        for action in 0..4 {
+            let mut cluster = shell(dir.path(), "exit 3")?;
+            wait_exited(&cluster);
+            match action {
                 0 => cluster.kill(1)?,
                 1 => cluster.pause(1)?,
-                2 => drop(cluster.terminate(1, PATIENCE).await?),
-                _ => assert_eq!(cluster.notice_ends()?, [1]),
+                2 => drop(cluster.terminate(1, TIMEOUT).await?),
+                _ => assert_eq!(cluster.detect_exits()?, [1]),
             }
-            assert_eq!(cluster.panics(), ["member 1 exited unexpectedly: exit status: 3"], "{hurt}");
+            assert_eq!(cluster.panics(), ["member 1 exited unexpectedly: exit status: 3"], "{action}");
             assert!(cluster.running().is_empty());
         }
         Ok(())
     }
 
     #[tokio::test]
-    async fn an_end_that_was_asked_for_is_told_only_if_it_failed() -> Result<(), ClusterError> {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let mut killed = shell(folder.path(), "exec sleep 100")?;
+    async fn requested_exit_is_reported_only_if_it_failed() -> Result<(), ClusterError> {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let mut killed = shell(dir.path(), "exec sleep 100")?;
         killed.kill(1)?;
         assert_eq!(killed.panics(), [""; 0]);
 
         // An exit that the test awaits with `reap`, such as after a failed fsync, is not reported.
-        let mut expected = shell(folder.path(), "exit 1")?;
-        expected.reap(1, PATIENCE).await?;
+        let mut expected = shell(dir.path(), "exit 1")?;
+        expected.reap(1, TIMEOUT).await?;
         expected.kill(1)?;
         assert_eq!(expected.panics(), [""; 0]);
 
-        for (status, told) in [(0, false), (4, true)] {
-            let ready = folder.path().join(format!("ready-{status}"));
+        for (status, is_reported) in [(0, false), (4, true)] {
+            let ready = dir.path().join(format!("ready-{status}"));
             let script =
                 format!("trap 'exit {status}' TERM; : >{}; while :; do sleep 0.02; done", ready.display());
-            let mut asked = shell(folder.path(), &script)?;
+            let mut terminated = shell(dir.path(), &script)?;
             wait_until(|| ready.exists());
-            asked.terminate(1, PATIENCE).await?;
-            assert_eq!(!asked.panics().is_empty(), told, "{:?}", asked.panics());
+            terminated.terminate(1, TIMEOUT).await?;
+            assert_eq!(!terminated.panics().is_empty(), is_reported, "{:?}", terminated.panics());
         }
         Ok(())
     }
 
     #[test]
-    fn a_panic_of_a_member_that_is_none_any_more_is_told() -> Result<(), ClusterError> {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let mut cluster = shell(folder.path(), "echo thread panicked at a.rs; exec sleep 100")?;
+    fn panic_of_a_former_member_is_reported() -> Result<(), ClusterError> {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let mut cluster = shell(dir.path(), "echo thread panicked at a.rs; exec sleep 100")?;
         wait_until(|| !cluster.panics().is_empty());
         cluster.retire(1)?;
         assert!(cluster.ids().is_empty());

@@ -9,21 +9,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::OnceLock;
 
-use super::binaries::profile_folder;
+use super::binaries::profile_dir;
 use super::{Binaries, ClusterError};
 
 /// The environment variable that names the directory with the released binaries.
 pub const VARIABLE: &str = "QUORATE_RELEASED";
 /// The default directory of the released binaries, relative to this package.
-const BESIDE: &str = "../../shared/released";
+const DEFAULT_DIR: &str = "../../shared/released";
 /// The environment variable that selects the release to upgrade from, such as 0.1.0. The default is the
 /// latest.
-const FROM: &str = "QUORATE_UPGRADE_FROM";
+const UPGRADE_FROM_VARIABLE: &str = "QUORATE_UPGRADE_FROM";
 /// The file name of the archive that holds both binaries.
 const ARCHIVE: &str = "binaries-x86_64.tar.xz";
 
 /// The directory given on the command line. It takes precedence over the environment variable.
-static NAMED: OnceLock<PathBuf> = OnceLock::new();
+static CONFIGURED_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// The build of the binaries that a member runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -58,9 +58,11 @@ impl Release {
     /// # Panics
     /// If the variable names no release.
     pub fn selected() -> Release {
-        let Ok(version) = std::env::var(FROM) else { return Release::ALL[Release::ALL.len() - 1] };
+        let Ok(version) = std::env::var(UPGRADE_FROM_VARIABLE) else {
+            return Release::ALL[Release::ALL.len() - 1];
+        };
         let found = Release::ALL.into_iter().find(|release| release.version == version);
-        found.unwrap_or_else(|| panic!("{FROM}={version} is not a known release"))
+        found.unwrap_or_else(|| panic!("{UPGRADE_FROM_VARIABLE}={version} is not a known release"))
     }
 }
 
@@ -76,15 +78,15 @@ pub struct Released {
 impl Released {
     /// Sets the directory of the released binaries, overriding the environment. Must be called before the
     /// first [`Released::find`].
-    pub fn name_folder(folder: PathBuf) {
+    pub fn set_dir(dir: PathBuf) {
         // The command line is parsed only once, so the value cannot already be set.
-        let _ = NAMED.set(folder);
+        let _ = CONFIGURED_DIR.set(dir);
     }
 
     /// Returns the directory that is searched for released binaries.
-    pub fn folder() -> PathBuf {
-        let named = NAMED.get().cloned().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
-        named.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(BESIDE))
+    pub fn dir() -> PathBuf {
+        let named = CONFIGURED_DIR.get().cloned().or_else(|| std::env::var_os(VARIABLE).map(PathBuf::from));
+        named.unwrap_or_else(|| Path::new(env!("CARGO_MANIFEST_DIR")).join(DEFAULT_DIR))
     }
 
     /// Locates the binaries of a release. The result is cached.
@@ -96,7 +98,7 @@ impl Released {
         static FOUND: [OnceLock<Result<Released, String>>; COUNT] = [const { OnceLock::new() }; COUNT];
         let index = Release::ALL.iter().position(|known| *known == release);
         let index = index.ok_or_else(|| ClusterError::NoReleased(format!("{release:?} is unknown")))?;
-        let found = FOUND[index].get_or_init(|| Released::look(&Released::folder(), release));
+        let found = FOUND[index].get_or_init(|| Released::locate(&Released::dir(), release));
         found.as_ref().map_err(|reason| ClusterError::NoReleased(reason.clone()))
     }
 
@@ -108,7 +110,9 @@ impl Released {
     pub fn find_or_say(release: Release, what: &str) -> Result<Option<&'static Released>, ClusterError> {
         match Released::find(release) {
             Ok(released) => Ok(Some(released)),
-            Err(error) if NAMED.get().is_some() || std::env::var_os(VARIABLE).is_some() => Err(error),
+            Err(error) if CONFIGURED_DIR.get().is_some() || std::env::var_os(VARIABLE).is_some() => {
+                Err(error)
+            }
             Err(error) => {
                 eprintln!("{what}: not run: {error}");
                 Ok(None)
@@ -116,35 +120,35 @@ impl Released {
         }
     }
 
-    fn look(folder: &Path, release: Release) -> Result<Released, String> {
+    fn locate(dir: &Path, release: Release) -> Result<Released, String> {
         // The directory may hold several releases, in subdirectories named after their commits.
-        let by_commit = folder.join(release.commit);
-        let folder = if by_commit.is_dir() { &by_commit } else { folder };
-        let archive = folder.join(ARCHIVE);
-        let folder = match archive.is_file() {
+        let by_commit = dir.join(release.commit);
+        let dir = if by_commit.is_dir() { &by_commit } else { dir };
+        let archive = dir.join(ARCHIVE);
+        let dir = match archive.is_file() {
             true => unpack(&archive)?,
-            false => folder.to_owned(),
+            false => dir.to_owned(),
         };
-        let binaries = Binaries { quorated: folder.join("quorated"), quorate: folder.join("quorate") };
+        let binaries = Binaries { quorated: dir.join("quorated"), quorate: dir.join("quorate") };
         if !(binaries.quorated.is_file() && binaries.quorate.is_file()) {
-            return Err(format!("{} must contain quorated and quorate, or {ARCHIVE}", folder.display()));
+            return Err(format!("{} must contain quorated and quorate, or {ARCHIVE}", dir.display()));
         }
-        let version = ask(&binaries.quorated, &["--version"])?;
+        let version = stdout_of(&binaries.quorated, &["--version"])?;
         if version.split_whitespace().nth(1) != Some(release.version) {
             return Err(format!(
                 "{} contains {}, expected version {}",
-                folder.display(),
+                dir.display(),
                 version.trim(),
                 release.version
             ));
         }
-        let help = ask(&binaries.quorated, &["serve", "--help"])?;
+        let help = stdout_of(&binaries.quorated, &["serve", "--help"])?;
         let words = help.split_whitespace().filter(|word| word.starts_with("--"));
         Ok(Released { binaries, flags: words.map(str::to_owned).collect() })
     }
 
     /// Returns these flag and value pairs without those that this release does not support.
-    pub(super) fn understood(&self, flags: &[String]) -> Vec<String> {
+    pub(super) fn supported_flags(&self, flags: &[String]) -> Vec<String> {
         let pairs = flags.chunks(2).filter(|pair| self.flags.contains(&pair[0]));
         pairs.flatten().cloned().collect()
     }
@@ -156,22 +160,22 @@ fn unpack(archive: &Path) -> Result<PathBuf, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", archive.display());
     let hash = xxhash_rust::xxh64::xxh64(&std::fs::read(archive).map_err(failed)?, 0);
     let executable = std::env::current_exe().map_err(failed)?;
-    let profile = profile_folder(&executable).ok_or("the running executable has no parent directory")?;
-    let folder = profile.join(format!("released-{hash:016x}"));
-    if folder.is_dir() {
-        return Ok(folder);
+    let profile = profile_dir(&executable).ok_or("the running executable has no parent directory")?;
+    let dir = profile.join(format!("released-{hash:016x}"));
+    if dir.is_dir() {
+        return Ok(dir);
     }
     // Unpack into a temporary directory and rename it atomically, because another process may be unpacking
     // too.
-    let beside = tempfile::Builder::new().prefix("released-").tempdir_in(profile).map_err(failed)?;
-    run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(beside.path()))?;
-    match std::fs::rename(beside.path(), &folder) {
-        Err(error) if !folder.is_dir() => Err(failed(error)),
-        _ => Ok(folder),
+    let staging = tempfile::Builder::new().prefix("released-").tempdir_in(profile).map_err(failed)?;
+    run(Command::new("tar").arg("-xJf").arg(archive).arg("-C").arg(staging.path()))?;
+    match std::fs::rename(staging.path(), &dir) {
+        Err(error) if !dir.is_dir() => Err(failed(error)),
+        _ => Ok(dir),
     }
 }
 
-fn ask(program: &Path, arguments: &[&str]) -> Result<String, String> {
+fn stdout_of(program: &Path, arguments: &[&str]) -> Result<String, String> {
     let output = run(Command::new(program).args(arguments))?;
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
@@ -181,8 +185,8 @@ fn run(command: &mut Command) -> Result<Output, String> {
     match output.status.success() {
         true => Ok(output),
         false => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            Err(format!("{command:?}: {}: {}", output.status, said.trim()))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(format!("{command:?}: {}: {}", output.status, stderr.trim()))
         }
     }
 }
@@ -192,19 +196,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_release_is_not_told_flags_that_it_does_not_know() {
+    fn unsupported_flags_are_not_passed_to_an_older_release() {
         let released = Released {
             binaries: Binaries { quorated: "quorated".into(), quorate: "quorate".into() },
             flags: BTreeSet::from(["--join".to_owned()]),
         };
-        let told = ["--newer", "1", "--join", "true"].map(str::to_owned);
-        assert_eq!(released.understood(&told), ["--join", "true"]);
+        let flags = ["--newer", "1", "--join", "true"].map(str::to_owned);
+        assert_eq!(released.supported_flags(&flags), ["--join", "true"]);
     }
 
     #[test]
-    fn a_folder_without_programs_is_named() {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let reason = Released::look(folder.path(), Release::ALL[0]).expect_err("the directory is empty");
-        assert!(reason.contains(&folder.path().display().to_string()), "{reason}");
+    fn error_names_the_directory_without_binaries() {
+        let dir = tempfile::tempdir().expect("create a temporary directory");
+        let reason = Released::locate(dir.path(), Release::ALL[0]).expect_err("the directory is empty");
+        assert!(reason.contains(&dir.path().display().to_string()), "{reason}");
     }
 }

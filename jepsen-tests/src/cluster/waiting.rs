@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::{ASK_AGAIN, Cluster, ClusterError, READY_PATIENCE, admin};
+use super::{Cluster, ClusterError, POLL_INTERVAL, READY_TIMEOUT, admin};
 
 impl Cluster {
     /// Waits until a member's /readyz returns 200, which requires a quorum.
@@ -19,9 +19,9 @@ impl Cluster {
                 Ok((code, body)) => format!("{code} {body}"),
                 Err(error) => error,
             };
-            let has_ended = self.member(id).pid().is_none() || self.notice_end(id)?.is_some();
-            if has_ended || started.elapsed() > READY_PATIENCE {
-                let ended = if has_ended { " (its process has exited)" } else { "" };
+            let has_exited = self.member(id).pid().is_none() || self.detect_exit(id)?.is_some();
+            if has_exited || started.elapsed() > READY_TIMEOUT {
+                let ended = if has_exited { " (its process has exited)" } else { "" };
                 let tail = self.member(id).log_tail(20);
                 return Err(ClusterError::TooLate {
                     what: format!("member {id} to become ready{ended}"),
@@ -29,7 +29,7 @@ impl Cluster {
                     detail: format!("{detail}\n{tail}"),
                 });
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -59,7 +59,7 @@ impl Cluster {
     pub async fn leader_except(&self, except: Option<u64>) -> Result<u64, ClusterError> {
         let started = Instant::now();
         let mut detail = String::new();
-        while started.elapsed() < READY_PATIENCE {
+        while started.elapsed() < READY_TIMEOUT {
             // Use the response with the highest term, because a stale member may still report a dead leader.
             let mut best: Option<(u64, u64)> = None;
             for id in self.running() {
@@ -78,9 +78,9 @@ impl Cluster {
             {
                 return Ok(leader);
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(ClusterError::TooLate { what: "a leader".into(), patience: READY_PATIENCE, detail })
+        Err(ClusterError::TooLate { what: "a leader".into(), patience: READY_TIMEOUT, detail })
     }
 
     /// Waits until the digests of all running members, recomputed from their records, agree. Returns the zxid
@@ -95,8 +95,8 @@ impl Cluster {
                 return Err(ClusterError::NotRunning { member: 0 });
             };
             let detail = match admin::digest(&self.member(id).client).await {
-                Ok(answer) if answer.agree => return Ok(answer.zxid),
-                Ok(answer) => format!("{answer:?}"),
+                Ok(response) if response.agree => return Ok(response.zxid),
+                Ok(response) => format!("{response:?}"),
                 Err(error) => error,
             };
             if started.elapsed() > patience {
@@ -112,7 +112,7 @@ impl Cluster {
         tails.collect()
     }
 
-    /// Returns all member crashes: the unexpected exits detected so far ([`Cluster::notice_ends`]), and the
+    /// Returns all member crashes: the unexpected exits detected so far ([`Cluster::detect_exits`]), and the
     /// panic messages in the logs of current and former members.
     pub fn panics(&self) -> Vec<String> {
         let mut found = self.ended.clone();

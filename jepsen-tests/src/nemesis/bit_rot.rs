@@ -10,7 +10,7 @@ use super::{Nemesis, log_files};
 use crate::cluster::{Cluster, ClusterError};
 
 /// How long a member may take to detect the corruption and exit.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nemesis that corrupts one bit of a member's log.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ impl Nemesis for BitRot {
         "flip one bit in a killed member's log; it must fail to start and is then replaced"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -33,12 +33,12 @@ impl Nemesis for BitRot {
         async move {
             let victim = super::any(cluster, random);
             cluster.kill(victim)?;
-            let folder = cluster.member(victim).data_dir.join("log");
-            let flipped = log_files::flip(&folder, random);
-            match flipped.map_err(|source| ClusterError::Files { path: folder, source })? {
+            let dir = cluster.member(victim).data_dir.join("log");
+            let flipped = log_files::flip(&dir, random);
+            match flipped.map_err(|source| ClusterError::Files { path: dir, source })? {
                 true => Ok(vec![victim]),
                 // The log is so short that any corruption would be treated as a torn tail.
-                false => super::unhurt(cluster, victim).await,
+                false => super::abandon_fault(cluster, victim).await,
             }
         }
         .boxed_local()
@@ -52,15 +52,15 @@ impl Nemesis for BitRot {
         async move {
             for id in members {
                 cluster.launch(*id)?;
-                let status = cluster.reap(*id, STOP_PATIENCE).await?;
-                let said = cluster.member(*id).log_tail(10);
-                if status.success() || !(said.contains(".seg") && said.contains("offset")) {
+                let status = cluster.reap(*id, STOP_TIMEOUT).await?;
+                let output = cluster.member(*id).log_tail(10);
+                if status.success() || !(output.contains(".seg") && output.contains("offset")) {
                     return Err(ClusterError::TooLate {
                         what: format!(
                             "member {id} to reject its corrupt log and report the file and offset ({status})"
                         ),
-                        patience: STOP_PATIENCE,
-                        detail: said,
+                        patience: STOP_TIMEOUT,
+                        detail: output,
                     });
                 }
                 cluster.replace(*id).await?;

@@ -23,7 +23,7 @@ impl Nemesis for ClockJump {
         Needs { faults: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

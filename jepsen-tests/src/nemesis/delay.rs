@@ -23,17 +23,17 @@ impl Nemesis for Delay {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            let weather = {
-                let least = random.u64(5..40);
-                Weather { delay_ms: (least, least + random.u64(1..80)), ..Weather::default() }
+            let conditions = {
+                let min = random.u64(5..40);
+                Weather { delay_ms: (min, min + random.u64(1..80)), ..Weather::default() }
             };
-            super::weather_between_all(cluster, weather)
+            super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()
     }

@@ -12,9 +12,9 @@ use crate::cluster::{Cluster, ClusterError, disk};
 /// The disk size in MiB. It fits a few log segments, the checkpoint, and an incoming snapshot.
 const DISK_MB: u64 = 320;
 /// How long a member may take to exit after a write has failed.
-const LAST_WORDS: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to check whether the member has exited.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The nemesis that fills one member's disk.
 #[derive(Clone, Copy, Debug)]
@@ -33,15 +33,15 @@ impl Nemesis for DiskFull {
         Needs { disk_mb: Some(DISK_MB), ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
             let victim = super::leader_or_any(cluster, random).await?;
-            let folder = cluster.member(victim).data_dir.clone();
-            disk::fill(&folder).map_err(|source| ClusterError::Files { path: folder, source })?;
+            let dir = cluster.member(victim).data_dir.clone();
+            disk::fill(&dir).map_err(|source| ClusterError::Files { path: dir, source })?;
             Ok(vec![victim])
         }
         .boxed_local()
@@ -54,8 +54,8 @@ impl Nemesis for DiskFull {
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
         async move {
             for id in members {
-                let folder = cluster.member(*id).data_dir.clone();
-                disk::relieve(&folder).map_err(|source| ClusterError::Files { path: folder, source })?;
+                let dir = cluster.member(*id).data_dir.clone();
+                disk::remove_ballast(&dir).map_err(|source| ClusterError::Files { path: dir, source })?;
             }
             Ok(())
         }
@@ -72,8 +72,8 @@ impl Nemesis for DiskFull {
                 // A write may have failed just before the space was freed, in which case the member is about
                 // to exit.
                 let relieved = Instant::now();
-                while !cluster.has_stopped(*id)? && relieved.elapsed() < LAST_WORDS {
-                    tokio::time::sleep(LOOK).await;
+                while !cluster.has_stopped(*id)? && relieved.elapsed() < EXIT_TIMEOUT {
+                    tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 if cluster.has_stopped(*id)? {
                     cluster.launch(*id)?;

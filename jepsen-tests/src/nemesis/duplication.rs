@@ -24,18 +24,18 @@ impl Nemesis for Duplication {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
             // Proxies forward byte streams, so they cannot duplicate frames.
-            if !cluster.network()?.moves_frames() {
+            if !cluster.network()?.forwards_frames() {
                 return Ok(Vec::new());
             }
-            let weather = Weather { doubled: random.u32(300..700), ..Weather::default() };
-            super::weather_between_all(cluster, weather)
+            let conditions = Weather { duplicate_permille: random.u32(300..700), ..Weather::default() };
+            super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()
     }

@@ -10,7 +10,7 @@ use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError};
 
 /// How long a member may keep running while its fsyncs fail.
-const STOP_PATIENCE: Duration = Duration::from_secs(20);
+const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The nemesis that makes one member's fsyncs fail.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ impl Nemesis for FailingFsync {
         Needs { faults: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -50,7 +50,7 @@ impl Nemesis for FailingFsync {
         async move {
             for id in members {
                 // The workload keeps writing, so the member will call fsync and exit.
-                cluster.reap(*id, STOP_PATIENCE).await?;
+                cluster.reap(*id, STOP_TIMEOUT).await?;
                 cluster.faults(*id)?.fail_sync(false)?;
             }
             super::launch(cluster, members).await

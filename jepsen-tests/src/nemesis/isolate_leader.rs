@@ -24,7 +24,7 @@ impl Nemesis for IsolateLeader {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -19,7 +19,7 @@ impl Nemesis for KillAll {
         "kill -9 all members at once, then restart them"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -19,7 +19,7 @@ impl Nemesis for KillLeader {
         "kill -9 the leader, then restart it"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

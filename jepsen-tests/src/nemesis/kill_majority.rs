@@ -20,7 +20,7 @@ impl Nemesis for KillMajority {
         "kill -9 a random majority at once, then restart those members"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -19,7 +19,7 @@ impl Nemesis for KillOne {
         "kill -9 a random member, then restart it"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -17,8 +17,8 @@ const PAGE: usize = 4096;
 /// Appends a torn batch, as a power failure during its write would: a random subset of its sectors, with at
 /// least one written and at least one missing. Returns `false` if the newest segment has no batch to append
 /// after.
-pub(super) fn tear(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
-    let Some(path) = segments(folder)?.pop() else { return Ok(false) };
+pub(super) fn tear(dir: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
+    let Some(path) = segments(dir)?.pop() else { return Ok(false) };
     let mut bytes = std::fs::read(&path)?;
     let batches = batches(&bytes);
     let Some((last, end)) = batches.last().copied() else { return Ok(false) };
@@ -38,9 +38,9 @@ pub(super) fn tear(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool
     let sectors: Vec<usize> = (end / SECTOR..=(end + batch.len() - 1) / SECTOR).collect();
     // The batch is longer than a sector, so it spans at least two.
     let missing = random.usize(..sectors.len());
-    let there = (missing + random.usize(1..sectors.len())) % sectors.len();
+    let written_sector = (missing + random.usize(1..sectors.len())) % sectors.len();
     for (index, sector) in sectors.into_iter().enumerate() {
-        if index == missing || index != there && random.bool() {
+        if index == missing || index != written_sector && random.bool() {
             continue;
         }
         let from = (sector * SECTOR).max(end);
@@ -52,8 +52,8 @@ pub(super) fn tear(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool
 }
 
 /// Flips one bit in a batch other than the last one. Returns `false` if there is no such batch.
-pub(super) fn flip(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
-    let Some(path) = segments(folder)?.pop() else { return Ok(false) };
+pub(super) fn flip(dir: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
+    let Some(path) = segments(dir)?.pop() else { return Ok(false) };
     let mut bytes = std::fs::read(&path)?;
     let batches = batches(&bytes);
     let Some((_, earlier)) = batches.split_last().filter(|(_, earlier)| !earlier.is_empty()) else {
@@ -67,9 +67,9 @@ pub(super) fn flip(folder: &Path, random: &mut fastrand::Rng) -> io::Result<bool
 }
 
 /// Returns the paths of the log segments, oldest first.
-fn segments(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn segments(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths: Vec<PathBuf> =
-        std::fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
+        std::fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?;
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
     paths.sort();
     Ok(paths)
@@ -78,24 +78,24 @@ fn segments(folder: &Path) -> io::Result<Vec<PathBuf>> {
 /// Returns the start and end offset of each batch in a segment.
 fn batches(bytes: &[u8]) -> Vec<(usize, usize)> {
     let mut batches = Vec::new();
-    let mut place = SEGMENT_HEADER;
-    while bytes.get(place..place + 4) == Some(BATCH_MAGIC) && place + BATCH_HEADER < bytes.len() {
-        let end = (place + BATCH_HEADER + u32_at(bytes, place + 4) as usize + 1).next_multiple_of(8);
+    let mut offset = SEGMENT_HEADER;
+    while bytes.get(offset..offset + 4) == Some(BATCH_MAGIC) && offset + BATCH_HEADER < bytes.len() {
+        let end = (offset + BATCH_HEADER + u32_at(bytes, offset + 4) as usize + 1).next_multiple_of(8);
         if end > bytes.len() {
             break;
         }
-        batches.push((place, end));
-        place = end;
+        batches.push((offset, end));
+        offset = end;
     }
     batches
 }
 
-fn u32_at(bytes: &[u8], place: usize) -> u32 {
-    u32::from_le_bytes(bytes[place..place + 4].try_into().expect("the slice has four bytes"))
+fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the slice has four bytes"))
 }
 
-fn u64_at(bytes: &[u8], place: usize) -> u64 {
-    u64::from_le_bytes(bytes[place..place + 8].try_into().expect("the slice has eight bytes"))
+fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"))
 }
 
 fn checksum(parts: &[&[u8]]) -> u32 {
@@ -110,7 +110,7 @@ mod tests {
 
     /// Creates a directory with one log segment of `count` batches, padded to whole pages.
     fn log(count: u64) -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
+        let dir = tempfile::tempdir().expect("create a temporary directory");
         let mut bytes = vec![0; SEGMENT_HEADER];
         for sequence in 1..=count {
             let body = vec![7; 100 + sequence as usize];
@@ -123,18 +123,18 @@ mod tests {
             bytes.resize(bytes.len().next_multiple_of(8), 0);
         }
         bytes.resize(bytes.len().next_multiple_of(PAGE), 0);
-        let path = folder.path().join("1.seg");
+        let path = dir.path().join("1.seg");
         std::fs::write(&path, bytes).expect("write the segment");
-        (folder, path)
+        (dir, path)
     }
 
     #[test]
-    fn a_torn_batch_is_there_in_part_and_never_whole_whatever_the_coins_say() {
+    fn torn_batch_is_partial_for_every_seed() {
         for seed in 0..500 {
-            let (folder, path) = log(1 + seed % 30);
+            let (dir, path) = log(1 + seed % 30);
             let before = std::fs::read(&path).expect("read the segment");
             let (_, end) = *batches(&before).last().expect("the segment has a batch");
-            assert!(tear(folder.path(), &mut fastrand::Rng::with_seed(seed)).expect("append a torn batch"));
+            assert!(tear(dir.path(), &mut fastrand::Rng::with_seed(seed)).expect("append a torn batch"));
             let after = std::fs::read(&path).expect("read the segment");
             assert_eq!(before[..end], after[..end], "seed {seed}: existing batches must not change");
             let written = after[end..].iter().filter(|byte| **byte != 0).count();
@@ -150,10 +150,10 @@ mod tests {
 
     #[test]
     fn a_log_without_a_batch_is_neither_torn_nor_flipped() {
-        let (folder, _) = log(0);
+        let (dir, _) = log(0);
         let mut random = fastrand::Rng::with_seed(1);
-        assert!(!tear(folder.path(), &mut random).expect("read the log"));
-        assert!(!flip(folder.path(), &mut random).expect("read the log"));
+        assert!(!tear(dir.path(), &mut random).expect("read the log"));
+        assert!(!flip(dir.path(), &mut random).expect("read the log"));
         let empty = tempfile::tempdir().expect("create a temporary directory");
         assert!(!tear(empty.path(), &mut random).expect("read the log"));
     }

@@ -23,14 +23,14 @@ impl Nemesis for Loss {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            let weather = Weather { lost: random.u32(50..300), ..Weather::default() };
-            super::weather_between_all(cluster, weather)
+            let conditions = Weather { loss_permille: random.u32(50..300), ..Weather::default() };
+            super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()
     }

@@ -20,7 +20,7 @@ impl Nemesis for LostDisk {
         "kill -9 one member and wipe its disk, then replace it with a new id"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -20,7 +20,7 @@ impl Nemesis for Membership {
         "add a member, promote it to voter, then remove it"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -92,7 +92,7 @@ pub trait Nemesis {
     }
     /// Injects the fault and returns the ids of the affected members. An empty list means that no fault was
     /// injected, so there is nothing to record or heal.
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -176,13 +176,13 @@ pub struct Schedule {
 
 /// The fault-free period at the end of a long run. It exceeds the time that the cluster is allowed for
 /// recovery.
-const CALM_END: Duration = Duration::from_secs(12);
+const QUIET_END: Duration = Duration::from_secs(12);
 
 impl Schedule {
     /// Generates a random schedule for a run of this length, choosing among `nemeses` nemeses.
     pub fn draw(seed: u64, length: Duration, nemeses: usize) -> Schedule {
         let mut random = fastrand::Rng::with_seed(seed ^ 0x6e65_6d65_7369_7300);
-        let calm_end = Schedule::calm_end(length);
+        let quiet_end = Schedule::quiet_end(length);
         let mut faults = Vec::new();
         let mut at = Duration::ZERO;
         loop {
@@ -190,7 +190,7 @@ impl Schedule {
             let lasts = Duration::from_millis(random.u64(500..5_000));
             at += pause + lasts;
             // Keep the end of the run free of faults, to check that the cluster recovers.
-            if at + calm_end > length || nemeses == 0 {
+            if at + quiet_end > length || nemeses == 0 {
                 return Schedule { faults };
             }
             faults.push((pause, lasts, random.usize(..nemeses)));
@@ -198,8 +198,8 @@ impl Schedule {
     }
 
     /// Returns the fault-free period at the end of a run of this length.
-    pub fn calm_end(length: Duration) -> Duration {
-        if length >= 4 * CALM_END { CALM_END } else { Duration::from_secs(3) }
+    pub fn quiet_end(length: Duration) -> Duration {
+        if length >= 4 * QUIET_END { QUIET_END } else { Duration::from_secs(3) }
     }
 
     /// Returns a separate random generator for the fault at `index`. How many numbers a fault draws can
@@ -216,7 +216,7 @@ async fn launch(cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterErr
 }
 
 /// Abandons a fault: restarts the killed member, waits until it is ready, and returns no affected members.
-async fn unhurt(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
+async fn abandon_fault(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
     cluster.restart(member).await?;
     Ok(Vec::new())
 }
@@ -233,12 +233,12 @@ fn cut_between(network: &Network, one: &[u64], other: &[u64]) {
 
 /// Applies the same network conditions to all routes between members and to clients. Returns the running
 /// members.
-fn weather_between_all(cluster: &Cluster, weather: Weather) -> Result<Vec<u64>, ClusterError> {
+fn set_conditions_everywhere(cluster: &Cluster, conditions: Weather) -> Result<Vec<u64>, ClusterError> {
     let network = cluster.network()?;
     let ids = cluster.running();
     for from in &ids {
-        network.set_clients(*from, weather);
-        ids.iter().filter(|to| *to != from).for_each(|to| network.set(*from, *to, weather));
+        network.set_clients(*from, conditions);
+        ids.iter().filter(|to| *to != from).for_each(|to| network.set(*from, *to, conditions));
     }
     Ok(ids)
 }
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_fault_draws_depends_on_no_fault_before_it() {
+    fn each_fault_has_an_independent_random_generator() {
         let draws = |index| Schedule::choices(7, index).u64(..);
         assert_eq!(draws(3), draws(3));
         let mut all: Vec<u64> = (0..100).map(draws).collect();
@@ -278,8 +278,8 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_ends_with_more_calm_than_a_cluster_may_take_to_recover() {
-        assert_eq!(Schedule::calm_end(Duration::from_secs(60)), Duration::from_secs(12));
-        assert_eq!(Schedule::calm_end(Duration::from_secs(12)), Duration::from_secs(3));
+    fn one_minute_run_ends_with_enough_time_to_recover() {
+        assert_eq!(Schedule::quiet_end(Duration::from_secs(60)), Duration::from_secs(12));
+        assert_eq!(Schedule::quiet_end(Duration::from_secs(12)), Duration::from_secs(3));
     }
 }

@@ -19,7 +19,7 @@ impl Nemesis for Nothing {
         "inject no faults (baseline)"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

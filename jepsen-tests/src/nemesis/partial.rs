@@ -33,7 +33,7 @@ enum Fault {
 struct Partial {
     fault: Fault,
     /// How many faults it has injected.
-    turn: Cell<usize>,
+    count: Cell<usize>,
     last: Cell<Option<Impairment>>,
     /// Keeps the large transaction and its session alive until the next one.
     large_write: RefCell<Option<(Client, Pending<Committed>)>>,
@@ -47,7 +47,7 @@ pub(super) fn all() -> impl Iterator<Item = Box<dyn Nemesis>> {
         .map(|fault| -> Box<dyn Nemesis> {
             Box::new(Partial {
                 fault,
-                turn: Cell::new(0),
+                count: Cell::new(0),
                 last: Cell::new(None),
                 large_write: RefCell::new(None),
             })
@@ -55,12 +55,12 @@ pub(super) fn all() -> impl Iterator<Item = Box<dyn Nemesis>> {
 }
 
 impl Partial {
-    async fn inject(
+    async fn inject_fault(
         &self,
         cluster: &mut Cluster,
         random: &mut fastrand::Rng,
     ) -> Result<Impairment, ClusterError> {
-        let turn = self.turn.replace(self.turn.get() + 1);
+        let count = self.count.replace(self.count.get() + 1);
         let leader = cluster.leader().await?;
         let followers: Vec<u64> = cluster.running().into_iter().filter(|id| *id != leader).collect();
         if followers.len() < 2 {
@@ -68,13 +68,13 @@ impl Partial {
         }
         let follower = followers[random.usize(..followers.len())];
         // A dropped connection affects the follower, whichever side opened it.
-        let was_leader = turn.is_multiple_of(2) && self.fault != Fault::DropConnection;
+        let was_leader = count.is_multiple_of(2) && self.fault != Fault::DropConnection;
         let member = if was_leader { leader } else { follower };
         let mut in_flight_ms = 0;
         match self.fault {
             Fault::CutOff => cluster.cut_off(member)?,
             Fault::DropConnection => {
-                let (from, to, kind) = match turn % 3 {
+                let (from, to, kind) = match count % 3 {
                     0 => (leader, follower, ConnectionKind::Append),
                     1 => (follower, leader, ConnectionKind::Propose),
                     _ => (follower, leader, ConnectionKind::Calls),
@@ -152,13 +152,13 @@ impl Nemesis for Partial {
         self.last.get()
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            let impairment = self.inject(cluster, random).await?;
+            let impairment = self.inject_fault(cluster, random).await?;
             self.last.set(Some(impairment));
             Ok(vec![impairment.member])
         }

@@ -23,17 +23,17 @@ impl Nemesis for PartitionOneWay {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
             let victim = super::any(cluster, random);
-            let hears = random.bool();
+            let drops_outbound = random.bool();
             let network = cluster.network()?;
             for other in cluster.running().into_iter().filter(|id| *id != victim) {
-                let (from, to) = if hears { (victim, other) } else { (other, victim) };
+                let (from, to) = if drops_outbound { (victim, other) } else { (other, victim) };
                 network.set(from, to, Weather::cut());
             }
             Ok(vec![victim])

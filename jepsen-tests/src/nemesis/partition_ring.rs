@@ -24,7 +24,7 @@ impl Nemesis for PartitionRing {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -47,10 +47,10 @@ impl Nemesis for PartitionRing {
 /// Returns the routes to cut in a ring of `count` members, as pairs of ring positions in both directions.
 fn cuts(count: usize) -> Vec<(usize, usize)> {
     // The number of neighbours on each side that a member needs to form a majority.
-    let reach = (count / 2).div_ceil(2);
+    let neighbours = (count / 2).div_ceil(2);
     let is_cut = |(one, other): &(usize, usize)| {
         let apart = one.abs_diff(*other);
-        apart.min(count - apart) > reach || count == 3 && one + other == 1
+        apart.min(count - apart) > neighbours || count == 3 && one + other == 1
     };
     (0..count).flat_map(|one| (0..count).map(move |other| (one, other))).filter(is_cut).collect()
 }

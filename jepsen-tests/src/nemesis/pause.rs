@@ -20,7 +20,7 @@ impl Nemesis for Pause {
         "pause a random member with SIGSTOP, then resume it"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

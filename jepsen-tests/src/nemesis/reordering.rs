@@ -23,14 +23,14 @@ impl Nemesis for Reordering {
         Needs { network: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            let weather = Weather { overtaken: random.u32(100..400), ..Weather::default() };
-            super::weather_between_all(cluster, weather)
+            let conditions = Weather { reorder_permille: random.u32(100..400), ..Weather::default() };
+            super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()
     }

@@ -10,7 +10,7 @@ use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError};
 
 /// How long a member may take to exit after SIGTERM.
-pub(super) const STOP_PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The nemesis that gracefully restarts each member in sequence.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +25,7 @@ impl Nemesis for RollingRestart {
         "restart the members one at a time with SIGTERM"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -33,7 +33,7 @@ impl Nemesis for RollingRestart {
         async move {
             let mut ids = cluster.running();
             random.shuffle(&mut ids);
-            cluster.terminate(ids[0], STOP_PATIENCE).await?;
+            cluster.terminate(ids[0], STOP_TIMEOUT).await?;
             Ok(ids)
         }
         .boxed_local()
@@ -44,13 +44,13 @@ impl Nemesis for RollingRestart {
         cluster: &'a mut Cluster,
         members: &'a [u64],
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
-        restart_in_turn(cluster, members, |_, _| {}).boxed_local()
+        restart_sequentially(cluster, members, |_, _| {}).boxed_local()
     }
 }
 
 /// Starts the first member, which must be stopped, and then restarts each of the others once its predecessor
 /// is ready. Calls `change` for each of the others while it is stopped.
-pub(super) async fn restart_in_turn(
+pub(super) async fn restart_sequentially(
     cluster: &mut Cluster,
     members: &[u64],
     change: fn(&mut Cluster, u64),
@@ -58,7 +58,7 @@ pub(super) async fn restart_in_turn(
     let mut down = members[0];
     for id in &members[1..] {
         cluster.restart(down).await?;
-        cluster.terminate(*id, STOP_PATIENCE).await?;
+        cluster.terminate(*id, STOP_TIMEOUT).await?;
         change(cluster, *id);
         down = *id;
     }

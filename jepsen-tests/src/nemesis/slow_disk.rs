@@ -25,7 +25,7 @@ impl Nemesis for SlowDisk {
         Needs { faults: true, ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,

@@ -14,9 +14,9 @@ use crate::cluster::{Cluster, ClusterError, admin};
 /// value).
 const BALLAST: (usize, usize) = (20, 100_000);
 /// The delay after a retryable write error.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// How long to keep writing while waiting for the log to be purged.
-const WRITE_PATIENCE: Duration = Duration::from_secs(30);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The nemesis that forces a member to catch up from a snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ impl Nemesis for Snapshot {
         "keep a member down until the log is purged, so that it must install a snapshot"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -41,7 +41,9 @@ impl Nemesis for Snapshot {
             match leave_behind(cluster, victim).await? {
                 true => Ok(vec![victim]),
                 // The log was not purged, so the member would not need a snapshot. Abandon the fault.
-                false if cluster.member(victim).pid().is_none() => super::unhurt(cluster, victim).await,
+                false if cluster.member(victim).pid().is_none() => {
+                    super::abandon_fault(cluster, victim).await
+                }
                 false => Ok(Vec::new()),
             }
         }
@@ -65,27 +67,27 @@ pub(crate) async fn leave_behind(cluster: &mut Cluster, victim: u64) -> Result<b
     let Ok(had) = had.map(|status| status.last_log_index) else { return Ok(false) };
     cluster.kill(victim)?;
     let others = cluster.running().iter().map(|id| cluster.member(*id).client.clone()).collect();
-    write_much(others, had).await.map_err(|detail| ClusterError::TooLate {
+    write_until_purged(others, had).await.map_err(|detail| ClusterError::TooLate {
         what: "the other members to purge their logs".into(),
-        patience: WRITE_PATIENCE,
+        patience: WRITE_TIMEOUT,
         detail,
     })
 }
 
 /// Writes until every member has purged its log beyond index `had`. Returns `false` on timeout, because a
 /// leader may have other reasons to retain the entries.
-async fn write_much(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
-    let builder = Client::builder().endpoints(endpoints.clone()).connect_timeout(WRITE_PATIENCE);
+async fn write_until_purged(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
+    let builder = Client::builder().endpoints(endpoints.clone()).connect_timeout(WRITE_TIMEOUT);
     let client = builder.connect().await.map_err(|error| error.to_string())?;
     client.ensure_path("/ballast").await.map_err(|error| error.to_string())?;
     let started = Instant::now();
     let mut is_gone = false;
-    while !is_gone && started.elapsed() < WRITE_PATIENCE {
+    while !is_gone && started.elapsed() < WRITE_TIMEOUT {
         for _ in 0..BALLAST.0 {
             match client.set("/ballast", vec![b'b'; BALLAST.1]).await {
                 Ok(_) => {}
                 // A small disk can fill up faster than checkpoints free it. Wait for the next purge.
-                Err(error) if error.is_retryable() => tokio::time::sleep(AGAIN).await,
+                Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error.to_string()),
             }
         }

@@ -20,7 +20,7 @@ impl Nemesis for TornTail {
         "kill -9 one member, append a torn batch to its log, then restart it"
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -28,12 +28,12 @@ impl Nemesis for TornTail {
         async move {
             let victim = super::leader_or_any(cluster, random).await?;
             cluster.kill(victim)?;
-            let folder = cluster.member(victim).data_dir.join("log");
-            let torn = log_files::tear(&folder, random);
-            match torn.map_err(|source| ClusterError::Files { path: folder, source })? {
+            let dir = cluster.member(victim).data_dir.join("log");
+            let torn = log_files::tear(&dir, random);
+            match torn.map_err(|source| ClusterError::Files { path: dir, source })? {
                 true => Ok(vec![victim]),
                 // The segment has no batches, so nothing was torn.
-                false => super::unhurt(cluster, victim).await,
+                false => super::abandon_fault(cluster, victim).await,
             }
         }
         .boxed_local()

@@ -7,7 +7,7 @@
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use super::rolling_restart::{STOP_PATIENCE, restart_in_turn};
+use super::rolling_restart::{STOP_TIMEOUT, restart_sequentially};
 use super::{Needs, Nemesis};
 use crate::cluster::{Build, Cluster, ClusterError, Release};
 
@@ -28,7 +28,7 @@ impl Nemesis for Versions {
         Needs { build: Build::Released(Release::selected()), ..Needs::default() }
     }
 
-    fn inflict<'a>(
+    fn inject<'a>(
         &'a self,
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
@@ -37,7 +37,7 @@ impl Nemesis for Versions {
             let ids = super::some(&cluster.running(), random);
             match random.u8(..3) {
                 0 => cluster.kill(ids[0])?,
-                _ => drop(cluster.terminate(ids[0], STOP_PATIENCE).await?),
+                _ => drop(cluster.terminate(ids[0], STOP_TIMEOUT).await?),
             }
             change(cluster, ids[0]);
             Ok(ids)
@@ -50,7 +50,7 @@ impl Nemesis for Versions {
         cluster: &'a mut Cluster,
         members: &'a [u64],
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
-        restart_in_turn(cluster, members, change).boxed_local()
+        restart_sequentially(cluster, members, change).boxed_local()
     }
 }
 

@@ -46,7 +46,7 @@ pub fn html(outcome: &Outcome, history: &History) -> String {
         plan.time_ms / 1000,
         plan.seed,
         escape(&plan.command()),
-        escape(&outcome.wires)
+        escape(&outcome.network_description)
     );
     page.push_str("<h2>Verdicts</h2><table><tr><th>checker<th>verdict<th>details</tr>");
     for finding in &outcome.findings {
@@ -164,14 +164,14 @@ fn latency(history: &History) -> String {
         buckets[bucket(time, length)].push(latency);
     }
     // The logarithmic axis spans six decades, from 0.1 ms to 100 s.
-    let place = |micros: u64| ((micros.max(100) as f64 / 100.0).log10() / 6.0).clamp(0.0, 1.0);
+    let scale = |micros: u64| ((micros.max(100) as f64 / 100.0).log10() / 6.0).clamp(0.0, 1.0);
     let mut medians = Vec::new();
     let mut tails = Vec::new();
     for (index, latencies) in buckets.iter_mut().enumerate() {
         latencies.sort_unstable();
         let at = |share: f64| latencies.get(((latencies.len() as f64) * share) as usize);
-        medians.extend(at(0.5).map(|micros| (index, place(*micros))));
-        tails.extend(at(0.99).or(latencies.last()).map(|micros| (index, place(*micros))));
+        medians.extend(at(0.5).map(|micros| (index, scale(*micros))));
+        tails.extend(at(0.99).or(latencies.last()).map(|micros| (index, scale(*micros))));
     }
     let chart = line(tails.into_iter(), "#c26a1a") + &line(medians.into_iter(), "#1f5fa8");
     let marks: Vec<(f64, String)> =

@@ -9,7 +9,7 @@ use crate::history::{History, Kind, NEMESIS, Pair};
 
 const WIDTH: f64 = 900.0;
 const LEFT: f64 = 80.0;
-const LANE: f64 = 20.0;
+const ROW_HEIGHT: f64 = 20.0;
 const TOP: f64 = 6.0;
 /// The height reserved for the time axis.
 const BOTTOM: f64 = 20.0;
@@ -35,12 +35,12 @@ pub fn svg(history: &History, shown: &[usize], hit: &[usize]) -> String {
     // Operations that never completed extend to the right edge, slightly past the last entry.
     let to = last + (last - from) / 20 + 1;
     let processes: BTreeSet<u32> = bars.iter().map(|pair| pair.invoke.process).collect();
-    let lanes: BTreeMap<u32, f64> = processes
+    let rows: BTreeMap<u32, f64> = processes
         .into_iter()
         .enumerate()
-        .map(|(lane, process)| (process, TOP + lane as f64 * LANE))
+        .map(|(row, process)| (process, TOP + row as f64 * ROW_HEIGHT))
         .collect();
-    let bottom = TOP + lanes.len() as f64 * LANE;
+    let bottom = TOP + rows.len() as f64 * ROW_HEIGHT;
     let x = |time: u64| {
         let share = time.clamp(from, to).abs_diff(from) as f64 / (to - from) as f64;
         LEFT + share * (WIDTH - LEFT)
@@ -58,17 +58,17 @@ pub fn svg(history: &History, shown: &[usize], hit: &[usize]) -> String {
             window.members
         );
     }
-    for (process, y) in &lanes {
+    for (process, y) in &rows {
         let _ = write!(
             svg,
             "<text x='{}' y='{:.1}' text-anchor=end>process {process}</text><line x1='{LEFT}' x2='{WIDTH}' y1='{2:.1}' y2='{2:.1}' stroke='#e3e3e3'/>",
             LEFT - 6.0,
-            y + LANE * 0.7,
-            y + LANE
+            y + ROW_HEIGHT * 0.7,
+            y + ROW_HEIGHT
         );
     }
     for pair in bars {
-        bar(&mut svg, pair, lanes[&pair.invoke.process], &x, to, has(pair, hit));
+        bar(&mut svg, pair, rows[&pair.invoke.process], &x, to, has(pair, hit));
     }
     for mark in 0..=MARKS {
         let time = from + (to - from) * u64::from(mark) / u64::from(MARKS);
@@ -100,7 +100,7 @@ fn bar(svg: &mut String, pair: &Pair<'_>, y: f64, x: &impl Fn(u64) -> f64, to: u
         "<rect x='{left:.1}' y='{:.1}' width='{:.1}' height='{:.1}' rx='2' fill='{fill}' stroke='{stroke}' stroke-width='2'><title>{}</title></rect>",
         y + 3.0,
         (right - left).max(BAR_MIN),
-        LANE - 6.0,
+        ROW_HEIGHT - 6.0,
         escape(&text)
     );
     if is_hit {
@@ -108,7 +108,7 @@ fn bar(svg: &mut String, pair: &Pair<'_>, y: f64, x: &impl Fn(u64) -> f64, to: u
             svg,
             "<text x='{:.1}' y='{:.1}'>{}</text>",
             left + 3.0,
-            y + LANE * 0.7,
+            y + ROW_HEIGHT * 0.7,
             escape(&label(pair))
         );
     }

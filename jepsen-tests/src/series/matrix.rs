@@ -50,8 +50,8 @@ pub struct Arguments {
     jobs: usize,
     /// Output directory for results and failed runs. Pass an existing one to resume. By default a new one is
     /// created.
-    #[arg(long)]
-    folder: Option<PathBuf>,
+    #[arg(long = "folder")]
+    dir: Option<PathBuf>,
 }
 
 /// The result of one run, stored as a line of results.jsonl.
@@ -65,7 +65,8 @@ struct Row {
     /// The maximum number of operations per second.
     rate: u32,
     /// A description of the network between the members.
-    wires: String,
+    #[serde(rename = "wires")]
+    network_description: String,
     /// The start of the run, in seconds since the Unix epoch.
     at: u64,
     operations: u64,
@@ -83,15 +84,15 @@ pub fn run(arguments: Arguments) -> Result<bool, String> {
     let workloads = arguments.workload.iter().map(|name| find_workload(name).map(drop));
     let nemeses = arguments.nemesis.iter().map(|name| find_nemesis(name).map(drop));
     workloads.chain(nemeses).collect::<Result<(), RunError>>().map_err(|error| error.to_string())?;
-    let folder = super::runs_folder(arguments.folder.clone(), &format!("matrix-{}", now()));
-    std::fs::create_dir_all(&folder).map_err(|error| format!("{}: {error}", folder.display()))?;
-    let results = folder.join(RESULTS_FILE);
+    let dir = super::runs_dir(arguments.dir.clone(), &format!("matrix-{}", now()));
+    std::fs::create_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let results = dir.join(RESULTS_FILE);
     println!("results: {}", results.display());
     let available = nemesis::available().map_err(|error| error.to_string())?;
     let available = available.iter().map(|nemesis| nemesis.name()).collect();
     let progress =
         Progress { left: arguments.runs.unwrap_or(usize::MAX), started: Vec::new(), all_valid: true };
-    let matrix = Matrix { available, results, folder, arguments, progress: Mutex::new(progress) };
+    let matrix = Matrix { available, results, dir, arguments, progress: Mutex::new(progress) };
     std::thread::scope(|scope| {
         let workers: Vec<_> =
             (0..matrix.arguments.jobs.max(1)).map(|_| scope.spawn(|| matrix.work())).collect();
@@ -110,7 +111,7 @@ struct Matrix {
     /// The names of the nemeses that can run on this machine.
     available: Vec<&'static str>,
     results: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     /// This lock also serializes access to the results file.
     progress: Mutex<Progress>,
 }
@@ -149,16 +150,16 @@ impl Matrix {
             door: Door::Grpc,
             long: Default::default(),
         };
-        let folder = self.folder.join(format!("{}-{}-{}-{at}", plan.workload, plan.nemesis[0], plan.seed));
-        let outcome = super::run_apart(&plan, &folder);
+        let dir = self.dir.join(format!("{}-{}-{}-{at}", plan.workload, plan.nemesis[0], plan.seed));
+        let outcome = super::run_in_subprocess(&plan, &dir);
         let verdict = super::verdict(&plan, &outcome);
         if verdict == "valid"
-            && let Err(error) = std::fs::remove_dir_all(&folder)
+            && let Err(error) = std::fs::remove_dir_all(&dir)
         {
-            eprintln!("{}: {error}", folder.display());
+            eprintln!("{}: {error}", dir.display());
         }
-        let (operations, faults, wires) =
-            outcome.map_or((0, 0, String::new()), |one| (one.operations, one.faults, one.wires));
+        let (operations, faults, network_description) = outcome
+            .map_or((0, 0, String::new()), |one| (one.operations, one.faults, one.network_description));
         Row {
             workload: plan.workload,
             nemesis: plan.nemesis.concat(),
@@ -166,7 +167,7 @@ impl Matrix {
             seed: plan.seed,
             time_ms: plan.time_ms,
             rate: plan.rate,
-            wires,
+            network_description,
             at,
             operations,
             faults,
@@ -218,11 +219,12 @@ fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
 
 /// Returns the pairs without a valid result, those without any result first.
 fn missing(rows: &[Row], arguments: &Arguments) -> Vec<(String, String)> {
-    let is_wanted = |wanted: &[String], name: &str| wanted.is_empty() || wanted.iter().any(|one| one == name);
+    let is_selected =
+        |selected: &[String], name: &str| selected.is_empty() || selected.iter().any(|one| one == name);
     let mut missing: Vec<(usize, String, String)> = Vec::new();
-    for nemesis in nemesis::all().iter().filter(|one| is_wanted(&arguments.nemesis, one.name())) {
+    for nemesis in nemesis::all().iter().filter(|one| is_selected(&arguments.nemesis, one.name())) {
         let workloads = workloads::all().into_iter().filter(|one| is_paired(one.as_ref(), nemesis.as_ref()));
-        for workload in workloads.filter(|one| is_wanted(&arguments.workload, one.name())) {
+        for workload in workloads.filter(|one| is_selected(&arguments.workload, one.name())) {
             let here = || {
                 rows.iter().filter(|row| {
                     row.workload == workload.name()

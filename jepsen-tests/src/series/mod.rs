@@ -17,26 +17,26 @@ use crate::run::{self, Outcome, Plan};
 /// # Errors
 /// Fails if the process cannot be started or reaches no verdict. The message includes the start of its
 /// stderr.
-pub fn run_apart(plan: &Plan, folder: &Path) -> Result<Outcome, String> {
+pub fn run_in_subprocess(plan: &Plan, dir: &Path) -> Result<Outcome, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let output = Command::new(program)
         .args(plan.arguments())
         .arg("--folder")
-        .arg(folder)
-        .env(cluster::RELEASED, Released::folder())
+        .arg(dir)
+        .env(cluster::RELEASED, Released::dir())
         .stdin(Stdio::null())
         .output()
         .map_err(|error| error.to_string())?;
     if output.status.code() == Some(0) || output.status.code() == Some(1) {
-        return run::load(folder).map_err(|error| error.to_string());
+        return run::load(dir).map_err(|error| error.to_string());
     }
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    let first: Vec<&str> = said.lines().take(6).collect();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    let first: Vec<&str> = stderr.lines().take(6).collect();
     Err(format!("{}: {}", output.status, first.join(" | ")))
 }
 
 /// Returns the output directory: `given`, or a subdirectory `name` of the default temporary location.
-fn runs_folder(given: Option<PathBuf>, name: &str) -> PathBuf {
+fn runs_dir(given: Option<PathBuf>, name: &str) -> PathBuf {
     given.unwrap_or_else(|| std::env::temp_dir().join("quorate-jepsen-runs").join(name))
 }
 
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
     use crate::workloads::Door;
 
-    fn said(nemesis: &[&str], faults: u64, panics: &[&str]) -> String {
+    fn summary(nemesis: &[&str], faults: u64, panics: &[&str]) -> String {
         let plan = Plan {
             workload: "set".into(),
             nemesis: nemesis.iter().map(|name| (*name).to_owned()).collect(),
@@ -78,24 +78,31 @@ mod tests {
             long: Default::default(),
         };
         let panics = panics.iter().map(|line| (*line).to_owned()).collect();
-        let wires = String::new();
+        let network_description = String::new();
         verdict(
             &plan,
-            &Ok(Outcome { plan: plan.clone(), wires, findings: vec![], panics, operations: 1, faults }),
+            &Ok(Outcome {
+                plan: plan.clone(),
+                network_description,
+                findings: vec![],
+                panics,
+                operations: 1,
+                faults,
+            }),
         )
     }
 
     #[test]
     fn a_run_under_faults_that_had_none_is_not_valid() {
-        assert_eq!(said(&["kill-one"], 1, &[]), "valid");
-        assert_eq!(said(&["none"], 0, &[]), "valid");
-        assert_eq!(said(&["kill-one"], 0, &[]), "no fault was injected");
-        assert_eq!(said(&["kill-one", "pause"], 0, &[]), "no fault was injected");
+        assert_eq!(summary(&["kill-one"], 1, &[]), "valid");
+        assert_eq!(summary(&["none"], 0, &[]), "valid");
+        assert_eq!(summary(&["kill-one"], 0, &[]), "no fault was injected");
+        assert_eq!(summary(&["kill-one", "pause"], 0, &[]), "no fault was injected");
     }
 
     #[test]
-    fn a_member_that_ended_by_itself_makes_a_run_invalid() {
+    fn unexpected_member_exit_makes_a_run_invalid() {
         let ended = "member 2 exited unexpectedly: exit status: 1";
-        assert_eq!(said(&["kill-one"], 3, &[ended]), ended);
+        assert_eq!(summary(&["kill-one"], 3, &[ended]), ended);
     }
 }

@@ -25,8 +25,8 @@ pub struct Arguments {
     #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     /// Output directory for failed runs.
-    #[arg(long)]
-    folder: Option<PathBuf>,
+    #[arg(long = "folder")]
+    dir: Option<PathBuf>,
 }
 
 /// Executes random runs until the time is up. Returns whether all of them were valid.
@@ -36,7 +36,7 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
     let nemeses = nemesis::available()?;
     let nemeses: Vec<&'static str> = nemeses.iter().map(|nemesis| nemesis.name()).collect();
-    let folder = super::runs_folder(arguments.folder.clone(), "soak");
+    let dir = super::runs_dir(arguments.dir.clone(), "soak");
     let started = Instant::now();
     let (mut runs, mut failed) = (0, 0);
     for seed in arguments.seed.. {
@@ -44,8 +44,8 @@ pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
             break;
         }
         let plan = draw(seed, arguments.time, arguments.rate, nemeses.clone());
-        let place = folder.join(format!("{}-{}-{seed}", plan.workload, plan.nemesis.join("+")));
-        let verdict = super::verdict(&plan, &super::run_apart(&plan, &place));
+        let run_dir = dir.join(format!("{}-{}-{seed}", plan.workload, plan.nemesis.join("+")));
+        let verdict = super::verdict(&plan, &super::run_in_subprocess(&plan, &run_dir));
         println!(
             "{seed:5} {:13} {} members {:40} {verdict}",
             plan.workload,
@@ -54,12 +54,12 @@ pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
         );
         runs += 1;
         if verdict == "valid" {
-            if let Err(error) = std::fs::remove_dir_all(&place) {
-                eprintln!("{}: {error}", place.display());
+            if let Err(error) = std::fs::remove_dir_all(&run_dir) {
+                eprintln!("{}: {error}", run_dir.display());
             }
         } else {
             failed += 1;
-            println!("      {}\n      {}", place.display(), plan.command());
+            println!("      {}\n      {}", run_dir.display(), plan.command());
         }
     }
     println!("{runs} runs, {failed} not valid, in {:.1} h", started.elapsed().as_secs_f64() / 3600.0);

@@ -16,7 +16,7 @@ const PARENT: &str = "/append";
 /// The number of lists in use at a time.
 const LISTS: u32 = 4;
 /// The number of transactions after which a worker moves to new lists, which keeps lists short.
-const TURN: u32 = 12;
+const TRANSACTIONS_PER_GROUP: u32 = 12;
 
 /// The workload of transactions that read and append to lists.
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +31,8 @@ impl Workload for Append {
         "transactions that read lists and append to them (checker: append: strictly serializable)"
     }
 
-    fn doors(&self) -> &'static [super::Door] {
-        super::BOTH_DOORS
+    fn protocols(&self) -> &'static [super::Door] {
+        super::BOTH_PROTOCOLS
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -44,7 +44,7 @@ impl Workload for Append {
             let mut count = 0;
             let step = async |session: &Session, random: &mut fastrand::Rng| {
                 count += 1;
-                let first = count / TURN * LISTS;
+                let first = count / TRANSACTIONS_PER_GROUP * LISTS;
                 let mut lists: Vec<u32> = (first..first + LISTS).collect();
                 random.shuffle(&mut lists);
                 lists.truncate(random.usize(1..4));
@@ -54,8 +54,8 @@ impl Workload for Append {
                     let element = u64::from(process) << 32 | u64::from(count) << 2 | index as u64;
                     Step { list, before: None, append: (random.u32(..3) > 0).then_some(element) }
                 });
-                let asked = Operation::Transaction { steps: steps.collect() };
-                transact(&arena, session, process, asked).await
+                let invocation = Operation::Transaction { steps: steps.collect() };
+                transact(&arena, session, process, invocation).await
             };
             arena.operate(&mut random, step).await;
         }
@@ -82,10 +82,10 @@ impl Workload for Append {
 }
 
 /// Runs and records one transaction. Returns whether the session must be replaced.
-async fn transact(arena: &Arena, session: &Session, process: Process, asked: Operation) -> bool {
-    let Operation::Transaction { steps } = asked.clone() else { return false };
+async fn transact(arena: &Arena, session: &Session, process: Process, invocation: Operation) -> bool {
+    let Operation::Transaction { steps } = invocation.clone() else { return false };
     let call = async {
-        let mut told = Vec::new();
+        let mut completion = Vec::new();
         let mut changes = Vec::new();
         for step in steps {
             let (before, version) = read(session, step.list).await?;
@@ -97,12 +97,13 @@ async fn transact(arena: &Arena, session: &Session, process: Process, asked: Ope
                 }
                 None => Change::Check(path, version),
             });
-            told.push(Step { before: Some(before), ..step });
+            completion.push(Step { before: Some(before), ..step });
         }
-        Ok((Operation::Transaction { steps: told }, session.transaction(changes).await?))
+        Ok((Operation::Transaction { steps: completion }, session.transaction(changes).await?))
     };
-    let noted = arena.note(process, asked, call, |(told, zxid)| (told.clone(), Some(*zxid))).await;
-    matches!(noted, Noted::Ended)
+    let recorded =
+        arena.note(process, invocation, call, |(completion, zxid)| (completion.clone(), Some(*zxid))).await;
+    matches!(recorded, Noted::Ended)
 }
 
 /// Reads a list and its version. Creates the list if it does not exist.

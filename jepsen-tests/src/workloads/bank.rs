@@ -27,8 +27,8 @@ impl Workload for Bank {
         "transfers between accounts (checker: bank: constant total, no overdraft)"
     }
 
-    fn doors(&self) -> &'static [super::Door] {
-        super::BOTH_DOORS
+    fn protocols(&self) -> &'static [super::Door] {
+        super::BOTH_PROTOCOLS
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -83,7 +83,7 @@ async fn transfer(
     to: u32,
     amount: u64,
 ) -> bool {
-    let asked = Operation::Transfer { from, to, amount };
+    let invocation = Operation::Transfer { from, to, amount };
     let call = async {
         let (source, target) = (session.get(&path(from)).await?, session.get(&path(to)).await?);
         let (Some(has), Some(had)) = (parse(Some(&source.data)), parse(Some(&target.data))) else {
@@ -97,14 +97,14 @@ async fn transfer(
         ];
         session.transaction(changes).await.map(Some)
     };
-    let noted = arena
-        .note(process, asked.clone(), call, |zxid| {
+    let recorded = arena
+        .note(process, invocation.clone(), call, |zxid| {
             // Record a skipped transfer with an amount of 0.
             let amount = if zxid.is_some() { amount } else { 0 };
             (Operation::Transfer { from, to, amount }, *zxid)
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 /// Reads all accounts, retrying until none changes during the read. Returns whether the session must be
@@ -127,12 +127,12 @@ async fn read_all(arena: &Arena, session: &Session, process: Process) -> bool {
             }
         }
     };
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::ReadBalances { balances: None }, call, |(balances, zxid)| {
             (Operation::ReadBalances { balances: Some(balances.clone()) }, Some(*zxid))
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 fn path(account: u32) -> String {

@@ -23,8 +23,8 @@ impl Workload for Counter {
         "compare-and-set increments (checker: counter: each is applied once, no stale reads)"
     }
 
-    fn doors(&self) -> &'static [super::Door] {
-        super::BOTH_DOORS
+    fn protocols(&self) -> &'static [super::Door] {
+        super::BOTH_PROTOCOLS
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -71,12 +71,12 @@ async fn increment(arena: &Arena, session: &Session, process: Process) -> bool {
         let made = session.set(COUNTER, next.to_string(), seen.version).await?;
         Ok((next, made.zxid))
     };
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::Increment { value: None }, call, |(value, zxid)| {
             (Operation::Increment { value: Some(*value) }, Some(*zxid))
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 async fn read(arena: &Arena, session: &Session, process: Process) -> bool {
@@ -84,11 +84,11 @@ async fn read(arena: &Arena, session: &Session, process: Process) -> bool {
         session.sync(COUNTER).await?;
         session.get(COUNTER).await
     };
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::ReadCounter { value: None }, call, |seen| {
             let value = Some(parse(Some(&seen.data)).unwrap_or(u64::MAX));
             (Operation::ReadCounter { value }, Some(seen.zxid))
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }

@@ -11,7 +11,7 @@ use quorate::{Client, CreateMode};
 use serde::{Deserialize, Serialize};
 
 /// How long connecting may take before the worker tries again.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The protocol of the clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,10 +80,10 @@ impl Session {
         match door {
             Door::Grpc => {
                 let builder = Client::builder().endpoints(endpoints.to_vec()).session_timeout(timeout);
-                Ok(Session::Grpc(builder.connect_timeout(CONNECT_PATIENCE).connect().await?))
+                Ok(Session::Grpc(builder.connect_timeout(CONNECT_TIMEOUT).connect().await?))
             }
             Door::Zookeeper => {
-                let connecting = crate::zookeeper::Client::connect(endpoints, timeout, CONNECT_PATIENCE);
+                let connecting = crate::zookeeper::Client::connect(endpoints, timeout, CONNECT_TIMEOUT);
                 Ok(Session::Zookeeper(connecting.await?))
             }
         }

@@ -64,13 +64,13 @@ impl Workload for Election {
 }
 
 async fn observe(arena: &Arena, election: &recipes::Election, process: Process) -> bool {
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::Observe { token: None }, election.leader(), |leader| {
             let token = leader.as_ref().map_or(0, |leader| leader.token.0);
             (Operation::Observe { token: Some(token) }, None)
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 /// Campaigns until elected, performs guarded writes, and resigns. Returns whether the client must be
@@ -82,7 +82,7 @@ async fn lead(
     process: Process,
     random: &mut fastrand::Rng,
 ) -> bool {
-    let noted = arena
+    let recorded = arena
         .note(
             process,
             Operation::Acquire { token: None },
@@ -93,9 +93,9 @@ async fn lead(
             },
         )
         .await;
-    let leadership = match noted {
+    let leadership = match recorded {
         Noted::Ok(leadership) => leadership,
-        Noted::Refused(_) => return false,
+        Noted::Rejected(_) => return false,
         Noted::Ended => return true,
     };
     let token = leadership.token();
@@ -104,6 +104,6 @@ async fn lead(
         ended |= lock::act(arena, client, process, ELECTION, token).await;
     }
     let release = Operation::Release { token: token.0 };
-    let noted = arena.note(process, release.clone(), leadership.resign(), |()| (release, None)).await;
-    ended || matches!(noted, Noted::Ended)
+    let recorded = arena.note(process, release.clone(), leadership.resign(), |()| (release, None)).await;
+    ended || matches!(recorded, Noted::Ended)
 }

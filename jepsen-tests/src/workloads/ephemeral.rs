@@ -14,12 +14,12 @@ use tokio::sync::oneshot;
 
 use super::{Arena, Noted, SESSION_TIMEOUT, Workload};
 use crate::checkers::Checker;
-use crate::checkers::ephemeral::{self, LAST_PATIENCE};
+use crate::checkers::ephemeral::{self, EXPIRY_TIMEOUT};
 use crate::history::{Operation, Process};
 
 const PARENT: &str = "/ephemeral";
 /// The upper bound (exclusive) on the number of reads per session.
-const LOOKS: u32 = 12;
+const READS_MAX: u32 = 12;
 
 /// The workload that creates ephemeral nodes in short-lived sessions.
 #[derive(Clone, Copy, Debug)]
@@ -46,8 +46,8 @@ impl Workload for Ephemeral {
                 // Use a local session id in the history, because the real one is known only after connecting.
                 let session = u64::from(process) << 32 | count;
                 match random.u32(..4) {
-                    0 => silent_life(&arena, process, session, &mut random).await,
-                    _ => life(&arena, process, session, &mut random).await,
+                    0 => run_abandoned_session(&arena, process, session, &mut random).await,
+                    _ => run_session(&arena, process, session, &mut random).await,
                 }
             }
         }
@@ -58,7 +58,7 @@ impl Workload for Ephemeral {
         async move {
             let client = arena.connect().await?;
             let started = tokio::time::Instant::now();
-            while started.elapsed() < LAST_PATIENCE && !client.list(PARENT).await?.children.is_empty() {
+            while started.elapsed() < EXPIRY_TIMEOUT && !client.list(PARENT).await?.children.is_empty() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
             read(&arena, &client, 0, 0).await;
@@ -72,9 +72,9 @@ impl Workload for Ephemeral {
     }
 }
 
-async fn life(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
+async fn run_session(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
     let Ok(client) = arena.connect().await else { return };
-    if live(arena, &client, process, session, random).await {
+    if create_and_read(arena, &client, process, session, random).await {
         let end = Operation::EndSession { session, closes: false };
         arena.recorder.invoke(process, end.clone());
         // Dropping the client stops its heartbeats. Its background task may still close the session within
@@ -89,7 +89,7 @@ async fn life(arena: &Arena, process: Process, session: u64, random: &mut fastra
 
 /// Creates a few ephemeral nodes, then lists all nodes a few times. Returns whether the client must be
 /// replaced.
-async fn live(
+async fn create_and_read(
     arena: &Arena,
     client: &Client,
     process: Process,
@@ -98,14 +98,15 @@ async fn live(
 ) -> bool {
     for _ in 0..random.u32(1..4) {
         let name = random.u64(..);
-        let asked = Operation::CreateEphemeral { name, session };
-        let told = asked.clone();
-        let noted = arena.note(process, asked, create(client, name), |zxid| (told, Some(*zxid))).await;
-        if matches!(noted, Noted::Ended) {
+        let invocation = Operation::CreateEphemeral { name, session };
+        let completion = invocation.clone();
+        let recorded =
+            arena.note(process, invocation, create(client, name), |zxid| (completion, Some(*zxid))).await;
+        if matches!(recorded, Noted::Ended) {
             return true;
         }
     }
-    for _ in 0..random.u32(1..LOOKS) {
+    for _ in 0..random.u32(1..READS_MAX) {
         arena.pace(random).await;
         if arena.stop.get() {
             break;
@@ -119,22 +120,22 @@ async fn live(
 
 /// Creates one ephemeral node from a client on a separate thread, then abandons the session without closing
 /// it.
-async fn silent_life(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
+async fn run_abandoned_session(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
     let name = random.u64(..);
-    let (told, hears) = oneshot::channel();
+    let (created_tx, created_rx) = oneshot::channel();
     let (dies, death) = oneshot::channel::<()>();
     let endpoints = arena.endpoints.clone();
     let thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = runtime.block_on(async {
             let builder = Client::builder().endpoints(endpoints).session_timeout(SESSION_TIMEOUT);
-            let client = builder.connect_timeout(super::ANSWER_PATIENCE / 2).connect().await;
+            let client = builder.connect_timeout(super::RESPONSE_TIMEOUT / 2).connect().await;
             let created = match &client {
                 Ok(client) => create(client, name).await,
                 Err(error) => Err(error.clone()),
             };
             // If the worker has timed out, abandon the session immediately.
-            if told.send(created).is_ok() {
+            if created_tx.send(created).is_ok() {
                 let _ = death.await;
             }
             client
@@ -144,10 +145,10 @@ async fn silent_life(arena: &Arena, process: Process, session: u64, random: &mut
         drop(client);
         std::io::Result::Ok(())
     });
-    let asked = Operation::CreateEphemeral { name, session };
-    let created = async { hears.await.unwrap_or(Err(quorate::Error::OutcomeUnknown)) };
-    let noted = arena.note(process, asked.clone(), created, |zxid| (asked, Some(*zxid))).await;
-    if matches!(noted, Noted::Ok(_)) {
+    let invocation = Operation::CreateEphemeral { name, session };
+    let created = async { created_rx.await.unwrap_or(Err(quorate::Error::OutcomeUnknown)) };
+    let recorded = arena.note(process, invocation.clone(), created, |zxid| (invocation, Some(*zxid))).await;
+    if matches!(recorded, Noted::Ok(_)) {
         tokio::time::sleep(Duration::from_millis(random.u64(..1_500))).await;
     }
     drop(dies);
@@ -170,13 +171,13 @@ async fn create(client: &Client, name: u64) -> quorate::Result<u64> {
 }
 
 async fn read(arena: &Arena, client: &Client, process: Process, session: u64) -> bool {
-    let told = |names| Operation::ReadEphemerals { session, names };
-    let noted = arena
-        .note(process, told(None), client.list(PARENT).send(), |list| {
+    let completion = |names| Operation::ReadEphemerals { session, names };
+    let recorded = arena
+        .note(process, completion(None), client.list(PARENT).send(), |list| {
             // Map an unparsable name to one that was never created, so that the checker reports it.
             let names = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
-            (told(Some(names)), Some(list.zxid.0))
+            (completion(Some(names)), Some(list.zxid.0))
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }

@@ -44,7 +44,7 @@ impl Workload for ExactlyOnce {
                             Noted::Ok(_) => {}
                             // The checker decides whether the rejection is an anomaly. Continue with a new
                             // node.
-                            Noted::Refused(_) => continue 'session,
+                            Noted::Rejected(_) => continue 'session,
                             Noted::Ended => break 'session,
                         }
                     }
@@ -57,12 +57,12 @@ impl Workload for ExactlyOnce {
     fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
             let client = arena.connect().await?;
-            let asked = Operation::ReadSet { elements: None };
+            let invocation = Operation::ReadSet { elements: None };
             arena
-                .note(0, asked, client.list(PARENT).send(), |list| {
+                .note(0, invocation, client.list(PARENT).send(), |list| {
                     // Map an unparsable name to one that was never created, so that the checker reports it.
-                    let there = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
-                    (Operation::ReadSet { elements: Some(there) }, Some(list.zxid.0))
+                    let existing = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
+                    (Operation::ReadSet { elements: Some(existing) }, Some(list.zxid.0))
                 })
                 .await;
             client.close().await
@@ -90,6 +90,6 @@ async fn one(
             Act::Delete => client.delete(&path).await.map(|zxid| (None, zxid.0)),
         }
     };
-    let told = |version| Operation::Own { node, act, version };
-    arena.note(process, told(None), call, |(version, zxid)| (told(*version), Some(*zxid))).await
+    let completion = |version| Operation::Own { node, act, version };
+    arena.note(process, completion(None), call, |(version, zxid)| (completion(*version), Some(*zxid))).await
 }

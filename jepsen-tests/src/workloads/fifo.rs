@@ -76,7 +76,7 @@ impl Workload for Fifo {
 /// Sends and records one pipeline. Returns whether the client must be replaced.
 async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option<u64>>) -> bool {
     let session = client.session_id().0;
-    let asked = Operation::Pipeline { session, sent: sent.clone(), told: None };
+    let invocation = Operation::Pipeline { session, sent: sent.clone(), responses: None };
     let path = path(process);
     let call = async {
         // Send all requests before awaiting the first response.
@@ -90,10 +90,10 @@ async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option
                 None => {
                     let get = client.get(&path).consistency(Consistency::Session).send();
                     // Map unparsable data to a value that was never written, so that the checker reports it.
-                    let told = |data: Option<&[u8]>| Some(parse(data).unwrap_or(u64::MAX));
+                    let value = |data: Option<&[u8]>| Some(parse(data).unwrap_or(u64::MAX));
                     async move {
                         match get.await {
-                            Ok(node) => Ok(Some((node.zxid.0, told(node.data.as_deref())))),
+                            Ok(node) => Ok(Some((node.zxid.0, value(node.data.as_deref())))),
                             // An overtaken read has no result, but the rest of the pipeline remains valid.
                             Err(quorate::Error::Overtaken) => Ok(None),
                             Err(error) => Err(error),
@@ -103,18 +103,18 @@ async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option
                 }
             })
             .collect();
-        let mut answers = Vec::new();
-        for answer in queued {
-            answers.push(answer.await?);
+        let mut received = Vec::new();
+        for response in queued {
+            received.push(response.await?);
         }
-        Ok(answers)
+        Ok(received)
     };
-    let noted = arena
-        .note(process, asked, call, |told| {
-            (Operation::Pipeline { session, sent: sent.clone(), told: Some(told.clone()) }, None)
+    let recorded = arena
+        .note(process, invocation, call, |responses| {
+            (Operation::Pipeline { session, sent: sent.clone(), responses: Some(responses.clone()) }, None)
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 fn path(process: Process) -> String {

@@ -19,8 +19,8 @@ use crate::history::{Operation, Process};
 
 const SERVICE: &str = "orders";
 /// The names by which the remote and the local cluster refer to each other.
-const THERE: &str = "guest";
-const HERE: &str = "host";
+const REMOTE_NAME: &str = "guest";
+const LOCAL_NAME: &str = "host";
 /// The maximum number of instances registered in the remote cluster at a time.
 const INSTANCES: usize = 5;
 /// How long the last remote change may take to become visible in the local cluster.
@@ -45,17 +45,18 @@ impl Workload for Linked {
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let there = arena.guest.clone().unwrap_or_default();
-            let export = v1::ExportRequest { service: SERVICE.into(), to: HERE.into(), ..Default::default() };
-            links(&there).await?.export(export).await.map_err(refused)?;
+            let remote = arena.guest.clone().unwrap_or_default();
+            let export =
+                v1::ExportRequest { service: SERVICE.into(), to: LOCAL_NAME.into(), ..Default::default() };
+            links(&remote).await?.export(export).await.map_err(to_sdk_error)?;
             let link = v1::Link {
-                name: THERE.into(),
-                endpoints: vec![there],
-                own_name: HERE.into(),
+                name: REMOTE_NAME.into(),
+                endpoints: vec![remote],
+                own_name: LOCAL_NAME.into(),
                 ..v1::Link::default()
             };
             let create = v1::CreateLinkRequest { link: Some(link), ..Default::default() };
-            links(&arena.endpoints[0]).await?.create(create).await.map_err(refused)?;
+            links(&arena.endpoints[0]).await?.create(create).await.map_err(to_sdk_error)?;
             Ok(())
         }
         .boxed_local()
@@ -70,7 +71,7 @@ impl Workload for Linked {
                 let Ok(client) = arena.connect().await else { continue };
                 while !arena.stop.get() {
                     arena.pace(&mut random).await;
-                    if matches!(look(&arena, process, &client).await, Noted::Ended) {
+                    if matches!(read_instances(&arena, process, &client).await, Noted::Ended) {
                         break;
                     }
                 }
@@ -81,14 +82,14 @@ impl Workload for Linked {
 
     fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let there = connect(&arena).await?;
-            let wanted = numbers(&there).await?;
+            let remote = connect(&arena).await?;
+            let expected = numbers(&remote).await?;
             let client = arena.connect().await?;
             let began = Instant::now();
-            while numbers(&client).await? != wanted && began.elapsed() < CONVERGENCE {
+            while numbers(&client).await? != expected && began.elapsed() < CONVERGENCE {
                 sleep(Duration::from_millis(100)).await;
             }
-            look(&arena, 1, &client).await;
+            read_instances(&arena, 1, &client).await;
             Ok(())
         }
         .boxed_local()
@@ -101,40 +102,41 @@ impl Workload for Linked {
 
 /// Registers and deregisters instances in the remote cluster until the run stops.
 async fn change(arena: &Arena, process: Process, random: &mut fastrand::Rng) {
-    let Ok(there) = connect(arena).await else { return };
-    let (mut standing, mut count) = (BTreeSet::new(), 0);
+    let Ok(remote) = connect(arena).await else { return };
+    let (mut registered, mut count) = (BTreeSet::new(), 0);
     while !arena.stop.get() {
         arena.pace(random).await;
-        let registry = there.registry();
-        let leaving = standing.iter().nth(random.usize(..INSTANCES)).copied();
-        let noted = match leaving {
+        let registry = remote.registry();
+        let leaving = registered.iter().nth(random.usize(..INSTANCES)).copied();
+        let recorded = match leaving {
             Some(number) => {
-                standing.remove(&number);
-                let asked = Operation::Deregister { instance: number };
+                registered.remove(&number);
+                let invocation = Operation::Deregister { instance: number };
                 let id = number.to_string();
                 let call = registry.deregister(SERVICE, &id);
-                arena.note(process, asked.clone(), call, |_| (asked, None)).await.map(drop)
+                arena.note(process, invocation.clone(), call, |_| (invocation, None)).await.map(drop)
             }
             None => {
                 count += 1;
-                standing.insert(count);
-                let asked = Operation::Register { instance: count };
+                registered.insert(count);
+                let invocation = Operation::Register { instance: count };
                 let call =
                     registry.register_lasting(SERVICE, Instance::new(count.to_string(), "10.0.0.1", 80));
-                arena.note(process, asked.clone(), call, |()| (asked, None)).await
+                arena.note(process, invocation.clone(), call, |()| (invocation, None)).await
             }
         };
         // Stop after any failure, because the checker needs the exact sequence of remote states.
-        if !matches!(noted, Noted::Ok(())) {
+        if !matches!(recorded, Noted::Ok(())) {
             return;
         }
     }
 }
 
-async fn look(arena: &Arena, process: Process, client: &Client) -> Noted<Vec<u64>> {
-    let asked = Operation::Follow { instances: None, ring: None };
-    let told = |seen: &Vec<u64>| (Operation::Follow { instances: Some(seen.clone()), ring: None }, None);
-    arena.note(process, asked, numbers(client), told).await
+async fn read_instances(arena: &Arena, process: Process, client: &Client) -> Noted<Vec<u64>> {
+    let invocation = Operation::Follow { instances: None, ring: None };
+    let completion =
+        |seen: &Vec<u64>| (Operation::Follow { instances: Some(seen.clone()), ring: None }, None);
+    arena.note(process, invocation, numbers(client), completion).await
 }
 
 /// Returns the sorted numbers of the service's instances, both local and imported.
@@ -154,6 +156,6 @@ async fn links(address: &str) -> quorate::Result<LinksClient<tonic::transport::C
     admin::channel(address).await.map(LinksClient::new).map_err(Error::BadArguments)
 }
 
-fn refused(status: tonic::Status) -> Error {
+fn to_sdk_error(status: tonic::Status) -> Error {
     Error::BadArguments(status.to_string())
 }

@@ -42,14 +42,14 @@ impl Workload for Lock {
                 let lock = recipes::Lock::new(&client, LOCK).data(process.to_string());
                 while !arena.stop.get() {
                     arena.pace(&mut random).await;
-                    let noted = arena
+                    let recorded = arena
                         .note(process, Operation::Acquire { token: None }, lock.acquire(), |guard| {
                             (Operation::Acquire { token: Some(guard.token().0) }, Some(guard.token().0))
                         })
                         .await;
-                    let guard = match noted {
+                    let guard = match recorded {
                         Noted::Ok(guard) => guard,
-                        Noted::Refused(_) => continue,
+                        Noted::Rejected(_) => continue,
                         Noted::Ended => break,
                     };
                     let token = guard.token();
@@ -58,9 +58,9 @@ impl Workload for Lock {
                         ended |= act(&arena, &client, process, LOCK, token).await;
                     }
                     let release = Operation::Release { token: token.0 };
-                    let noted =
+                    let recorded =
                         arena.note(process, release.clone(), guard.release(), |()| (release, None)).await;
-                    ended |= matches!(noted, Noted::Ended);
+                    ended |= matches!(recorded, Noted::Ended);
                     // Simulate a former holder that writes with a stale token.
                     if !ended && random.u32(..4) == 0 {
                         ended = act(&arena, &client, process, LOCK, token).await;
@@ -86,7 +86,7 @@ impl Workload for Lock {
 /// Performs a write guarded by a fencing token. A failed guard is recorded as a normal result. Returns
 /// whether the client must be replaced.
 pub(super) async fn act(arena: &Arena, client: &Client, process: Process, lock: &str, token: Zxid) -> bool {
-    let told = |accepted| Operation::UseLock { token: token.0, accepted };
+    let completion = |accepted| Operation::UseLock { token: token.0, accepted };
     let sent = client.transaction().guard_lock(lock, token).set(RESOURCE, token.to_string()).send();
     let call = async {
         match sent.await {
@@ -97,7 +97,8 @@ pub(super) async fn act(arena: &Arena, client: &Client, process: Process, lock: 
             Err(error) => Err(error),
         }
     };
-    let noted =
-        arena.note(process, told(None), call, |(accepted, zxid)| (told(Some(*accepted)), Some(*zxid))).await;
-    matches!(noted, Noted::Ended)
+    let recorded = arena
+        .note(process, completion(None), call, |(accepted, zxid)| (completion(Some(*accepted)), Some(*zxid)))
+        .await;
+    matches!(recorded, Noted::Ended)
 }

@@ -34,9 +34,9 @@ use crate::history::{Operation, Process, Recorder};
 pub use door::{Door, Session};
 
 /// The protocol list of a workload that supports both gRPC and ZooKeeper.
-const BOTH_DOORS: &[Door] = &[Door::Grpc, Door::Zookeeper];
+const BOTH_PROTOCOLS: &[Door] = &[Door::Grpc, Door::Zookeeper];
 /// How long a worker waits for a response before it records an unknown outcome and continues.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The workers' session timeout, which is the minimum that members grant by default.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -69,7 +69,7 @@ pub trait Workload {
     /// Returns a one-line description for `jepsen-tests list`.
     fn about(&self) -> &'static str;
     /// Returns the client protocols that the workload supports.
-    fn doors(&self) -> &'static [Door] {
+    fn protocols(&self) -> &'static [Door] {
         &[Door::Grpc]
     }
     /// Returns whether the workload needs a second cluster to link to.
@@ -160,50 +160,50 @@ impl Arena {
     pub async fn note<T>(
         &self,
         process: Process,
-        asked: Operation,
+        invocation: Operation,
         call: impl Future<Output = quorate::Result<T>>,
-        told: impl FnOnce(&T) -> (Operation, Option<u64>),
+        completion: impl FnOnce(&T) -> (Operation, Option<u64>),
     ) -> Noted<T> {
-        self.note_within(ANSWER_PATIENCE, process, asked, call, told).await
+        self.record_within(RESPONSE_TIMEOUT, process, invocation, call, completion).await
     }
 
     /// Like [`Arena::note`], but with a custom timeout.
-    pub async fn note_within<T>(
+    pub async fn record_within<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         process: Process,
-        asked: Operation,
+        invocation: Operation,
         call: impl Future<Output = quorate::Result<T>>,
-        told: impl FnOnce(&T) -> (Operation, Option<u64>),
+        completion: impl FnOnce(&T) -> (Operation, Option<u64>),
     ) -> Noted<T> {
-        self.recorder.invoke(process, asked.clone());
-        match tokio::time::timeout(patience, call).await {
-            Ok(Ok(answer)) => {
-                let (operation, zxid) = told(&answer);
+        self.recorder.invoke(process, invocation.clone());
+        match tokio::time::timeout(timeout, call).await {
+            Ok(Ok(response)) => {
+                let (operation, zxid) = completion(&response);
                 self.recorder.ok(process, operation, zxid);
-                Noted::Ok(answer)
+                Noted::Ok(response)
             }
             Ok(Err(error @ quorate::Error::Refused { .. })) => {
                 let zxid = match &error {
                     quorate::Error::Refused { zxid, .. } => Some(zxid.0),
                     _ => None,
                 };
-                self.recorder.fail(process, asked, zxid, error.to_string());
-                Noted::Refused(error)
+                self.recorder.fail(process, invocation, zxid, error.to_string());
+                Noted::Rejected(error)
             }
             Ok(Err(error)) => {
                 // The outcome is unknown if the session ended with the request in flight, or if the response
                 // was malformed. With any other error, the request was never sent.
                 match error {
                     quorate::Error::OutcomeUnknown | quorate::Error::Protocol(_) => {
-                        self.recorder.info(process, asked, Some(error.to_string()));
+                        self.recorder.info(process, invocation, Some(error.to_string()));
                     }
-                    _ => self.recorder.fail(process, asked, None, error.to_string()),
+                    _ => self.recorder.fail(process, invocation, None, error.to_string()),
                 }
                 Noted::Ended
             }
             Err(_) => {
-                self.recorder.info(process, asked, Some(format!("no response within {patience:?}")));
+                self.recorder.info(process, invocation, Some(format!("no response within {timeout:?}")));
                 Noted::Ended
             }
         }
@@ -216,7 +216,7 @@ pub enum Noted<T> {
     /// The operation succeeded with this response.
     Ok(T),
     /// The cluster rejected the operation, so it was not applied.
-    Refused(quorate::Error),
+    Rejected(quorate::Error),
     /// The session ended or the request timed out. The worker must connect a new client.
     Ended,
 }
@@ -225,8 +225,8 @@ impl<T> Noted<T> {
     /// Maps the response of a successful operation.
     pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Noted<U> {
         match self {
-            Noted::Ok(answer) => Noted::Ok(change(answer)),
-            Noted::Refused(error) => Noted::Refused(error),
+            Noted::Ok(response) => Noted::Ok(change(response)),
+            Noted::Rejected(error) => Noted::Rejected(error),
             Noted::Ended => Noted::Ended,
         }
     }
@@ -255,7 +255,7 @@ mod tests {
     use crate::history::Kind;
 
     #[test]
-    fn an_answer_that_makes_no_sense_leaves_the_outcome_unknown() -> Result<(), Box<dyn std::error::Error>> {
+    fn malformed_response_leaves_the_outcome_unknown() -> Result<(), Box<dyn std::error::Error>> {
         use quorate::Error;
         let cases = [
             (Error::OutcomeUnknown, Kind::Info),
@@ -275,12 +275,12 @@ mod tests {
                 rate: 1.0,
                 stop: Rc::new(Cell::new(false)),
             };
-            let asked = Operation::Add { element: 1 };
-            let told = asked.clone();
+            let invocation = Operation::Add { element: 1 };
+            let completion = invocation.clone();
             let call = async { Err::<(), _>(error.clone()) };
-            let noting = arena.note(1, asked, call, |()| (told, None));
-            let noted = crate::run_local(async { Ok::<_, std::io::Error>(noting.await) })?;
-            assert!(matches!(noted, Noted::Ended), "{noted:?}");
+            let noting = arena.note(1, invocation, call, |()| (completion, None));
+            let recorded = crate::run_local(async { Ok::<_, std::io::Error>(noting.await) })?;
+            assert!(matches!(recorded, Noted::Ended), "{recorded:?}");
             assert_eq!(recorder.finish()?.entries[1].kind, kind, "{error}");
         }
         Ok(())

@@ -12,7 +12,7 @@ use crate::history::{Operation, Process};
 
 /// The number of keys per worker. Few keys cause contention; enough keys keep the linearizability search
 /// tractable.
-const KEYS_A_WORKER: u32 = 1;
+const KEYS_PER_WORKER: u32 = 1;
 
 /// The workload of reads, writes and compare-and-sets on registers.
 #[derive(Clone, Copy, Debug)]
@@ -27,8 +27,8 @@ impl Workload for Register {
         "linearizable reads, writes and compare-and-sets (checker: linearizable, per key)"
     }
 
-    fn doors(&self) -> &'static [super::Door] {
-        super::BOTH_DOORS
+    fn protocols(&self) -> &'static [super::Door] {
+        super::BOTH_PROTOCOLS
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -89,7 +89,7 @@ impl Workload for Register {
 }
 
 fn keys(arena: &Arena) -> u32 {
-    (arena.workers * KEYS_A_WORKER).max(1)
+    (arena.workers * KEYS_PER_WORKER).max(1)
 }
 
 fn path(key: u32) -> String {
@@ -99,19 +99,19 @@ fn path(key: u32) -> String {
 /// Reads a register and records the result. Returns whether the client must be replaced.
 async fn read(arena: &Arena, client: &Session, process: Process, key: u32, versions: &mut [i32]) -> bool {
     let at = path(key);
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::Read { key, value: None }, client.get(&at), |seen| {
-            (was_read(key, seen), Some(seen.zxid))
+            (read_operation(key, seen), Some(seen.zxid))
         })
         .await;
-    if let Noted::Ok(seen) = &noted {
+    if let Noted::Ok(seen) = &recorded {
         versions[key as usize] = seen.version;
     }
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 /// Converts a read result into a history operation. Unparsable data becomes a value that was never written.
-fn was_read(key: u32, seen: &Seen) -> Operation {
+fn read_operation(key: u32, seen: &Seen) -> Operation {
     let value = parse(Some(&seen.data)).unwrap_or(u64::MAX);
     Operation::Read { key, value: Some((value, seen.version)) }
 }
@@ -126,15 +126,15 @@ async fn write(
 ) -> bool {
     let path = path(key);
     let call = client.set(&path, value.to_string(), -1);
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::Write { key, value, version: None }, call, |made| {
             (Operation::Write { key, value, version: Some(made.version) }, Some(made.zxid))
         })
         .await;
-    if let Noted::Ok(made) = &noted {
+    if let Noted::Ok(made) = &recorded {
         versions[key as usize] = made.version;
     }
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 /// Performs a compare-and-set. A version mismatch is recorded as a normal result. Returns whether the client
@@ -148,7 +148,7 @@ async fn compare_and_set(
     versions: &mut [i32],
 ) -> bool {
     let expected = versions[key as usize];
-    let told = |applied| Operation::CompareAndSet { key, expected, value, applied };
+    let completion = |applied| Operation::CompareAndSet { key, expected, value, applied };
     let call = async {
         match client.set(&path(key), value.to_string(), expected).await {
             Ok(made) => Ok((Some(made.version), made.zxid)),
@@ -158,12 +158,13 @@ async fn compare_and_set(
             Err(error) => Err(error),
         }
     };
-    let noted =
-        arena.note(process, told(None), call, |(made, zxid)| (told(Some(made.is_some())), Some(*zxid))).await;
-    if let Noted::Ok((Some(version), _)) = &noted {
+    let recorded = arena
+        .note(process, completion(None), call, |(made, zxid)| (completion(Some(made.is_some())), Some(*zxid)))
+        .await;
+    if let Noted::Ok((Some(version), _)) = &recorded {
         versions[key as usize] = *version;
     }
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }
 
 #[cfg(test)]
@@ -173,23 +174,19 @@ mod tests {
     use crate::history::{Entry, History, Kind};
 
     #[test]
-    fn data_that_is_no_number_is_no_register_that_anybody_wrote() {
-        let judged = |data: &'static str| {
-            let seen = Seen { data: data.into(), version: 0, zxid: 7 };
-            let asked = (Kind::Invoke, Operation::Read { key: 1, value: None });
-            let entries = [asked, (Kind::Ok, was_read(1, &seen))].map(|(kind, operation)| Entry {
-                time_us: 0,
-                process: 1,
-                kind,
-                operation,
-                zxid: None,
-                error: None,
-            });
-            Linearizable { initial: (0, 0) }.check(&History { entries: entries.into() })
-        };
-        assert!(judged("0").is_valid());
+    fn unparsable_register_data_is_an_anomaly() {
+        let check =
+            |data: &'static str| {
+                let seen = Seen { data: data.into(), version: 0, zxid: 7 };
+                let invocation = (Kind::Invoke, Operation::Read { key: 1, value: None });
+                let entries = [invocation, (Kind::Ok, read_operation(1, &seen))].map(|(kind, operation)| {
+                    Entry { time_us: 0, process: 1, kind, operation, zxid: None, error: None }
+                });
+                Linearizable { initial: (0, 0) }.check(&History { entries: entries.into() })
+            };
+        assert!(check("0").is_valid());
         for data in ["", "0x", "\u{fffd}"] {
-            assert!(matches!(judged(data), Verdict::Invalid { .. }), "{data:?}");
+            assert!(matches!(check(data), Verdict::Invalid { .. }), "{data:?}");
         }
     }
 }

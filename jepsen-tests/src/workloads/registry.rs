@@ -105,7 +105,7 @@ impl Registry {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         // Abandoned sessions may still expire, so require the list to be stable over several polls.
-        let asked = Operation::Follow { instances: None, ring: None };
+        let invocation = Operation::Follow { instances: None, ring: None };
         let call = async {
             let mut unchanged_since = tokio::time::Instant::now();
             let mut before = Vec::new();
@@ -124,13 +124,13 @@ impl Registry {
             Ok(before)
         };
         // Convergence can take longer than the default response timeout.
-        let noted = arena
-            .note_within(CONVERGENCE * 2, process, asked, call, |_| {
+        let recorded = arena
+            .record_within(CONVERGENCE * 2, process, invocation, call, |_| {
                 let instances = Some(numbers(&follower.current()));
                 (Operation::Follow { instances, ring: Some(ring(follower)) }, None)
             })
             .await;
-        if let Noted::Ok(truth) = noted {
+        if let Noted::Ok(truth) = recorded {
             arena.recorder.ok(process, Operation::Follow { instances: Some(truth), ring: None }, None);
         }
     }
@@ -143,21 +143,22 @@ async fn register(
     number: u64,
     own: &mut Vec<(u64, Registration)>,
 ) -> bool {
-    let asked = Operation::Register { instance: number };
+    let invocation = Operation::Register { instance: number };
     let registry = client.registry();
     let call = registry.register(SERVICE, instance(number));
-    match arena.note(process, asked.clone(), call, |_| (asked, None)).await {
+    match arena.note(process, invocation.clone(), call, |_| (invocation, None)).await {
         Noted::Ok(registration) => own.push((number, registration)),
-        Noted::Refused(_) => {}
+        Noted::Rejected(_) => {}
         Noted::Ended => return true,
     }
     false
 }
 
 async fn deregister(arena: &Arena, process: Process, number: u64, registration: Registration) -> bool {
-    let asked = Operation::Deregister { instance: number };
-    let noted = arena.note(process, asked.clone(), registration.deregister(), |()| (asked, None)).await;
-    matches!(noted, Noted::Ended)
+    let invocation = Operation::Deregister { instance: number };
+    let recorded =
+        arena.note(process, invocation.clone(), registration.deregister(), |()| (invocation, None)).await;
+    matches!(recorded, Noted::Ended)
 }
 
 fn instance(number: u64) -> Instance {

@@ -39,13 +39,13 @@ impl Workload for Sequence {
                     let tag = u64::from(process) << 32 | count;
                     let create = client.create(&format!("{PARENT}/n-"), tag.to_string());
                     let call = create.mode(CreateMode::PersistentSequential).send();
-                    let noted = arena
+                    let recorded = arena
                         .note(process, Operation::Sequence { tag, number: None }, call, |created| {
                             let number = number_of(&created.path);
                             (Operation::Sequence { tag, number }, Some(created.stat.czxid.0))
                         })
                         .await;
-                    if matches!(noted, Noted::Ended) {
+                    if matches!(recorded, Noted::Ended) {
                         break;
                     }
                 }
@@ -58,9 +58,9 @@ impl Workload for Sequence {
         async move {
             let client = arena.connect().await?;
             let call = client.list(PARENT).with_data().send();
-            let asked = Operation::ReadSequence { nodes: None };
+            let invocation = Operation::ReadSequence { nodes: None };
             arena
-                .note(0, asked, call, |list| {
+                .note(0, invocation, call, |list| {
                     let nodes = list.children.iter().map(|child| {
                         // Map unparsable data to a tag that was never used, so that the checker reports it.
                         let tag = parse(child.data.as_deref()).unwrap_or(u64::MAX);

@@ -22,8 +22,8 @@ impl Workload for Set {
         "adds and reads of a grow-only set (checker: set: no lost or unexpected elements)"
     }
 
-    fn doors(&self) -> &'static [super::Door] {
-        super::BOTH_DOORS
+    fn protocols(&self) -> &'static [super::Door] {
+        super::BOTH_PROTOCOLS
     }
 
     fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
@@ -41,12 +41,12 @@ impl Workload for Set {
                 let element = u64::from(process) << 32 | count;
                 let path = format!("{PARENT}/{element}");
                 let call = session.create(&path, String::new(), quorate::CreateMode::Persistent);
-                let noted = arena
+                let recorded = arena
                     .note(process, Operation::Add { element }, call, |made| {
                         (Operation::Add { element }, Some(made.zxid))
                     })
                     .await;
-                matches!(noted, Noted::Ended)
+                matches!(recorded, Noted::Ended)
             };
             arena.operate(&mut random, step).await;
         }
@@ -72,12 +72,12 @@ async fn read(arena: &Arena, client: &Session, process: Process) -> bool {
         client.sync(PARENT).await?;
         client.list(PARENT).await
     };
-    let noted = arena
+    let recorded = arena
         .note(process, Operation::ReadSet { elements: None }, call, |(names, zxid)| {
             // Map an unparsable name to an element that was never added, so that the checker reports it.
             let elements = names.iter().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
             (Operation::ReadSet { elements: Some(elements) }, Some(*zxid))
         })
         .await;
-    matches!(noted, Noted::Ended)
+    matches!(recorded, Noted::Ended)
 }

@@ -20,7 +20,7 @@ const NODES: u32 = 5;
 /// The worker that makes the changes.
 const WRITER: Process = 1;
 /// How often an idle watcher checks whether it has received the last change.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The workload in which one worker writes and the others watch.
 #[derive(Debug, Default)]
@@ -90,13 +90,13 @@ impl Watch {
                             .map(|created| created.stat.czxid),
                     }
                 };
-                let told = change.clone();
-                match arena.note(WRITER, change, call, |zxid| (told, Some(zxid.0))).await {
+                let completion = change.clone();
+                match arena.note(WRITER, change, call, |zxid| (completion, Some(zxid.0))).await {
                     Noted::Ok(zxid) if is_last => {
                         self.last.set(Some(zxid.0));
                         return;
                     }
-                    Noted::Ok(_) | Noted::Refused(_) => {}
+                    Noted::Ok(_) | Noted::Rejected(_) => {}
                     Noted::Ended => break,
                 }
                 arena.pace(random).await;
@@ -123,7 +123,7 @@ impl Watch {
             let mut watch = match client.watch(PARENT).recursive().with_value().since(since).await {
                 Ok(watch) => watch,
                 Err(error) if error.kind() == ErrorKind::WatchGap => {
-                    reached = goes_on_behind(&arena.recorder, &client, process).await.or(reached);
+                    reached = resume_after_gap(&arena.recorder, &client, process).await.or(reached);
                     continue;
                 }
                 Err(_) => continue,
@@ -135,7 +135,7 @@ impl Watch {
                     arena.recorder.ok(process, Operation::Caught, None);
                     return;
                 }
-                match tokio::time::timeout(LOOK, watch.next()).await {
+                match tokio::time::timeout(POLL_INTERVAL, watch.next()).await {
                     Err(_) => {}
                     Ok(Some(Ok(WatchEvent::Node(event)))) => {
                         reached = Some(event.position);
@@ -153,7 +153,7 @@ impl Watch {
 }
 
 /// Records a watch gap and returns the current position to resume from, or `None` if the read fails.
-async fn goes_on_behind(recorder: &Recorder, client: &Client, process: Process) -> Option<Position> {
+async fn resume_after_gap(recorder: &Recorder, client: &Client, process: Process) -> Option<Position> {
     let zxid = client.get(PARENT).await.ok()?.zxid;
     recorder.ok(process, Operation::Gap, Some(zxid.0));
     Some(Position::after(zxid))
@@ -166,8 +166,8 @@ fn note(recorder: &Recorder, process: Process, event: &NodeEvent) {
         Some(Value::Kept(data)) => parse(data.as_deref()).unwrap_or(u64::MAX),
         _ => u64::MAX,
     };
-    let heard = Operation::Event { node, number, ordinal: event.position.ordinal };
-    recorder.ok(process, heard, Some(event.position.zxid.0));
+    let received = Operation::Event { node, number, ordinal: event.position.ordinal };
+    recorder.ok(process, received, Some(event.position.zxid.0));
 }
 
 fn path(node: u32) -> String {

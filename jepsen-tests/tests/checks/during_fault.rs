@@ -8,7 +8,7 @@ use jepsen_tests::checkers::during_fault::{
 use jepsen_tests::history::{Entry, History, Kind, NEMESIS, Operation, Process};
 use jepsen_tests::observation::{Impact, Impairment, Observation};
 
-use super::story::Story;
+use super::story::HistoryBuilder;
 
 const SECOND: u64 = 1_000_000;
 const BOUND: Duration = Duration::from_secs(5);
@@ -29,13 +29,13 @@ fn observe(second: u64, observation: Observation) -> Entry {
 }
 
 /// Returns a history with a fault from second 10 to second 30.
-fn during(impairment: Impairment, observed: impl IntoIterator<Item = Entry>) -> Story {
+fn during(impairment: Impairment, observed: impl IntoIterator<Item = Entry>) -> HistoryBuilder {
     let fault = |healed| Operation::Fault { nemesis: "power-loss".into(), healed, members: vec![1] };
     let faults = [(10, fault(false)), (10, Operation::Impair(impairment)), (30, fault(true))];
     let mut entries = faults.map(|(second, fault)| entry(second, NEMESIS, Kind::Info, fault)).to_vec();
     entries.extend(observed);
     entries.sort_by_key(|entry| entry.time_us);
-    Story(History { entries })
+    HistoryBuilder(History { entries })
 }
 
 /// Returns one acknowledged write in each of these seconds. Its number is the second.
@@ -48,7 +48,7 @@ fn writes(member: u64, is_pinned: bool, seconds: impl IntoIterator<Item = u64>) 
 }
 
 #[test]
-fn beliefs_in_one_lock_must_not_overlap() {
+fn hold_intervals_of_one_lock_must_not_overlap() {
     let held = |intervals: &[(&str, u64, u64)]| {
         let held = intervals.iter().map(|&(lock, from, until)| {
             observe(

@@ -1,6 +1,6 @@
 //! Tests that a run's HTML report shows each anomaly, its timeline, and the command that repeats the run.
 
-use crate::story::Story;
+use crate::story::HistoryBuilder;
 use jepsen_tests::checkers::linearizable::Linearizable;
 use jepsen_tests::checkers::{Finding, judge};
 use jepsen_tests::history::{History, Kind, NEMESIS, Operation};
@@ -33,19 +33,25 @@ fn page(history: &History) -> String {
         door: Door::Grpc,
         long: Default::default(),
     };
-    let outcome =
-        Outcome { plan, wires: "loopback".into(), findings, panics: Vec::new(), operations: 2, faults: 1 };
+    let outcome = Outcome {
+        plan,
+        network_description: "loopback".into(),
+        findings,
+        panics: Vec::new(),
+        operations: 2,
+        faults: 1,
+    };
     report::html(&outcome, history)
 }
 
 #[test]
 fn an_anomaly_is_drawn_as_a_timeline_with_its_faults_and_listed() {
-    let story = Story::default()
+    let history = HistoryBuilder::default()
         .entry(NEMESIS, Kind::Info, fault(false), None)
-        .alone(1, write(5, None), write(5, Some(1)))
-        .alone(2, read(None), read(Some((0, 0))))
+        .sequential(1, write(5, None), write(5, Some(1)))
+        .sequential(2, read(None), read(Some((0, 0))))
         .entry(NEMESIS, Kind::Info, fault(true), None);
-    let page = page(&story.0);
+    let page = page(&history.0);
     assert!(page.contains("not valid") && page.contains("--seed 77"), "{page}");
     let anomaly = page
         .split("<h2>Anomalies found by linearizable</h2>")
@@ -60,7 +66,7 @@ fn an_anomaly_is_drawn_as_a_timeline_with_its_faults_and_listed() {
 
 #[test]
 fn a_run_without_anomalies_shows_none() {
-    let story = Story::default().alone(1, write(5, None), write(5, Some(1)));
-    let page = page(&story.0);
+    let history = HistoryBuilder::default().sequential(1, write(5, None), write(5, Some(1)));
+    let page = page(&history.0);
     assert!(page.contains("class=valid") && !page.contains("Anomalies found"), "{page}");
 }

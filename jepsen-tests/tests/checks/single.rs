@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::story::Story;
+use crate::story::HistoryBuilder;
 use jepsen_tests::checkers::availability::Availability;
 use jepsen_tests::checkers::digest::Digest;
 use jepsen_tests::checkers::fencing::Fencing;
@@ -31,53 +31,53 @@ fn compare_and_set(expected: i32, value: u64, applied: Option<bool>) -> Operatio
 // --- linearizable -------------------------------------------------------------------------------
 
 #[test]
-fn a_read_may_see_a_write_that_is_under_way_or_not() {
-    Story::default()
+fn a_read_may_or_may_not_see_a_concurrent_write() {
+    HistoryBuilder::default()
         .invoke(1, write(5, None))
-        .alone(2, read(None), read(Some((0, 0))))
-        .alone(2, read(None), read(Some((5, 1))))
+        .sequential(2, read(None), read(Some((0, 0))))
+        .sequential(2, read(None), read(Some((5, 1))))
         .ok(1, write(5, Some(1)))
-        .alone(2, read(None), read(Some((5, 1))))
+        .sequential(2, read(None), read(Some((5, 1))))
         .is_valid(REGISTER);
 }
 
 #[test]
 fn a_stale_read_is_rejected() {
-    Story::default()
-        .alone(1, write(5, None), write(5, Some(1)))
-        .alone(2, read(None), read(Some((0, 0))))
+    HistoryBuilder::default()
+        .sequential(1, write(5, None), write(5, Some(1)))
+        .sequential(2, read(None), read(Some((0, 0))))
         .is_rejected(REGISTER, "register 1");
 }
 
 #[test]
 fn a_value_that_goes_back_is_rejected() {
-    Story::default()
+    HistoryBuilder::default()
         .invoke(1, write(5, None))
-        .alone(2, read(None), read(Some((5, 1))))
-        .alone(3, read(None), read(Some((0, 0))))
+        .sequential(2, read(None), read(Some((5, 1))))
+        .sequential(3, read(None), read(Some((0, 0))))
         .ok(1, write(5, Some(1)))
         .is_rejected(REGISTER, "no order");
 }
 
 #[test]
 fn a_lost_write_is_rejected() {
-    Story::default()
-        .alone(1, write(5, None), write(5, Some(1)))
-        .alone(1, write(6, None), write(6, Some(1)))
+    HistoryBuilder::default()
+        .sequential(1, write(5, None), write(5, Some(1)))
+        .sequential(1, write(6, None), write(6, Some(1)))
         .is_rejected(REGISTER, "no order");
 }
 
 #[test]
 fn a_write_applied_twice_is_rejected() {
-    Story::default()
-        .alone(1, write(5, None), write(5, Some(1)))
-        .alone(2, read(None), read(Some((5, 2))))
+    HistoryBuilder::default()
+        .sequential(1, write(5, None), write(5, Some(1)))
+        .sequential(2, read(None), read(Some((5, 2))))
         .is_rejected(REGISTER, "no order");
 }
 
 #[test]
 fn two_successful_compare_and_sets_of_one_version_are_rejected() {
-    Story::default()
+    HistoryBuilder::default()
         .invoke(1, compare_and_set(0, 7, None))
         .invoke(2, compare_and_set(0, 8, None))
         .ok(1, compare_and_set(0, 7, Some(true)))
@@ -86,79 +86,86 @@ fn two_successful_compare_and_sets_of_one_version_are_rejected() {
 }
 
 #[test]
-fn a_compare_and_set_refused_without_a_reason_is_rejected() {
-    Story::default()
-        .alone(1, compare_and_set(0, 7, None), compare_and_set(0, 7, Some(false)))
+fn a_failed_compare_and_set_with_matching_version_is_rejected() {
+    HistoryBuilder::default()
+        .sequential(1, compare_and_set(0, 7, None), compare_and_set(0, 7, Some(false)))
         .is_rejected(REGISTER, "no order");
 }
 
 #[test]
 fn an_unknown_write_may_have_happened_late_or_never() {
-    let story = Story::default().invoke(1, write(5, None)).info(1, write(5, None)).alone(
+    let history = HistoryBuilder::default().invoke(1, write(5, None)).info(1, write(5, None)).sequential(
         2,
         read(None),
         read(Some((0, 0))),
     );
-    story.is_valid(REGISTER);
-    Story(story.0).alone(2, read(None), read(Some((5, 1)))).is_valid(REGISTER);
+    history.is_valid(REGISTER);
+    HistoryBuilder(history.0).sequential(2, read(None), read(Some((5, 1)))).is_valid(REGISTER);
 }
 
 #[test]
 fn an_unknown_write_cannot_happen_twice() {
-    Story::default()
+    HistoryBuilder::default()
         .invoke(1, write(5, None))
         .info(1, write(5, None))
-        .alone(2, read(None), read(Some((5, 1))))
-        .alone(2, write(6, None), write(6, Some(2)))
-        .alone(2, read(None), read(Some((5, 3))))
+        .sequential(2, read(None), read(Some((5, 1))))
+        .sequential(2, write(6, None), write(6, Some(2)))
+        .sequential(2, read(None), read(Some((5, 3))))
         .is_rejected(REGISTER, "no order");
 }
 
 #[test]
-fn a_refused_write_must_not_be_seen() {
-    Story::default()
+fn a_failed_write_must_not_be_visible() {
+    HistoryBuilder::default()
         .invoke(1, write(5, None))
         .fail(1, write(5, None))
-        .alone(2, read(None), read(Some((5, 1))))
+        .sequential(2, read(None), read(Some((5, 1))))
         .is_rejected(REGISTER, "no order");
 }
 
 #[test]
-fn an_answered_read_without_a_value_is_rejected() {
-    Story::default().alone(1, read(None), read(None)).is_rejected(REGISTER, "no order");
-    Story::default().alone(1, read(None), read(Some((0, 0)))).invoke(2, read(None)).is_valid(REGISTER);
-}
-
-#[test]
-fn keys_are_judged_each_by_itself() {
-    Story::default()
-        .alone(1, write(5, None), write(5, Some(1)))
-        .alone(2, Operation::Read { key: 2, value: None }, Operation::Read { key: 2, value: Some((0, 0)) })
+fn an_acknowledged_read_without_a_value_is_rejected() {
+    HistoryBuilder::default().sequential(1, read(None), read(None)).is_rejected(REGISTER, "no order");
+    HistoryBuilder::default()
+        .sequential(1, read(None), read(Some((0, 0))))
+        .invoke(2, read(None))
         .is_valid(REGISTER);
 }
 
 #[test]
-fn a_long_concurrent_history_is_judged_in_time() {
-    // Five clients write in each of a thousand rounds, and all writes of a round are concurrent.
-    let mut story = Story::default();
-    let mut version = 0;
-    for round in 0..1000_u64 {
-        for process in 0..5 {
-            story = story.invoke(process, write(round * 5 + u64::from(process), None));
-        }
-        for process in (0..5).rev() {
-            version += 1;
-            story = story.ok(process, write(round * 5 + u64::from(process), Some(version)));
-        }
-    }
-    story.is_valid(REGISTER);
-    story.alone(9, read(None), read(Some((1, 1)))).is_rejected(REGISTER, "no order");
+fn keys_are_checked_independently() {
+    HistoryBuilder::default()
+        .sequential(1, write(5, None), write(5, Some(1)))
+        .sequential(
+            2,
+            Operation::Read { key: 2, value: None },
+            Operation::Read { key: 2, value: Some((0, 0)) },
+        )
+        .is_valid(REGISTER);
 }
 
 #[test]
-fn a_history_without_operations_proves_nothing() {
-    Story::default().is_unknown(REGISTER);
-    Story::default().invoke(1, write(5, None)).info(1, write(5, None)).is_unknown(REGISTER);
+fn a_long_concurrent_history_is_checked_within_the_step_limit() {
+    // Five clients write in each of a thousand rounds, and all writes of a round are concurrent.
+    let mut history = HistoryBuilder::default();
+    let mut version = 0;
+    for round in 0..1000_u64 {
+        for process in 0..5 {
+            history = history.invoke(process, write(round * 5 + u64::from(process), None));
+        }
+        for process in (0..5).rev() {
+            version += 1;
+            history = history.ok(process, write(round * 5 + u64::from(process), Some(version)));
+        }
+    }
+    history.is_valid(REGISTER);
+    history.sequential(9, read(None), read(Some((1, 1)))).is_rejected(REGISTER, "no order");
+}
+
+#[test]
+fn a_history_without_operations_is_unknown() {
+    HistoryBuilder::default().is_unknown(REGISTER);
+    HistoryBuilder::default().invoke(1, write(5, None)).info(1, write(5, None)).is_unknown(REGISTER);
 }
 
 // --- set ----------------------------------------------------------------------------------------
@@ -173,9 +180,9 @@ fn elements(elements: &[u64]) -> Operation {
 
 const READ_SET: Operation = Operation::ReadSet { elements: None };
 
-fn additions() -> Story {
-    Story::default()
-        .alone(1, add(1), add(1))
+fn additions() -> HistoryBuilder {
+    HistoryBuilder::default()
+        .sequential(1, add(1), add(1))
         .invoke(1, add(2))
         .info(1, add(2))
         .invoke(1, add(3))
@@ -183,38 +190,44 @@ fn additions() -> Story {
 }
 
 #[test]
-fn an_unknown_addition_may_be_there_or_not() {
-    additions().alone(2, READ_SET, elements(&[1])).is_valid(Set);
-    additions().alone(2, READ_SET, elements(&[1, 2])).is_valid(Set);
+fn an_unknown_addition_may_be_present_or_absent() {
+    additions().sequential(2, READ_SET, elements(&[1])).is_valid(Set);
+    additions().sequential(2, READ_SET, elements(&[1, 2])).is_valid(Set);
 }
 
 #[test]
 fn a_lost_element_is_rejected() {
-    additions().alone(2, READ_SET, elements(&[2])).is_rejected(Set, "element 1 was acknowledged and is lost");
+    additions()
+        .sequential(2, READ_SET, elements(&[2]))
+        .is_rejected(Set, "element 1 was acknowledged and is lost");
 }
 
 #[test]
-fn an_element_that_nobody_added_is_rejected() {
-    additions().alone(2, READ_SET, elements(&[1, 9])).is_rejected(Set, "no client added element 9");
+fn an_element_that_was_never_added_is_rejected() {
+    additions().sequential(2, READ_SET, elements(&[1, 9])).is_rejected(Set, "no client added element 9");
 }
 
 #[test]
-fn a_refused_element_that_is_there_is_rejected() {
-    additions().alone(2, READ_SET, elements(&[1, 3])).is_rejected(Set, "element 3 was rejected");
+fn a_visible_element_of_a_failed_add_is_rejected() {
+    additions().sequential(2, READ_SET, elements(&[1, 3])).is_rejected(Set, "element 3 was rejected");
 }
 
 #[test]
 fn an_element_of_unknown_outcome_that_was_read_must_stay() {
-    let read = || additions().alone(2, READ_SET, elements(&[1, 2]));
-    read().alone(2, READ_SET, elements(&[1])).is_rejected(Set, "element 2 was read and is lost");
+    let read = || additions().sequential(2, READ_SET, elements(&[1, 2]));
+    read().sequential(2, READ_SET, elements(&[1])).is_rejected(Set, "element 2 was read and is lost");
     // A concurrent read may have been served before the element was added.
-    additions().invoke(3, READ_SET).alone(2, READ_SET, elements(&[1, 2])).ok(3, elements(&[1])).is_valid(Set);
+    additions()
+        .invoke(3, READ_SET)
+        .sequential(2, READ_SET, elements(&[1, 2]))
+        .ok(3, elements(&[1]))
+        .is_valid(Set);
 }
 
 #[test]
-fn a_set_that_nobody_read_at_the_end_proves_nothing() {
+fn a_set_without_a_final_read_is_unknown() {
     additions().is_unknown(Set);
-    additions().alone(2, READ_SET, elements(&[1])).alone(1, add(4), add(4)).is_unknown(Set);
+    additions().sequential(2, READ_SET, elements(&[1])).sequential(1, add(4), add(4)).is_unknown(Set);
 }
 
 // --- sequence -----------------------------------------------------------------------------------
@@ -229,89 +242,92 @@ fn nodes(nodes: &[(u64, u64)]) -> Operation {
 
 const LIST: Operation = Operation::ReadSequence { nodes: None };
 
-fn creates() -> Story {
-    Story::default()
-        .alone(1, create(70, None), create(70, Some(0)))
-        .alone(1, create(71, None), create(71, Some(1)))
+fn creates() -> HistoryBuilder {
+    HistoryBuilder::default()
+        .sequential(1, create(70, None), create(70, Some(0)))
+        .sequential(1, create(71, None), create(71, Some(1)))
         .invoke(2, create(72, None))
         .info(2, create(72, None))
 }
 
 #[test]
-fn an_unknown_create_may_be_there_once() {
-    creates().alone(3, LIST, nodes(&[(0, 70), (1, 71)])).is_valid(Sequence);
-    creates().alone(3, LIST, nodes(&[(0, 70), (1, 71), (2, 72)])).is_valid(Sequence);
+fn an_unknown_create_may_be_applied_at_most_once() {
+    creates().sequential(3, LIST, nodes(&[(0, 70), (1, 71)])).is_valid(Sequence);
+    creates().sequential(3, LIST, nodes(&[(0, 70), (1, 71), (2, 72)])).is_valid(Sequence);
 }
 
 #[test]
 fn a_create_applied_twice_is_rejected() {
     creates()
-        .alone(3, LIST, nodes(&[(0, 70), (1, 71), (2, 71)]))
+        .sequential(3, LIST, nodes(&[(0, 70), (1, 71), (2, 71)]))
         .is_rejected(Sequence, "create 71 was applied twice");
     creates()
-        .alone(3, LIST, nodes(&[(0, 70), (1, 71), (2, 72), (3, 72)]))
+        .sequential(3, LIST, nodes(&[(0, 70), (1, 71), (2, 72), (3, 72)]))
         .is_rejected(Sequence, "create 72 was applied twice");
 }
 
 #[test]
 fn a_lost_create_is_rejected() {
     creates()
-        .alone(3, LIST, nodes(&[(0, 70)]))
+        .sequential(3, LIST, nodes(&[(0, 70)]))
         .is_rejected(Sequence, "number 1 was acknowledged and is lost");
 }
 
 #[test]
 fn a_number_given_twice_is_rejected() {
     creates()
-        .alone(1, create(73, None), create(73, Some(1)))
-        .alone(3, LIST, nodes(&[(0, 70), (1, 71)]))
+        .sequential(1, create(73, None), create(73, Some(1)))
+        .sequential(3, LIST, nodes(&[(0, 70), (1, 71)]))
         .is_rejected(Sequence, "number 1 was assigned twice");
 }
 
 #[test]
 fn a_number_that_goes_back_is_rejected() {
-    Story::default()
-        .alone(1, create(70, None), create(70, Some(5)))
-        .alone(2, create(71, None), create(71, Some(4)))
-        .alone(3, LIST, nodes(&[(4, 71), (5, 70)]))
+    HistoryBuilder::default()
+        .sequential(1, create(70, None), create(70, Some(5)))
+        .sequential(2, create(71, None), create(71, Some(4)))
+        .sequential(3, LIST, nodes(&[(4, 71), (5, 70)]))
         .is_rejected(Sequence, "number 4 was assigned after 5");
 }
 
 /// An acknowledged create is lost, and its number is reused by another create.
 #[test]
 fn a_number_that_another_create_took_is_rejected() {
-    let story = || {
-        Story::default()
-            .alone(1, create(70, None), create(70, Some(0)))
+    let history = || {
+        HistoryBuilder::default()
+            .sequential(1, create(70, None), create(70, Some(0)))
             .invoke(2, create(71, None))
             .info(2, create(71, None))
     };
     let lost = "number 0 was acknowledged and is lost";
-    story().alone(3, LIST, nodes(&[(0, 71)])).is_rejected(Sequence, lost);
-    story().alone(3, LIST, nodes(&[(0, 70), (0, 71)])).is_rejected(Sequence, "number 0 is listed twice");
+    history().sequential(3, LIST, nodes(&[(0, 71)])).is_rejected(Sequence, lost);
+    history()
+        .sequential(3, LIST, nodes(&[(0, 70), (0, 71)]))
+        .is_rejected(Sequence, "number 0 is listed twice");
     // A create invoked after number 5 was acknowledged must get a greater number.
-    let late = Story::default()
-        .alone(1, create(70, None), create(70, Some(5)))
+    let late = HistoryBuilder::default()
+        .sequential(1, create(70, None), create(70, Some(5)))
         .invoke(2, create(71, None))
         .info(2, create(71, None));
-    late.alone(3, LIST, nodes(&[(3, 71), (5, 70)])).is_rejected(Sequence, "number 3 was assigned after 5");
+    late.sequential(3, LIST, nodes(&[(3, 71), (5, 70)]))
+        .is_rejected(Sequence, "number 3 was assigned after 5");
 }
 
 #[test]
 fn a_create_of_unknown_outcome_that_was_listed_must_stay() {
     creates()
-        .alone(3, LIST, nodes(&[(0, 70), (1, 71), (2, 72)]))
-        .alone(3, LIST, nodes(&[(0, 70), (1, 71)]))
+        .sequential(3, LIST, nodes(&[(0, 70), (1, 71), (2, 72)]))
+        .sequential(3, LIST, nodes(&[(0, 70), (1, 71)]))
         .is_rejected(Sequence, "number 2 was listed and is lost");
-    Story::default()
-        .alone(1, create(70, None), create(70, None))
+    HistoryBuilder::default()
+        .sequential(1, create(70, None), create(70, None))
         .is_rejected(Sequence, "acknowledged without a number");
 }
 
 #[test]
-fn creates_that_nobody_listed_at_the_end_prove_nothing() {
+fn creates_without_a_final_listing_are_unknown() {
     creates().is_unknown(Sequence);
-    Story::default().alone(3, LIST, nodes(&[])).is_unknown(Sequence);
+    HistoryBuilder::default().sequential(3, LIST, nodes(&[])).is_unknown(Sequence);
 }
 
 // --- fencing ------------------------------------------------------------------------------------
@@ -327,23 +343,23 @@ fn using(token: u64, accepted: Option<bool>) -> Operation {
 }
 
 #[test]
-fn a_stale_holder_that_is_refused_is_no_anomaly() {
-    Story::default()
-        .alone(1, ACQUIRE, granted(10))
+fn a_fenced_stale_holder_is_not_an_anomaly() {
+    HistoryBuilder::default()
+        .sequential(1, ACQUIRE, granted(10))
         .invoke(1, using(10, None))
         .ok_at(1, 11, using(10, Some(true)))
-        .alone(2, ACQUIRE, granted(20))
+        .sequential(2, ACQUIRE, granted(20))
         .invoke(2, using(20, None))
         .ok_at(2, 21, using(20, Some(true)))
-        .alone(1, using(10, None), using(10, Some(false)))
+        .sequential(1, using(10, None), using(10, Some(false)))
         .is_valid(Fencing);
 }
 
 #[test]
-fn a_stale_holder_that_gets_through_is_rejected() {
-    Story::default()
-        .alone(1, ACQUIRE, granted(10))
-        .alone(2, ACQUIRE, granted(20))
+fn an_accepted_write_of_a_stale_holder_is_an_anomaly() {
+    HistoryBuilder::default()
+        .sequential(1, ACQUIRE, granted(10))
+        .sequential(2, ACQUIRE, granted(20))
         .invoke(2, using(20, None))
         .ok_at(2, 21, using(20, Some(true)))
         .invoke(1, using(10, None))
@@ -354,9 +370,9 @@ fn a_stale_holder_that_gets_through_is_rejected() {
 /// The stale write precedes the new holder's first write, so the zxid order of writes alone shows no anomaly.
 #[test]
 fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
-    let expired = || Story::default().alone(1, ACQUIRE, granted(10));
+    let expired = || HistoryBuilder::default().sequential(1, ACQUIRE, granted(10));
     expired()
-        .alone(2, ACQUIRE, granted(20))
+        .sequential(2, ACQUIRE, granted(20))
         .invoke(1, using(10, None))
         .ok_at(1, 100, using(10, Some(true)))
         .invoke(2, using(20, None))
@@ -365,7 +381,7 @@ fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
     // A write that was concurrent with the new grant may have been applied before it.
     expired()
         .invoke(1, using(10, None))
-        .alone(2, ACQUIRE, granted(20))
+        .sequential(2, ACQUIRE, granted(20))
         .ok_at(1, 15, using(10, Some(true)))
         .invoke(2, using(20, None))
         .ok_at(2, 21, using(20, Some(true)))
@@ -374,16 +390,18 @@ fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
 
 #[test]
 fn a_token_that_does_not_grow_is_rejected() {
-    let story = |second| Story::default().alone(1, ACQUIRE, granted(10)).alone(2, ACQUIRE, granted(second));
-    story(9).is_rejected(Fencing, "token 9 was granted after token 10");
-    story(10).is_rejected(Fencing, "token 10 was granted twice");
+    let history = |second| {
+        HistoryBuilder::default().sequential(1, ACQUIRE, granted(10)).sequential(2, ACQUIRE, granted(second))
+    };
+    history(9).is_rejected(Fencing, "token 9 was granted after token 10");
+    history(10).is_rejected(Fencing, "token 10 was granted twice");
 }
 
 #[test]
 fn a_use_after_the_release_is_rejected() {
-    Story::default()
-        .alone(1, ACQUIRE, granted(10))
-        .alone(1, Operation::Release { token: 10 }, Operation::Release { token: 10 })
+    HistoryBuilder::default()
+        .sequential(1, ACQUIRE, granted(10))
+        .sequential(1, Operation::Release { token: 10 }, Operation::Release { token: 10 })
         .invoke(1, using(10, None))
         .ok_at(1, 12, using(10, Some(true)))
         .is_rejected(Fencing, "after its release");
@@ -391,25 +409,25 @@ fn a_use_after_the_release_is_rejected() {
 
 /// The real-time checks also apply to writes that have no zxid.
 #[test]
-fn a_use_without_a_zxid_is_judged_by_time() {
-    let held = || Story::default().alone(1, ACQUIRE, granted(10));
+fn a_guarded_write_without_a_zxid_is_checked_by_real_time() {
+    let held = || HistoryBuilder::default().sequential(1, ACQUIRE, granted(10));
     held()
-        .alone(2, ACQUIRE, granted(20))
-        .alone(2, using(20, None), using(20, Some(true)))
-        .alone(1, using(10, None), using(10, Some(true)))
+        .sequential(2, ACQUIRE, granted(20))
+        .sequential(2, using(20, None), using(20, Some(true)))
+        .sequential(1, using(10, None), using(10, Some(true)))
         .is_rejected(Fencing, "token 10 was accepted, after the grant of token 20");
     // The grant was never acknowledged, but an accepted write shows that token 20 was granted.
     held()
         .invoke(2, ACQUIRE)
         .info(2, ACQUIRE)
-        .alone(3, using(20, None), using(20, Some(true)))
-        .alone(1, using(10, None), using(10, Some(true)))
+        .sequential(3, using(20, None), using(20, Some(true)))
+        .sequential(1, using(10, None), using(10, Some(true)))
         .is_rejected(Fencing, "token 10 was accepted, after the grant of token 20");
 }
 
 #[test]
-fn a_lock_that_nobody_used_proves_nothing() {
-    Story::default().alone(1, ACQUIRE, granted(10)).is_unknown(Fencing);
+fn a_lock_without_guarded_writes_is_unknown() {
+    HistoryBuilder::default().sequential(1, ACQUIRE, granted(10)).is_unknown(Fencing);
 }
 
 // --- watch --------------------------------------------------------------------------------------
@@ -425,43 +443,43 @@ fn event(number: u64) -> Operation {
 }
 
 /// Builds a history in which a watcher starts after zxid 10, and changes 1, 2, 3 commit at zxids 11, 12, 13.
-fn changes() -> Story {
-    let mut story = Story::default().ok(WATCHER, Operation::Watch { since: Some(10) });
+fn changes() -> HistoryBuilder {
+    let mut history = HistoryBuilder::default().ok(WATCHER, Operation::Watch { since: Some(10) });
     for number in 1..=3 {
-        story = story.invoke(1, change(number)).ok_at(1, 10 + number, change(number));
+        history = history.invoke(1, change(number)).ok_at(1, 10 + number, change(number));
     }
-    story
+    history
 }
 
-fn hears(mut story: Story, events: &[(u64, u64)]) -> Story {
+fn receives(mut history: HistoryBuilder, events: &[(u64, u64)]) -> HistoryBuilder {
     for (zxid, number) in events {
-        story = story.ok_at(WATCHER, *zxid, event(*number));
+        history = history.ok_at(WATCHER, *zxid, event(*number));
     }
-    story.ok(WATCHER, Operation::Caught)
+    history.ok(WATCHER, Operation::Caught)
 }
 
 #[test]
-fn a_watcher_that_hears_all_in_order_is_valid() {
-    hears(changes(), &[(11, 1), (12, 2), (13, 3)]).is_valid(Watch);
+fn a_watcher_that_receives_all_events_in_order_is_valid() {
+    receives(changes(), &[(11, 1), (12, 2), (13, 3)]).is_valid(Watch);
 }
 
 #[test]
 fn a_lost_event_is_rejected() {
-    hears(changes(), &[(11, 1), (13, 3)]).is_rejected(Watch, "never received change 2");
+    receives(changes(), &[(11, 1), (13, 3)]).is_rejected(Watch, "never received change 2");
 }
 
 #[test]
-fn changes_that_have_no_place_of_their_own_are_rejected() {
-    let story = || Story::default().ok(WATCHER, Operation::Watch { since: Some(10) });
+fn changes_without_a_unique_zxid_are_rejected() {
+    let history = || HistoryBuilder::default().ok(WATCHER, Operation::Watch { since: Some(10) });
     let same =
-        story().invoke(1, change(1)).ok_at(1, 11, change(1)).invoke(1, change(2)).ok_at(1, 11, change(2));
-    hears(same, &[(11, 2)]).is_rejected(Watch, "changes 1 and 2 of node 0 are both at zxid 11");
-    let nowhere = story().invoke(1, change(1)).ok_at(1, 11, change(1)).alone(1, change(2), change(2));
-    hears(nowhere, &[(11, 1)]).is_rejected(Watch, "change 2 of node 0 was acknowledged without a zxid");
+        history().invoke(1, change(1)).ok_at(1, 11, change(1)).invoke(1, change(2)).ok_at(1, 11, change(2));
+    receives(same, &[(11, 2)]).is_rejected(Watch, "changes 1 and 2 of node 0 are both at zxid 11");
+    let nowhere = history().invoke(1, change(1)).ok_at(1, 11, change(1)).sequential(1, change(2), change(2));
+    receives(nowhere, &[(11, 1)]).is_rejected(Watch, "change 2 of node 0 was acknowledged without a zxid");
     // Two nodes may change in one transaction.
     let other = Operation::Change { node: 1, number: 2 };
     let both =
-        story().invoke(1, change(1)).ok_at(1, 11, change(1)).invoke(1, other.clone()).ok_at(1, 11, other);
+        history().invoke(1, change(1)).ok_at(1, 11, change(1)).invoke(1, other.clone()).ok_at(1, 11, other);
     both.ok_at(WATCHER, 11, event(1))
         .ok_at(WATCHER, 11, Operation::Event { node: 1, number: 2, ordinal: 1 })
         .ok(WATCHER, Operation::Caught)
@@ -470,38 +488,38 @@ fn changes_that_have_no_place_of_their_own_are_rejected() {
 
 #[test]
 fn a_repeated_event_is_rejected() {
-    hears(changes(), &[(11, 1), (12, 2), (12, 2), (13, 3)]).is_rejected(Watch, "was repeated");
+    receives(changes(), &[(11, 1), (12, 2), (12, 2), (13, 3)]).is_rejected(Watch, "was repeated");
 }
 
 #[test]
 fn events_out_of_order_are_rejected() {
-    hears(changes(), &[(12, 2), (11, 1), (13, 3)]).is_rejected(Watch, "out of order");
+    receives(changes(), &[(12, 2), (11, 1), (13, 3)]).is_rejected(Watch, "out of order");
 }
 
 #[test]
 fn an_event_with_a_wrong_value_is_rejected() {
-    hears(changes(), &[(11, 1), (12, 1), (13, 3)])
+    receives(changes(), &[(11, 1), (12, 1), (13, 3)])
         .is_rejected(Watch, "received change 1 of node 0 at zxid 12");
 }
 
 #[test]
 fn an_invented_event_is_rejected() {
-    hears(changes(), &[(11, 1), (12, 2), (13, 3), (14, 4)]).is_rejected(Watch, "which no client made");
+    receives(changes(), &[(11, 1), (12, 2), (13, 3), (14, 4)]).is_rejected(Watch, "which no client made");
 }
 
 #[test]
 fn an_event_from_before_the_watch_is_rejected() {
-    hears(changes(), &[(9, 1), (11, 1), (12, 2), (13, 3)]).is_rejected(Watch, "started after zxid 10");
+    receives(changes(), &[(9, 1), (11, 1), (12, 2), (13, 3)]).is_rejected(Watch, "started after zxid 10");
 }
 
 #[test]
 fn a_change_that_took_effect_twice_is_rejected() {
-    let story = Story::default().ok(WATCHER, Operation::Watch { since: Some(9) });
-    let story = story.invoke(1, change(1)).ok_at(1, 20, change(1));
-    hears(story, &[(10, 1), (20, 1)]).is_rejected(Watch, "at zxid 10, but it was applied at 20");
+    let history = HistoryBuilder::default().ok(WATCHER, Operation::Watch { since: Some(9) });
+    let history = history.invoke(1, change(1)).ok_at(1, 20, change(1));
+    receives(history, &[(10, 1), (20, 1)]).is_rejected(Watch, "at zxid 10, but it was applied at 20");
     // A change of unknown outcome must not be applied twice either.
-    let story = changes().invoke(1, change(4)).info(1, change(4));
-    let twice = hears(story, &[(11, 1), (12, 2), (13, 3), (14, 4), (15, 4)]);
+    let history = changes().invoke(1, change(4)).info(1, change(4));
+    let twice = receives(history, &[(11, 1), (12, 2), (13, 3), (14, 4), (15, 4)]);
     twice.is_rejected(Watch, "at zxid 15, but it was applied at 14");
 }
 
@@ -509,8 +527,8 @@ fn a_change_that_took_effect_twice_is_rejected() {
 fn a_change_of_unknown_outcome_happened_for_all_watchers_or_for_none() {
     const OTHER: Process = 8;
     // Change 2 is of unknown outcome.
-    let story = || {
-        Story::default()
+    let history = || {
+        HistoryBuilder::default()
             .ok(WATCHER, Operation::Watch { since: Some(10) })
             .ok(OTHER, Operation::Watch { since: Some(10) })
             .invoke(1, change(1))
@@ -520,57 +538,61 @@ fn a_change_of_unknown_outcome_happened_for_all_watchers_or_for_none() {
             .invoke(1, change(3))
             .ok_at(1, 13, change(3))
     };
-    let other = |mut story: Story, events: &[(u64, u64)]| {
+    let other = |mut history: HistoryBuilder, events: &[(u64, u64)]| {
         for (zxid, number) in events {
-            story = story.ok_at(OTHER, *zxid, event(*number));
+            history = history.ok_at(OTHER, *zxid, event(*number));
         }
-        story.ok(OTHER, Operation::Caught)
+        history.ok(OTHER, Operation::Caught)
     };
-    let heard = || hears(story(), &[(11, 1), (12, 2), (13, 3)]);
-    other(heard(), &[(11, 1), (12, 2), (13, 3)]).is_valid(Watch);
-    other(hears(story(), &[(11, 1), (13, 3)]), &[(11, 1), (13, 3)]).is_valid(Watch);
-    other(heard(), &[(11, 1), (13, 3)]).is_rejected(Watch, "watcher 8 never received change 2");
+    let received = || receives(history(), &[(11, 1), (12, 2), (13, 3)]);
+    other(received(), &[(11, 1), (12, 2), (13, 3)]).is_valid(Watch);
+    other(receives(history(), &[(11, 1), (13, 3)]), &[(11, 1), (13, 3)]).is_valid(Watch);
+    other(received(), &[(11, 1), (13, 3)]).is_rejected(Watch, "watcher 8 never received change 2");
     // A watcher may miss the change if it got a gap there, or if its events end before the change.
-    let gap = heard().ok_at(OTHER, 11, event(1)).ok_at(OTHER, 12, Operation::Gap);
+    let gap = received().ok_at(OTHER, 11, event(1)).ok_at(OTHER, 12, Operation::Gap);
     other(gap, &[(13, 3)]).is_valid(Watch);
-    let late = hears(story(), &[(11, 1), (13, 3), (14, 2)]);
+    let late = receives(history(), &[(11, 1), (13, 3), (14, 2)]);
     other(late, &[(11, 1), (13, 3)]).is_valid(Watch);
 }
 
 #[test]
-fn after_a_gap_that_was_told_the_watch_is_judged_from_there() {
-    let story = changes()
+fn a_watch_is_checked_from_its_last_reported_gap() {
+    let history = changes()
         .ok_at(WATCHER, 11, event(1))
         .ok_at(WATCHER, 12, Operation::Gap)
         .ok_at(WATCHER, 13, event(3))
         .ok(WATCHER, Operation::Caught);
-    story.is_valid(Watch);
-    let story = changes()
+    history.is_valid(Watch);
+    let history = changes()
         .ok_at(WATCHER, 11, event(1))
         .ok_at(WATCHER, 11, Operation::Gap)
         .ok_at(WATCHER, 13, event(3))
         .ok(WATCHER, Operation::Caught);
-    story.is_rejected(Watch, "never received change 2");
+    history.is_rejected(Watch, "never received change 2");
 }
 
 #[test]
-fn a_watcher_that_heard_nothing_proves_nothing() {
-    Story::default().ok(WATCHER, Operation::Watch { since: Some(10) }).is_unknown(Watch);
+fn a_watcher_without_events_is_unknown() {
+    HistoryBuilder::default().ok(WATCHER, Operation::Watch { since: Some(10) }).is_unknown(Watch);
 }
 
 // --- digest, availability -----------------------------------------------------------------------
 
 #[test]
-fn differing_digests_are_rejected_and_missing_ones_prove_nothing() {
+fn differing_digests_are_rejected_and_missing_ones_are_unknown() {
     let digest = |agree, members| {
-        let asked = Operation::Digest { agree: None, members: None };
-        Story::default().alone(5, asked, Operation::Digest { agree: Some(agree), members: Some(members) })
+        let invocation = Operation::Digest { agree: None, members: None };
+        HistoryBuilder::default().sequential(
+            5,
+            invocation,
+            Operation::Digest { agree: Some(agree), members: Some(members) },
+        )
     };
     let checker = Digest { members: 3 };
     digest(true, 3).is_valid(checker);
     digest(false, 3).is_rejected(checker, "differ");
     digest(true, 2).is_unknown(checker);
-    Story::default().is_unknown(checker);
+    HistoryBuilder::default().is_unknown(checker);
 }
 
 fn fault(healed: bool) -> Operation {
@@ -578,43 +600,41 @@ fn fault(healed: bool) -> Operation {
 }
 
 #[test]
-fn a_cluster_that_does_not_come_back_is_rejected() {
+fn a_cluster_that_does_not_recover_is_rejected() {
     let checker = Availability { recovery_max: Duration::from_millis(5) };
-    let hurt = || {
-        Story::default().alone(1, add(1), add(1)).entry(NEMESIS, Kind::Info, fault(false), None).entry(
-            NEMESIS,
-            Kind::Info,
-            fault(true),
-            None,
-        )
+    let after_fault = || {
+        HistoryBuilder::default()
+            .sequential(1, add(1), add(1))
+            .entry(NEMESIS, Kind::Info, fault(false), None)
+            .entry(NEMESIS, Kind::Info, fault(true), None)
     };
-    hurt().alone(1, add(2), add(2)).is_valid(checker);
-    let mut dead = hurt();
+    after_fault().sequential(1, add(2), add(2)).is_valid(checker);
+    let mut dead = after_fault();
     for element in 2..12 {
         dead = dead.invoke(1, add(element)).info(1, add(element));
     }
-    let late = Story(dead.0.clone()).alone(1, add(99), add(99));
+    let late = HistoryBuilder(dead.0.clone()).sequential(1, add(99), add(99));
     dead.is_rejected(checker, "ms after kill-one was healed");
     late.is_rejected(checker, "ms after kill-one was healed");
     // Downtime after the next fault begins does not count against the previous fault.
-    let mut again = hurt().entry(NEMESIS, Kind::Info, fault(false), None);
+    let mut again = after_fault().entry(NEMESIS, Kind::Info, fault(false), None);
     for element in 2..12 {
         again = again.invoke(1, add(element)).info(1, add(element));
     }
-    again.entry(NEMESIS, Kind::Info, fault(true), None).alone(1, add(99), add(99)).is_valid(checker);
-    Story::default().is_rejected(checker, "no operation succeeded");
+    again.entry(NEMESIS, Kind::Info, fault(true), None).sequential(1, add(99), add(99)).is_valid(checker);
+    HistoryBuilder::default().is_rejected(checker, "no operation succeeded");
 }
 
 /// A client can abandon a session without the cluster, so that does not count as a successful operation.
 #[test]
-fn a_client_that_fell_silent_is_no_sign_of_life() {
+fn abandoning_a_session_does_not_count_as_a_success() {
     let checker = Availability { recovery_max: Duration::from_millis(5) };
     let silence = Operation::EndSession { session: 1, closes: false };
-    let mut dead = Story::default()
-        .alone(1, add(1), add(1))
+    let mut dead = HistoryBuilder::default()
+        .sequential(1, add(1), add(1))
         .entry(NEMESIS, Kind::Info, fault(false), None)
         .entry(NEMESIS, Kind::Info, fault(true), None)
-        .alone(1, silence.clone(), silence);
+        .sequential(1, silence.clone(), silence);
     for element in 2..12 {
         dead = dead.invoke(1, add(element)).info(1, add(element));
     }
@@ -624,12 +644,13 @@ fn a_client_that_fell_silent_is_no_sign_of_life() {
 // --- history files ------------------------------------------------------------------------------
 
 #[test]
-fn a_history_survives_its_file() {
-    let story = changes().entry(NEMESIS, Kind::Info, fault(false), None).alone(2, READ_SET, elements(&[1]));
+fn a_history_round_trips_through_its_file() {
+    let history =
+        changes().entry(NEMESIS, Kind::Info, fault(false), None).sequential(2, READ_SET, elements(&[1]));
     let file = tempfile::NamedTempFile::new().expect("create a temporary file");
-    let lines = lines_of(&story);
+    let lines = lines_of(&history);
     std::fs::write(file.path(), &lines).expect("write the history");
-    assert_eq!(History::read(file.path()).expect("read the history"), story.0);
+    assert_eq!(History::read(file.path()).expect("read the history"), history.0);
 
     std::fs::write(file.path(), lines.replacen("\"type\":\"ok\"", "\"type\":\"perhaps\"", 1))
         .expect("write the history");
@@ -637,47 +658,46 @@ fn a_history_survives_its_file() {
     assert!(error.contains(":1:") && error.contains("perhaps"), "{error}");
 }
 
-fn lines_of(story: &Story) -> String {
+fn lines_of(history: &HistoryBuilder) -> String {
     let line = |entry| serde_json::to_string(entry).expect("serialize the entry") + "\n";
-    story.0.entries.iter().map(line).collect()
+    history.0.entries.iter().map(line).collect()
 }
 
 #[test]
-fn a_file_whose_lines_do_not_fit_each_other_is_refused() {
-    let refusal = |story: Story| {
+fn an_inconsistent_history_file_is_rejected() {
+    let read_error = |history: HistoryBuilder| {
         let file = tempfile::NamedTempFile::new().expect("create a temporary file");
-        std::fs::write(file.path(), lines_of(&story)).expect("write the history");
+        std::fs::write(file.path(), lines_of(&history)).expect("write the history");
         History::read(file.path()).expect_err("the history is invalid").to_string()
     };
-    let twice = refusal(Story::default().invoke(1, add(1)).invoke(1, add(2)));
+    let twice = read_error(HistoryBuilder::default().invoke(1, add(1)).invoke(1, add(2)));
     assert!(twice.contains(":2:") && twice.contains("already has an operation in flight"), "{twice}");
-    let other = refusal(Story::default().alone(1, add(1), add(2)));
+    let other = read_error(HistoryBuilder::default().sequential(1, add(1), add(2)));
     assert!(other.contains(":2:") && other.contains("does not match its invocation"), "{other}");
-    let mut back = Story::default().stopped(Duration::from_secs(1)).invoke(1, add(1));
+    let mut back = HistoryBuilder::default().stop_and_wait(Duration::from_secs(1)).invoke(1, add(1));
     back.0.entries[1].time_us = 5;
-    let back = refusal(back);
+    let back = read_error(back);
     assert!(back.contains(":2:") && back.contains("time_us decreases"), "{back}");
 }
 
 // --- mirror -------------------------------------------------------------------------------------
 
 #[test]
-fn a_linked_cluster_is_shown_late_but_never_backwards() {
+fn imported_instances_may_lag_but_never_regress() {
     let register = |instance| Operation::Register { instance };
-    let look = Operation::Follow { instances: None, ring: None };
+    let list = Operation::Follow { instances: None, ring: None };
     let seen = |instances: &[u64]| Operation::Follow { instances: Some(instances.to_vec()), ring: None };
-    let story = || {
-        Story::default().alone(1, register(1), register(1)).alone(1, register(2), register(2)).alone(
-            2,
-            look.clone(),
-            seen(&[1]),
-        )
+    let history = || {
+        HistoryBuilder::default()
+            .sequential(1, register(1), register(1))
+            .sequential(1, register(2), register(2))
+            .sequential(2, list.clone(), seen(&[1]))
     };
-    story().alone(2, look.clone(), seen(&[1, 2])).is_valid(Mirror);
-    story().is_rejected(Mirror, "the final read");
-    story().alone(2, look.clone(), seen(&[3])).is_rejected(Mirror, "never existed");
-    story()
-        .alone(2, look.clone(), seen(&[1, 2]))
-        .alone(2, look.clone(), seen(&[1]))
+    history().sequential(2, list.clone(), seen(&[1, 2])).is_valid(Mirror);
+    history().is_rejected(Mirror, "the final read");
+    history().sequential(2, list.clone(), seen(&[3])).is_rejected(Mirror, "never existed");
+    history()
+        .sequential(2, list.clone(), seen(&[1, 2]))
+        .sequential(2, list.clone(), seen(&[1]))
         .is_rejected(Mirror, "is older");
 }

@@ -7,45 +7,56 @@ use jepsen_tests::history::{Entry, History, Kind, NEMESIS, Operation, Process};
 
 /// A history under construction; every entry comes 1 ms after the one before.
 #[derive(Default)]
-pub struct Story(pub History);
+pub struct HistoryBuilder(pub History);
 
-impl Story {
-    pub fn entry(mut self, process: Process, kind: Kind, operation: Operation, zxid: Option<u64>) -> Story {
+impl HistoryBuilder {
+    pub fn entry(
+        mut self,
+        process: Process,
+        kind: Kind,
+        operation: Operation,
+        zxid: Option<u64>,
+    ) -> HistoryBuilder {
         let time_us = self.0.entries.last().map_or(0, |last| last.time_us + 1000);
         self.0.entries.push(Entry { time_us, process, kind, operation, zxid, error: None });
         self
     }
 
-    pub fn invoke(self, process: Process, operation: Operation) -> Story {
+    pub fn invoke(self, process: Process, operation: Operation) -> HistoryBuilder {
         self.entry(process, Kind::Invoke, operation, None)
     }
 
-    pub fn ok(self, process: Process, operation: Operation) -> Story {
+    pub fn ok(self, process: Process, operation: Operation) -> HistoryBuilder {
         self.entry(process, Kind::Ok, operation, None)
     }
 
-    pub fn ok_at(self, process: Process, zxid: u64, operation: Operation) -> Story {
+    pub fn ok_at(self, process: Process, zxid: u64, operation: Operation) -> HistoryBuilder {
         self.entry(process, Kind::Ok, operation, Some(zxid))
     }
 
-    pub fn info(self, process: Process, operation: Operation) -> Story {
+    pub fn info(self, process: Process, operation: Operation) -> HistoryBuilder {
         self.entry(process, Kind::Info, operation, None)
     }
 
-    pub fn fail(self, process: Process, operation: Operation) -> Story {
+    pub fn fail(self, process: Process, operation: Operation) -> HistoryBuilder {
         self.entry(process, Kind::Fail, operation, None)
     }
 
     /// Appends a `Stop` entry and advances the clock by `time`.
-    pub fn stopped(self, time: Duration) -> Story {
-        let mut story = self.entry(NEMESIS, Kind::Info, Operation::Stop, None);
-        story.0.entries.last_mut().expect("an entry was just appended").time_us += time.as_micros() as u64;
-        story
+    pub fn stop_and_wait(self, time: Duration) -> HistoryBuilder {
+        let mut history = self.entry(NEMESIS, Kind::Info, Operation::Stop, None);
+        history.0.entries.last_mut().expect("an entry was just appended").time_us += time.as_micros() as u64;
+        history
     }
 
     /// Appends an invocation and its successful completion, with no concurrent operation between them.
-    pub fn alone(self, process: Process, asked: Operation, told: Operation) -> Story {
-        self.invoke(process, asked).ok(process, told)
+    pub fn sequential(
+        self,
+        process: Process,
+        invocation: Operation,
+        completion: Operation,
+    ) -> HistoryBuilder {
+        self.invoke(process, invocation).ok(process, completion)
     }
 
     pub fn verdict(&self, checker: impl Checker) -> Verdict {

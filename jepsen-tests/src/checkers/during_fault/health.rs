@@ -137,7 +137,7 @@ impl Checker for Health {
         let mut unknown = None;
         let mut summary = format!("{checks} checks");
         for window in Window::all(history) {
-            let mut figures = Vec::new();
+            let mut measurements = Vec::new();
             for expectation in Expectation::of(window.impairment.impact) {
                 let limit = window.limit_us(expectation.bound(self.bounds, window.impairment));
                 let (name, what) = (&window.name, expectation.describe());
@@ -150,12 +150,12 @@ impl Checker for Health {
                 } else if met.is_none() {
                     unknown = Some(format!("{name} was healed before \"{what}\" was true or overdue"));
                 } else if took > 0 {
-                    figures.push(format!("{what} after {} ms", took / 1000));
+                    measurements.push(format!("{what} after {} ms", took / 1000));
                 }
             }
-            figures.extend(last_finding(history, &window).map(|text| format!("cause {text:?}")));
-            if !figures.is_empty() {
-                summary.push_str(&format!("; {}: {}", window.name, figures.join(", ")));
+            measurements.extend(last_finding(history, &window).map(|text| format!("cause {text:?}")));
+            if !measurements.is_empty() {
+                summary.push_str(&format!("; {}: {}", window.name, measurements.join(", ")));
             }
         }
         match unknown {

@@ -35,7 +35,7 @@ impl Checker for MajorityAvailability {
         if clients.is_empty() {
             return Verdict::Unknown { reason: "no client wrote".into() };
         }
-        let (mut anomalies, mut figures, mut removed) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut anomalies, mut measurements, mut removed) = (Vec::new(), Vec::new(), Vec::new());
         for window in Window::all(history) {
             let (victim, impact) = (window.impairment.member, window.impairment.impact);
             let mut longest = 0;
@@ -57,9 +57,9 @@ impl Checker for MajorityAvailability {
                     anomalies.push(Anomaly::new(what, [window.index]));
                 }
             }
-            figures.push(format!("; {}: longest pause {} ms", window.name, longest / 1000));
+            measurements.push(format!("; {}: longest pause {} ms", window.name, longest / 1000));
             removed.extend((impact == Impact::Removed).then_some(victim));
         }
-        Verdict::of(anomalies, format!("{} clients{}", clients.len(), figures.concat()))
+        Verdict::of(anomalies, format!("{} clients{}", clients.len(), measurements.concat()))
     }
 }

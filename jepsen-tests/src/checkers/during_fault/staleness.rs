@@ -74,10 +74,10 @@ impl Checker for Staleness {
         if longest.is_empty() {
             return Verdict::Unknown { reason: "no change was acknowledged while a stream was open".into() };
         }
-        let figures: Vec<String> = (longest.iter())
+        let measurements: Vec<String> = (longest.iter())
             .map(|(fault, (lag, name))| format!("{}: {} ms ({name})", describe(&windows, *fault), lag / 1000))
             .collect();
-        Verdict::of(anomalies, format!("{} streams; longest lag: {}", streams.len(), figures.join("; ")))
+        Verdict::of(anomalies, format!("{} streams; longest lag: {}", streams.len(), measurements.join("; ")))
     }
 }
 

@@ -14,8 +14,8 @@ use super::super::ports;
 const PREFIX: &str = "quorate-jepsen-";
 
 /// Returns the name of the namespace for a port block and host number.
-pub(super) fn name(block: u16, place: u8) -> String {
-    format!("{PREFIX}{block}-{place}")
+pub(super) fn name(block: u16, host: u8) -> String {
+    format!("{PREFIX}{block}-{host}")
 }
 
 /// A network namespace, which is deleted on drop.
@@ -33,8 +33,8 @@ impl Namespace {
     }
 
     /// Moves a network device into this namespace.
-    pub(super) fn take(&self, card: &str) -> Result<(), ClusterError> {
-        ip(&["link", "set", card, "netns", &self.0], "")
+    pub(super) fn take(&self, device: &str) -> Result<(), ClusterError> {
+        ip(&["link", "set", device, "netns", &self.0], "")
     }
 }
 
@@ -88,18 +88,18 @@ pub(super) fn sweep(own: u16) {
 /// Otherwise an ARP request lost during a fault would distort the fault's effect.
 pub(super) fn configure(
     namespace: Option<&str>,
-    card: &str,
-    place: u8,
+    device: &str,
+    host: u8,
     address: impl Fn(u8) -> Ipv4Addr,
 ) -> Result<(), ClusterError> {
-    let mut batch = format!("link set dev {card} address {}\n", hardware_address(place));
+    let mut batch = format!("link set dev {device} address {}\n", hardware_address(host));
     if namespace.is_some() {
         batch.push_str("link set dev lo up\n");
     }
-    batch.push_str(&format!("addr add {}/25 dev {card}\nlink set dev {card} up\n", address(place)));
-    for other in (1..=super::HARNESS).filter(|other| *other != place) {
+    batch.push_str(&format!("addr add {}/25 dev {device}\nlink set dev {device} up\n", address(host)));
+    for other in (1..=super::HARNESS).filter(|other| *other != host) {
         let (address, hardware) = (address(other), hardware_address(other));
-        batch.push_str(&format!("neigh add {address} lladdr {hardware} nud permanent dev {card}\n"));
+        batch.push_str(&format!("neigh add {address} lladdr {hardware} nud permanent dev {device}\n"));
     }
     match namespace {
         Some(namespace) => ip(&["-n", namespace, "-batch", "-"], &batch),
@@ -108,8 +108,8 @@ pub(super) fn configure(
 }
 
 /// Returns a host's MAC address. Its last byte is the host number, which the switch uses for forwarding.
-fn hardware_address(place: u8) -> String {
-    format!("02:51:4a:00:00:{place:02x}")
+fn hardware_address(host: u8) -> String {
+    format!("02:51:4a:00:00:{host:02x}")
 }
 
 fn ip(arguments: &[&str], input: &str) -> Result<(), ClusterError> {

@@ -10,7 +10,7 @@
 //! The proxy identifies a connection's source through /proc: it finds the socket's inode, and then the
 //! process that holds it. It forwards bytes, not frames. During a partition, data is held back. Lost or
 //! reordered frames appear only as delay, as with TCP, and nothing is duplicated
-//! ([`super::Network::moves_frames`]). The bytes of one read count as one packet: if it is too large for the
+//! ([`super::Network::forwards_frames`]). The bytes of one read count as one packet: if it is too large for the
 //! route, the connection stalls there.
 
 use std::collections::HashMap;
@@ -32,12 +32,12 @@ use super::connections::{ConnectionId, Connections};
 use super::{HARNESS, Weather};
 
 /// The IP address on which members listen.
-pub(super) const BEHIND: &str = "127.0.0.1";
+pub(super) const MEMBER_IP: &str = "127.0.0.1";
 /// The IP address on which the proxies listen, and which members advertise.
-pub(super) const FRONT: &str = "127.0.0.2";
+pub(super) const PROXY_IP: &str = "127.0.0.2";
 
 /// The capacity of the queue of new listeners for the proxy thread. A cluster has fewer listeners than this.
-const FRONTS: usize = 256;
+const LISTENERS_MAX: usize = 256;
 /// The maximum number of bytes per read.
 const CHUNK: usize = 16 << 10;
 /// The maximum number of bytes per read on a rate-limited route. Smaller, so that its connections interleave.
@@ -45,15 +45,15 @@ const CHUNK_LIMITED: usize = 4 << 10;
 /// The maximum number of buffered chunks per direction. Beyond it the proxy stops reading from the sender.
 const CHUNKS: usize = 64;
 /// How often a blocked connection checks whether its route has been healed.
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay that simulates a lost packet: Linux's minimum TCP retransmission timeout.
-const SENT_AGAIN: Duration = Duration::from_millis(200);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 /// The delay that simulates reordering: the time for which the receiver waits for the late packet.
-const OVERTAKEN: Duration = Duration::from_millis(30);
+const REORDER_DELAY: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Default)]
 struct Shared {
-    rules: Mutex<HashMap<(u8, u8), Weather>>,
+    routes: Mutex<HashMap<(u8, u8), Weather>>,
     /// The process id of each host's member, used to identify the source of a connection.
     processes: Mutex<HashMap<u8, u32>>,
     connections: Mutex<Connections>,
@@ -62,18 +62,18 @@ struct Shared {
 
 /// The proxy listener for one port of one member.
 #[derive(Debug)]
-struct Front {
-    place: u8,
+struct ProxyListener {
+    host: u8,
     listener: Bound,
     address: SocketAddr,
-    behind: SocketAddr,
+    upstream: SocketAddr,
 }
 
 /// The proxies and the thread that runs them. Dropping this stops them all.
 #[derive(Debug)]
 pub(super) struct Proxies {
     shared: Arc<Shared>,
-    fronts: Option<mpsc::Sender<Front>>,
+    fronts: Option<mpsc::Sender<ProxyListener>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -81,7 +81,7 @@ impl Proxies {
     pub(super) fn start() -> io::Result<Proxies> {
         let shared = Arc::new(Shared::default());
         let theirs = shared.clone();
-        let (fronts, opened) = mpsc::channel(FRONTS);
+        let (fronts, opened) = mpsc::channel(LISTENERS_MAX);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = std::thread::Builder::new()
             .name("proxies".into())
@@ -90,22 +90,23 @@ impl Proxies {
     }
 
     /// Starts a proxy in front of this port of a member.
-    pub(super) fn open(&self, place: u8, port: u16) -> io::Result<()> {
-        let address = SocketAddr::new(parse(FRONT), port);
+    pub(super) fn open(&self, host: u8, port: u16) -> io::Result<()> {
+        let address = SocketAddr::new(parse(PROXY_IP), port);
         let listener = Bound::bind(address)?;
         listener.set_nonblocking(true)?;
-        let front = Front { place, listener, address, behind: SocketAddr::new(parse(BEHIND), port) };
+        let front =
+            ProxyListener { host, listener, address, upstream: SocketAddr::new(parse(MEMBER_IP), port) };
         let fronts = self.fronts.as_ref().ok_or(io::ErrorKind::BrokenPipe)?;
         fronts.try_send(front).map_err(io::Error::other)
     }
 
     /// Records the process id of the member on this host.
-    pub(super) fn runs(&self, place: u8, pid: u32) {
-        lock(&self.shared.processes).insert(place, pid);
+    pub(super) fn set_pid(&self, host: u8, pid: u32) {
+        lock(&self.shared.processes).insert(host, pid);
     }
 
-    pub(super) fn set(&self, from: u8, to: u8, weather: Weather) {
-        lock(&self.shared.rules).insert((from, to), weather);
+    pub(super) fn set(&self, from: u8, to: u8, conditions: Weather) {
+        lock(&self.shared.routes).insert((from, to), conditions);
     }
 
     pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
@@ -113,7 +114,7 @@ impl Proxies {
     }
 
     pub(super) fn calm(&self) {
-        lock(&self.shared.rules).clear();
+        lock(&self.shared.routes).clear();
     }
 }
 
@@ -129,27 +130,27 @@ impl Drop for Proxies {
 }
 
 impl Shared {
-    fn weather(&self, way: (u8, u8)) -> Weather {
-        lock(&self.rules).get(&way).copied().unwrap_or_default()
+    fn conditions(&self, route: (u8, u8)) -> Weather {
+        lock(&self.routes).get(&route).copied().unwrap_or_default()
     }
 
     /// Waits until a packet of this size can pass on this connection in this direction.
-    async fn passable(&self, id: ConnectionId, way: (u8, u8), bytes: usize) {
-        while self.weather(way).blocks(bytes) || lock(&self.connections).is_dropped(id) {
-            sleep(LOOK).await;
+    async fn wait_until_passable(&self, id: ConnectionId, route: (u8, u8), bytes: usize) {
+        while self.conditions(route).blocks(bytes) || lock(&self.connections).is_dropped(id) {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Returns the delay for the next chunk on this route, including simulated loss and reordering.
-    fn delay(&self, way: (u8, u8)) -> Duration {
-        let weather = self.weather(way);
-        let (least, most) = weather.delay_ms;
-        let mut delay = Duration::from_millis(if most > least { fastrand::u64(least..most) } else { least });
-        if fastrand::u32(..1000) < weather.lost {
-            delay += SENT_AGAIN;
+    fn delay(&self, route: (u8, u8)) -> Duration {
+        let conditions = self.conditions(route);
+        let (min, max) = conditions.delay_ms;
+        let mut delay = Duration::from_millis(if max > min { fastrand::u64(min..max) } else { min });
+        if fastrand::u32(..1000) < conditions.loss_permille {
+            delay += RETRANSMIT_DELAY;
         }
-        if fastrand::u32(..1000) < weather.overtaken {
-            delay += OVERTAKEN;
+        if fastrand::u32(..1000) < conditions.reorder_permille {
+            delay += REORDER_DELAY;
         }
         delay
     }
@@ -165,7 +166,7 @@ impl Shared {
                 .any(|link| link.to_str() == Some(socket.as_str()))
         };
         let processes = lock(&self.processes).clone();
-        processes.into_iter().find(|(_, pid)| holds(*pid)).map_or(HARNESS, |(place, _)| place)
+        processes.into_iter().find(|(_, pid)| holds(*pid)).map_or(HARNESS, |(host, _)| host)
     }
 }
 
@@ -175,8 +176,8 @@ fn inode(from: SocketAddr, to: SocketAddr) -> Option<u64> {
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     table.lines().find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        let is_it = *fields.get(1)? == from && *fields.get(2)? == to;
-        if is_it { fields.get(9)?.parse().ok() } else { None }
+        let is_match = *fields.get(1)? == from && *fields.get(2)? == to;
+        if is_match { fields.get(9)?.parse().ok() } else { None }
     })
 }
 
@@ -186,15 +187,15 @@ fn kernel_form(address: SocketAddr) -> Option<String> {
     Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port()))
 }
 
-async fn serve(shared: Arc<Shared>, mut opened: mpsc::Receiver<Front>) {
+async fn serve(shared: Arc<Shared>, mut opened: mpsc::Receiver<ProxyListener>) {
     let mut fronts = JoinSet::new();
     while let Some(front) = opened.recv().await {
         fronts.spawn(accept(shared.clone(), front));
     }
 }
 
-async fn accept(shared: Arc<Shared>, front: Front) {
-    let Front { place, listener, address, behind } = front;
+async fn accept(shared: Arc<Shared>, front: ProxyListener) {
+    let ProxyListener { host, listener, address, upstream } = front;
     let Ok(listener) = TcpListener::from_std(listener) else { return };
     let mut connections = JoinSet::new();
     loop {
@@ -203,15 +204,15 @@ async fn accept(shared: Arc<Shared>, front: Front) {
                 Ok((stream, from)) => {
                     let shared = shared.clone();
                     connections.spawn(async move {
-                        let id = ConnectionId { route: (shared.owner(from, address), place), port: from.port() };
+                        let id = ConnectionId { route: (shared.owner(from, address), host), port: from.port() };
                         lock(&shared.connections).open(id);
                         // Ignore the error: both endpoints see the failure on their own sockets.
-                        let _ = carry(&shared, stream, id, behind).await;
+                        let _ = proxy_connection(&shared, stream, id, upstream).await;
                         lock(&shared.connections).close(id);
                     });
                 }
                 // Accept errors, such as running out of file descriptors, are transient. Retry after a pause.
-                Err(_) => sleep(LOOK).await,
+                Err(_) => sleep(POLL_INTERVAL).await,
             },
             Some(_) = connections.join_next() => {}
         }
@@ -219,23 +220,23 @@ async fn accept(shared: Arc<Shared>, front: Front) {
 }
 
 /// Proxies one connection until both directions are closed or one fails.
-async fn carry(
+async fn proxy_connection(
     shared: &Shared,
     mut client: TcpStream,
     id: ConnectionId,
-    behind: SocketAddr,
+    upstream: SocketAddr,
 ) -> io::Result<()> {
-    let (way, back) = (id.route, (id.route.1, id.route.0));
+    let (route, back) = (id.route, (id.route.1, id.route.0));
     // The TCP handshake needs both directions, so a partition in either one delays it.
-    shared.passable(id, way, 0).await;
-    shared.passable(id, back, 0).await;
-    let mut member = TcpStream::connect(behind).await?;
+    shared.wait_until_passable(id, route, 0).await;
+    shared.wait_until_passable(id, back, 0).await;
+    let mut member = TcpStream::connect(upstream).await?;
     client.set_nodelay(true)?;
     member.set_nodelay(true)?;
     let (client_reads, client_writes) = client.split();
     let (member_reads, member_writes) = member.split();
     tokio::try_join!(
-        pump(shared, client_reads, member_writes, id, way),
+        pump(shared, client_reads, member_writes, id, route),
         pump(shared, member_reads, client_writes, id, back)
     )?;
     Ok(())
@@ -247,25 +248,25 @@ async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
     id: ConnectionId,
-    way: (u8, u8),
+    route: (u8, u8),
 ) -> io::Result<()> {
     let (sender, mut late) = mpsc::channel::<(Instant, Vec<u8>)>(CHUNKS);
     let reading = async move {
         let mut last = Instant::now();
         loop {
-            let is_limited = shared.weather(way).bits_per_second.is_some();
+            let is_limited = shared.conditions(route).bits_per_second.is_some();
             let mut bytes = vec![0; if is_limited { CHUNK_LIMITED } else { CHUNK }];
             let count = match from.read(&mut bytes).await {
                 Ok(0) => return Ok(()),
                 Ok(count) => count,
                 Err(error) => {
                     // A partition also holds back a TCP reset.
-                    shared.passable(id, way, 0).await;
+                    shared.wait_until_passable(id, route, 0).await;
                     return Err(error);
                 }
             };
             bytes.truncate(count);
-            last = last.max(Instant::now() + shared.delay(way));
+            last = last.max(Instant::now() + shared.delay(route));
             if sender.send((last, bytes)).await.is_err() {
                 return Ok::<(), io::Error>(());
             }
@@ -274,18 +275,18 @@ async fn pump(
     let writing = async {
         while let Some((due, bytes)) = late.recv().await {
             sleep_until(due).await;
-            if way == id.route {
+            if route == id.route {
                 lock(&shared.connections).record(id, &bytes);
             }
-            shared.passable(id, way, bytes.len()).await;
-            if let Some(rate) = shared.weather(way).bits_per_second {
-                let sent = lock(&shared.uplinks).send(way.0, bytes.len(), rate, Instant::now().into_std());
+            shared.wait_until_passable(id, route, bytes.len()).await;
+            if let Some(rate) = shared.conditions(route).bits_per_second {
+                let sent = lock(&shared.uplinks).send(route.0, bytes.len(), rate, Instant::now().into_std());
                 sleep_until(sent.into()).await;
             }
             to.write_all(&bytes).await?;
         }
         // A partition also holds back the FIN.
-        shared.passable(id, way, 0).await;
+        shared.wait_until_passable(id, route, 0).await;
         to.shutdown().await
     };
     tokio::try_join!(reading, writing)?;
@@ -310,18 +311,18 @@ mod tests {
 
     /// Starts an echo server as host 1 and returns its proxy's address. Registers the test process as host 2,
     /// so that the test's connections count as coming from that member.
-    fn echoing(proxies: &Proxies) -> SocketAddr {
-        let listener = Bound::bind((BEHIND, 0)).expect("bind an ephemeral port");
+    fn start_echo_server(proxies: &Proxies) -> SocketAddr {
+        let listener = Bound::bind((MEMBER_IP, 0)).expect("bind an ephemeral port");
         let port = listener.local_addr().expect("the listener is bound").port();
         proxies.open(1, port).expect("the port is also free on the proxy address");
-        proxies.runs(2, std::process::id());
+        proxies.set_pid(2, std::process::id());
         std::thread::spawn(move || {
             while let Ok((mut stream, _)) = listener.accept() {
                 let mut byte = [0];
                 while stream.read_exact(&mut byte).is_ok() && stream.write_all(&byte).is_ok() {}
             }
         });
-        SocketAddr::new(parse(FRONT), port)
+        SocketAddr::new(parse(PROXY_IP), port)
     }
 
     fn echoes(stream: &mut Stream, patience: Duration) -> bool {
@@ -331,17 +332,17 @@ mod tests {
     }
 
     #[test]
-    fn bytes_wait_at_a_cut_between_two_members_and_come_once_it_is_mended() {
+    fn partition_holds_back_data_until_it_is_healed() {
         let proxies = Proxies::start().expect("start the proxy thread");
-        let address = echoing(&proxies);
+        let address = start_echo_server(&proxies);
         let mut stream = Stream::connect(address).expect("connect to the proxy");
         assert!(echoes(&mut stream, Duration::from_secs(10)));
         // A partition of another route has no effect. A partition of this route, in either direction, blocks
         // the echo.
         proxies.set(HARNESS, 1, Weather::cut());
         assert!(echoes(&mut stream, Duration::from_secs(10)));
-        for way in [(2, 1), (1, 2)] {
-            proxies.set(way.0, way.1, Weather::cut());
+        for route in [(2, 1), (1, 2)] {
+            proxies.set(route.0, route.1, Weather::cut());
             assert!(!echoes(&mut stream, Duration::from_millis(100)));
             proxies.calm();
             stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set the read timeout");

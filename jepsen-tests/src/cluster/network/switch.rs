@@ -25,9 +25,9 @@ const BACKLOG_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of queued frames. Further frames are dropped.
 const WAITING_MAX: usize = 20_000;
 /// The longest poll timeout. The thread notices new devices and a stop request within this time.
-const NAP: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT_MAX: Duration = Duration::from_millis(20);
 /// The extra delay of a reordered frame, which lets later frames overtake it.
-const OVERTAKEN_BY: Duration = Duration::from_millis(30);
+const REORDER_DELAY: Duration = Duration::from_millis(30);
 /// The size of the read buffer. It fits one frame with its header at the default MTU.
 const FRAME_BYTES: usize = 2048;
 /// The EtherType of IPv4. The switch drops frames of all other types.
@@ -41,11 +41,11 @@ pub struct Weather {
     /// The minimum and maximum delay of a frame, in milliseconds. Delayed frames stay in order.
     pub delay_ms: (u64, u64),
     /// The share of frames that are dropped, per mille.
-    pub lost: u32,
+    pub loss_permille: u32,
     /// The share of frames that are duplicated, per mille.
-    pub doubled: u32,
+    pub duplicate_permille: u32,
     /// The share of frames that are reordered, per mille.
-    pub overtaken: u32,
+    pub reorder_permille: u32,
     /// The maximum size of an IP packet in bytes. Larger packets are dropped.
     pub packet_bytes_max: Option<usize>,
     /// The sender's bandwidth, shared with its other limited routes.
@@ -66,8 +66,8 @@ impl Weather {
 
 #[derive(Debug, Default)]
 struct Shared {
-    rules: Mutex<HashMap<(u8, u8), Weather>>,
-    cards: Mutex<Vec<(u8, Arc<File>)>>,
+    routes: Mutex<HashMap<(u8, u8), Weather>>,
+    taps: Mutex<Vec<(u8, Arc<File>)>>,
     connections: Mutex<Connections>,
     stop: AtomicBool,
 }
@@ -87,12 +87,12 @@ impl Switch {
         Ok(Switch { shared, thread: Some(thread) })
     }
 
-    pub(super) fn plug(&self, place: u8, card: File) {
-        lock(&self.shared.cards).push((place, Arc::new(card)));
+    pub(super) fn plug(&self, host: u8, device: File) {
+        lock(&self.shared.taps).push((host, Arc::new(device)));
     }
 
-    pub(super) fn set(&self, from: u8, to: u8, weather: Weather) {
-        lock(&self.shared.rules).insert((from, to), weather);
+    pub(super) fn set(&self, from: u8, to: u8, conditions: Weather) {
+        lock(&self.shared.routes).insert((from, to), conditions);
     }
 
     pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
@@ -100,7 +100,7 @@ impl Switch {
     }
 
     pub(super) fn calm(&self) {
-        lock(&self.shared.rules).clear();
+        lock(&self.shared.routes).clear();
     }
 }
 
@@ -121,19 +121,19 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// A delayed frame: (due time, sequence number for ties, destination host, frame).
-type Late = (Instant, u64, u8, Vec<u8>);
+type DelayedFrame = (Instant, u64, u8, Vec<u8>);
 
 /// The queue of delayed frames, earliest first. Frames with the same due time keep their order.
 #[derive(Default)]
-struct Waiting {
-    heap: BinaryHeap<Reverse<Late>>,
+struct DelayQueue {
+    heap: BinaryHeap<Reverse<DelayedFrame>>,
     count: u64,
     /// The due time of the last in-order frame on each route.
     last: HashMap<(u8, u8), Instant>,
     uplinks: Uplinks,
 }
 
-impl Waiting {
+impl DelayQueue {
     fn push(&mut self, due: Instant, to: u8, frame: &[u8]) {
         if self.heap.len() < WAITING_MAX {
             self.count += 1;
@@ -144,37 +144,37 @@ impl Waiting {
 
 fn serve(shared: &Shared) {
     let mut random = fastrand::Rng::new();
-    let mut waiting = Waiting::default();
+    let mut waiting = DelayQueue::default();
     let mut frame = [0; FRAME_BYTES];
     while !shared.stop.load(Ordering::Relaxed) {
-        let cards = lock(&shared.cards).clone();
+        let taps = lock(&shared.taps).clone();
         let now = Instant::now();
         while let Some(Reverse((due, _, _, _))) = waiting.heap.peek()
             && *due <= now
         {
             if let Some(Reverse((_, _, to, frame))) = waiting.heap.pop() {
-                deliver(&cards, to, &frame);
+                deliver(&taps, to, &frame);
             }
         }
         let next = waiting.heap.peek().map(|Reverse((due, ..))| due.saturating_duration_since(now));
-        let nap = next.unwrap_or(NAP).min(NAP);
+        let poll_timeout = next.unwrap_or(POLL_TIMEOUT_MAX).min(POLL_TIMEOUT_MAX);
         let mut ready: Vec<PollFd<'_>> =
-            cards.iter().map(|(_, card)| PollFd::new(card.as_ref(), PollFlags::IN)).collect();
-        let timeout = Timespec { tv_sec: 0, tv_nsec: nap.subsec_nanos().max(10_000).into() };
+            taps.iter().map(|(_, device)| PollFd::new(device.as_ref(), PollFlags::IN)).collect();
+        let timeout = Timespec { tv_sec: 0, tv_nsec: poll_timeout.subsec_nanos().max(10_000).into() };
         if poll(&mut ready, Some(&timeout)).is_err() {
             // A signal interrupted the poll, so retry.
             continue;
         }
         let readable: Vec<bool> = ready.iter().map(|fd| !fd.revents().is_empty()).collect();
-        for ((from, card), is_readable) in cards.iter().zip(readable) {
-            while is_readable && let Ok(length) = card.as_ref().read(&mut frame) {
+        for ((from, device), is_readable) in taps.iter().zip(readable) {
+            while is_readable && let Ok(length) = device.as_ref().read(&mut frame) {
                 if let Some(to) = destination(&frame[..length]) {
                     let is_between_members = *from != HARNESS && to != HARNESS;
                     if is_between_members && !lock(&shared.connections).admit((*from, to), &frame[..length]) {
                         continue;
                     }
-                    let weather = lock(&shared.rules).get(&(*from, to)).copied().unwrap_or_default();
-                    forward(&cards, &mut waiting, &mut random, weather, (*from, to), &frame[..length]);
+                    let conditions = lock(&shared.routes).get(&(*from, to)).copied().unwrap_or_default();
+                    forward(&taps, &mut waiting, &mut random, conditions, (*from, to), &frame[..length]);
                 }
             }
         }
@@ -184,49 +184,49 @@ fn serve(shared: &Shared) {
 /// Returns the destination host of a unicast IPv4 frame, which is the last byte of its destination MAC
 /// address.
 fn destination(frame: &[u8]) -> Option<u8> {
-    let is_one = *frame.first()? & 1 == 0;
-    (frame.get(12..14)? == IPV4 && is_one).then_some(frame[5])
+    let is_unicast = *frame.first()? & 1 == 0;
+    (frame.get(12..14)? == IPV4 && is_unicast).then_some(frame[5])
 }
 
 fn forward(
-    cards: &[(u8, Arc<File>)],
-    waiting: &mut Waiting,
+    taps: &[(u8, Arc<File>)],
+    waiting: &mut DelayQueue,
     random: &mut fastrand::Rng,
-    weather: Weather,
-    way: (u8, u8),
+    conditions: Weather,
+    route: (u8, u8),
     frame: &[u8],
 ) {
-    if weather.blocks(frame.len() - ETHERNET_BYTES) || random.u32(..1000) < weather.lost {
+    if conditions.blocks(frame.len() - ETHERNET_BYTES) || random.u32(..1000) < conditions.loss_permille {
         return;
     }
     let now = Instant::now();
-    let (least, most) = weather.delay_ms;
-    let delay = Duration::from_millis(if most > least { random.u64(least..most) } else { least });
-    let sent = match weather.bits_per_second {
-        Some(_) if waiting.uplinks.backlog(way.0, now) > BACKLOG_MAX => return,
-        Some(rate) => waiting.uplinks.send(way.0, frame.len(), rate, now),
+    let (min, max) = conditions.delay_ms;
+    let delay = Duration::from_millis(if max > min { random.u64(min..max) } else { min });
+    let sent = match conditions.bits_per_second {
+        Some(_) if waiting.uplinks.backlog(route.0, now) > BACKLOG_MAX => return,
+        Some(rate) => waiting.uplinks.send(route.0, frame.len(), rate, now),
         None => now,
     };
     let mut due = sent + delay;
-    if random.u32(..1000) < weather.overtaken {
-        due += OVERTAKEN_BY;
+    if random.u32(..1000) < conditions.reorder_permille {
+        due += REORDER_DELAY;
     } else {
         // Keep the route's frames in order, even if its delay has just been removed.
-        due = due.max(waiting.last.get(&way).copied().unwrap_or(due));
-        waiting.last.insert(way, due);
+        due = due.max(waiting.last.get(&route).copied().unwrap_or(due));
+        waiting.last.insert(route, due);
     }
-    let copies = 1 + usize::from(random.u32(..1000) < weather.doubled);
+    let copies = 1 + usize::from(random.u32(..1000) < conditions.duplicate_permille);
     for _ in 0..copies {
         match due <= now {
-            true => deliver(cards, way.1, frame),
-            false => waiting.push(due, way.1, frame),
+            true => deliver(taps, route.1, frame),
+            false => waiting.push(due, route.1, frame),
         }
     }
 }
 
-fn deliver(cards: &[(u8, Arc<File>)], to: u8, frame: &[u8]) {
-    if let Some((_, card)) = cards.iter().find(|(place, _)| *place == to) {
+fn deliver(taps: &[(u8, Arc<File>)], to: u8, frame: &[u8]) {
+    if let Some((_, device)) = taps.iter().find(|(host, _)| *host == to) {
         // If the device does not accept the frame, it is lost, as on a real network.
-        let _ = card.as_ref().write(frame);
+        let _ = device.as_ref().write(frame);
     }
 }

@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Context, Probe, cli};
 use crate::cluster::admin::http_get;
-use crate::history::{JUDGE, Operation};
+use crate::history::{HARNESS_PROCESS, Operation};
 use crate::observation::Observation;
 
 const INTERVAL: Duration = Duration::from_millis(400);
@@ -66,7 +66,7 @@ pub(super) async fn check_cluster(context: Rc<Context>) {
             .collect();
         let (succeeded, is_healthy) = (output.status.success(), json["is_healthy"].as_bool());
         let check = Observation::Check { from_us, succeeded, is_healthy, findings };
-        context.recorder.info(JUDGE, Operation::Probe(check), None);
+        context.recorder.info(HARNESS_PROCESS, Operation::Probe(check), None);
         sleep(INTERVAL).await;
     }
 }

@@ -59,13 +59,13 @@ struct LockClient {
 }
 
 /// An interval in which a client considers itself the lock holder. It is recorded on drop.
-struct Belief<'a> {
+struct HoldInterval<'a> {
     client: &'a LockClient,
     from_us: u64,
     until_us: u64,
 }
 
-impl Belief<'_> {
+impl HoldInterval<'_> {
     /// Extends the interval. Returns whether the client wants to keep the lock.
     fn extend(&mut self, until_us: u64) -> bool {
         self.until_us = self.until_us.max(until_us);
@@ -73,7 +73,7 @@ impl Belief<'_> {
     }
 }
 
-impl Drop for Belief<'_> {
+impl Drop for HoldInterval<'_> {
     fn drop(&mut self) {
         let LockClient { probe, lock, is_holder } = self.client;
         probe.record(Observation::Held {
@@ -86,9 +86,9 @@ impl Drop for Belief<'_> {
 }
 
 impl LockClient {
-    fn believe(&self, from_us: u64) -> Belief<'_> {
+    fn begin_hold(&self, from_us: u64) -> HoldInterval<'_> {
         self.probe.set_settled(true);
-        Belief { client: self, from_us, until_us: from_us }
+        HoldInterval { client: self, from_us, until_us: from_us }
     }
 
     fn targets(&self) -> Vec<Target> {
@@ -100,16 +100,16 @@ impl LockClient {
         let builder = Client::builder().endpoints(self.targets().into_iter().map(|target| target.client));
         let client = builder.session_timeout(self.probe.context.session_timeout).connect().await.ok()?;
         let guard = Lock::new(&client, &self.lock).acquire().await.ok()?;
-        let mut belief = self.believe(self.probe.now_us());
+        let mut interval = self.begin_hold(self.probe.now_us());
         let mut lost = Box::pin(guard.lost());
         loop {
             let now_us = self.probe.now_us();
-            if (&mut lost).now_or_never().is_some() || !belief.extend(now_us) {
+            if (&mut lost).now_or_never().is_some() || !interval.extend(now_us) {
                 break;
             }
             sleep(CONFIRM).await;
         }
-        drop((belief, lost));
+        drop((interval, lost));
         client.close().await.ok()
     }
 
@@ -124,16 +124,17 @@ impl LockClient {
         let boot = clock_gettime(ClockId::Boottime);
         let history_start_us =
             boot.tv_sec as u64 * 1_000_000 + boot.tv_nsec as u64 / 1000 - self.probe.now_us();
-        let mut belief = None;
+        let mut interval = None;
         while let Ok(Some(line)) = lines.next_line().await {
             let uptime_us = (line.parse::<f64>().ok()? * 1e6) as u64;
             let now_us = uptime_us.saturating_sub(history_start_us);
-            if !belief.get_or_insert_with(|| self.believe(now_us + UPTIME_RESOLUTION_US)).extend(now_us) {
+            if !interval.get_or_insert_with(|| self.begin_hold(now_us + UPTIME_RESOLUTION_US)).extend(now_us)
+            {
                 break;
             }
         }
         // The closed pipe ends the command, and the CLI then releases the lock.
-        drop((belief, lines));
+        drop((interval, lines));
         child.wait().await.ok().map(drop)
     }
 
@@ -158,20 +159,20 @@ impl LockClient {
             sleep(POLL).await;
         }
         let mut responded_us = self.probe.now_us();
-        let mut belief = self.believe(responded_us);
+        let mut interval = self.begin_hold(responded_us);
         loop {
             let read = async {
                 sleep(POLL).await;
                 client.get(LOCKS).await
             };
             let Ok(response) = timeout(read_timeout, read).await else {
-                belief.extend(responded_us + read_timeout.as_micros() as u64);
+                interval.extend(responded_us + read_timeout.as_micros() as u64);
                 return None;
             };
             response.ok()?;
             responded_us = self.probe.now_us();
-            if !belief.extend(responded_us) {
-                drop(belief);
+            if !interval.extend(responded_us) {
+                drop(interval);
                 return timeout(read_timeout, client.close()).await.ok()?.ok();
             }
         }
