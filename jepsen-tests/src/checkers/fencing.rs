@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::known::RunningMax;
+use super::observed::RunningMax;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 

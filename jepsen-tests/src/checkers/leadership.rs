@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::known::RunningMax;
+use super::observed::RunningMax;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 

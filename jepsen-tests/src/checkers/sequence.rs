@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::known::{RunningMax, note_earliest};
+use super::observed::{RunningMax, note_earliest};
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 

@@ -8,7 +8,7 @@ use jepsen_tests::checkers::during_fault::{
 use jepsen_tests::history::{Entry, History, Kind, NEMESIS, Operation, Process};
 use jepsen_tests::observation::{Impact, Impairment, Observation};
 
-use super::story::HistoryBuilder;
+use super::history_builder::HistoryBuilder;
 
 const SECOND: u64 = 1_000_000;
 const BOUND: Duration = Duration::from_secs(5);

@@ -1,6 +1,6 @@
 //! Tests that a run's HTML report shows each anomaly, its timeline, and the command that repeats the run.
 
-use crate::story::HistoryBuilder;
+use crate::history_builder::HistoryBuilder;
 use jepsen_tests::checkers::linearizable::Linearizable;
 use jepsen_tests::checkers::{Finding, judge};
 use jepsen_tests::history::{History, Kind, NEMESIS, Operation};

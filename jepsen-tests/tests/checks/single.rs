@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::story::HistoryBuilder;
+use crate::history_builder::HistoryBuilder;
 use jepsen_tests::checkers::availability::Availability;
 use jepsen_tests::checkers::digest::Digest;
 use jepsen_tests::checkers::fencing::Fencing;

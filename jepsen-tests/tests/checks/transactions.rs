@@ -1,7 +1,7 @@
 //! The checkers of transactions, sessions, ephemeral nodes, leaders and the registry: each rejects a bad
 //! history and accepts a good one.
 
-use crate::story::HistoryBuilder;
+use crate::history_builder::HistoryBuilder;
 use jepsen_tests::checkers::append::Append;
 use jepsen_tests::checkers::bank::Bank;
 use jepsen_tests::checkers::counter::Counter;
