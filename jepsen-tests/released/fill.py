@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Writes down what a release stores, answers and offers, for the tests of later builds.
+"""Records a release's stored data, command output and interfaces as compatibility fixtures for later builds.
 
-usage: fill.py FOLDER_OF_BINARIES OUT_FOLDER
+usage: fill.py BINARIES_DIR OUT_DIR
 
-FOLDER_OF_BINARIES has the release's `quorated` and `quorate`. README.md says what each file is. Everything runs on
-loopback. An answer is asked for twice, at other addresses and after another number of transactions: what differs
-is written down as its type alone.
+BINARIES_DIR contains the release's `quorated` and `quorate`. README.md describes each output file. Everything runs on
+loopback. Each command runs twice, with different addresses and zxids. For values that differ between the two runs,
+only the type is recorded.
 """
 
 import contextlib
@@ -33,7 +33,7 @@ Step = dict[str, Any]
 
 
 class Member:
-    """A cluster of one, by the release's own binaries."""
+    """A one-member cluster that runs the release's binaries."""
 
     def __init__(self, binaries: Path, data: Path, flags: list[str]) -> None:
         self.quorate = binaries / "quorate"
@@ -48,11 +48,11 @@ class Member:
             self.process = subprocess.Popen(command, stdout=log, stderr=log)
         self.environment = os.environ | {"QUORATE_ENDPOINTS": client, "QUORATE_OUTPUT": "json", "NO_COLOR": "1"}
         self.holders: list[subprocess.Popen[str]] = []
-        # The first leader publishes where the members are. That is a transaction: nothing is asked before.
-        wait_for("the member serves", lambda: "server.1=" in self.run("get", "/zookeeper/config").stdout)
+        # The first leader publishes the member addresses in a transaction. Wait for it before running commands.
+        wait_for("the member is ready", lambda: "server.1=" in self.run("get", "/zookeeper/config").stdout)
 
     def run(self, *arguments: str, given: str = "") -> subprocess.CompletedProcess[str]:
-        """Runs the command line to its end."""
+        """Runs the CLI and waits for it to exit."""
         command = [self.quorate, *arguments]
         return subprocess.run(command, input=given, env=self.environment, capture_output=True, text=True, check=False)
 
@@ -64,7 +64,7 @@ class Member:
         return json.loads(done.stdout) if done.stdout.startswith(("{", "[")) else None
 
     def hold(self, *arguments: str) -> None:
-        """Starts a command that keeps its session until the member is gone, and waits for its node."""
+        """Starts a command that holds a session until the member stops, and waits for its ephemeral node."""
         before = self.sessions()
         command = [self.quorate, *arguments]
         holder = subprocess.Popen(
@@ -78,27 +78,27 @@ class Member:
         wait_for(f"{arguments} holds its node", has_its_node)
 
     def sessions(self) -> list[dict[str, Any]]:
-        """The open sessions."""
+        """Returns the open sessions."""
         return self.do("session", "list")["sessions"]
 
     def metrics(self) -> str:
-        """What /metrics says."""
+        """Returns the /metrics page."""
         connection = http.client.HTTPConnection("127.0.0.1", self.ports[2], timeout=10)
         connection.request("GET", "/metrics")
         return connection.getresponse().read().decode()
 
     def stop(self, how: signal.Signals) -> None:
-        """Ends the member first, so that its sessions stay open in what it stored."""
+        """Stops the member before its clients, so that their sessions stay open in the stored data."""
         self.process.send_signal(how)
         self.process.wait(PATIENCE_S)
         for holder in self.holders:
             holder.kill()
-            holder.communicate()  # closes its input, which ends the command that it ran
+            holder.communicate()  # closes stdin, which ends the holder's child command
         self.socket.unlink(missing_ok=True)
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody uses now."""
+    """Returns ports that are currently free."""
     with contextlib.ExitStack() as held:
         sockets = [held.enter_context(socket.socket()) for _ in range(count)]
         for one in sockets:
@@ -107,16 +107,16 @@ def free_ports(count: int) -> list[int]:
 
 
 def wait_for(what: str, is_so: Any) -> None:
-    """Asks until it is so."""
+    """Polls until the condition holds, and exits on timeout."""
     deadline = time.monotonic() + PATIENCE_S
     while not is_so():
         if time.monotonic() > deadline:
-            raise SystemExit(f"not in {PATIENCE_S} s: {what}")
+            raise SystemExit(f"timed out after {PATIENCE_S} s waiting until {what}")
         time.sleep(0.05)
 
 
 def store_nodes(member: Member) -> None:
-    """One of everything that users store."""
+    """Stores one example of every kind of user data."""
     do = member.do
     do("create", "/nodes")
     do("create", "/nodes/plain", "hello")
@@ -164,7 +164,7 @@ def store_nodes(member: Member) -> None:
 
 
 def open_sessions(member: Member) -> None:
-    """Sessions that nobody closes, with all that can belong to one."""
+    """Opens sessions that stay open and own ephemeral nodes, a lock, an election and a service instance."""
     member.hold("create", "--ephemeral", "/nodes/ephemeral", "here")
     member.hold("create", "--ephemeral", "--sequential", "/nodes/ephemeral-", "here too")
     member.hold("lock", "/locks", "--data", "holder", "--", "cat")
@@ -173,7 +173,7 @@ def open_sessions(member: Member) -> None:
     member.hold("service", "register", "orders", "orders-3", "--port", "8083", "--ttl", "40s")
 
 
-# What is asked of stored data: the answers must stay as they are.
+# Read-only commands on the stored data. Their output must stay the same.
 QUESTIONS = [
     ["ls", "-R", "/"],
     ["tree", "--data", "/nodes"],
@@ -202,7 +202,7 @@ QUESTIONS = [
     ["link", "list"],
 ]
 
-# What is then written: the stored counters, versions, rights, limits and locks count.
+# Writes on top of the stored data. They show that stored counters, versions, permissions, limits and locks still apply.
 CONTINUED = [
     ["create", "-s", "/nodes/sequence/", "next"],
     ["create", "-s", "/locks/lock-", "behind those who wait"],
@@ -228,7 +228,7 @@ CONTINUED = [
     ["cluster", "digest", "--verify"],
 ]
 
-# Every command, on an empty cluster: its output and exit codes. {folder} has a file of keys; at {spare} nobody listens.
+# Every command, on an empty cluster. {folder} contains a file of keys, and nothing listens at {spare}.
 FRESH: list[list[str] | tuple[list[str], str]] = [
     ["create", "/a", "one"],
     ["create", "/a", "one"],
@@ -317,7 +317,7 @@ FRESH: list[list[str] | tuple[list[str], str]] = [
     ["--endpoints", "{spare}", "--timeout", "1s", "get", "/a"],
 ]
 
-# A second member waits to be let in, at {peer} and {joiner}.
+# Membership changes. A second member waits to join, with peer address {peer} and client address {joiner}.
 MEMBERS = [
     ["cluster", "add", "2", "--peer", "{peer}", "--client", "{joiner}"],
     ["cluster", "add", "2", "--peer", "{peer}", "--client", "{joiner}"],
@@ -330,14 +330,14 @@ MEMBERS = [
 ]
 
 
-# Texts for people, and figures of the moment: only their type is promised.
+# Human-readable texts and runtime statistics. Only their type is recorded.
 VOLATILE = {"message", "hint", "next", "settings", "cluster_id", "rules_version", "term", "connections", "watches"}
 VOLATILE |= {"checkpoint_index", "data_bytes", "change_log_bytes", "bytes", "records"}
 VOLATILE |= {"disk_free_bytes", "disk_reserve_bytes", "open_files", "open_files_max"}
 
 
 def documents(text: str) -> Any:
-    """Output as a list of JSON documents, one a line, or as the text that it is."""
+    """Parses output as a list of JSON documents, one per line. Returns the text itself if it is not JSON."""
     try:
         return [json.loads(line) for line in text.splitlines()]
     except json.JSONDecodeError:
@@ -345,7 +345,7 @@ def documents(text: str) -> Any:
 
 
 def ask(member: Member, steps: list[Any], names: dict[str, str]) -> list[Step]:
-    """Runs the steps in order, with the names filled in; tells what each printed and how it ended."""
+    """Runs the steps in order, with placeholders replaced from `names`. Returns each output and exit code."""
     told = []
     for step in steps:
         arguments, given = step if isinstance(step, tuple) else (step, "")
@@ -359,7 +359,7 @@ def ask(member: Member, steps: list[Any], names: dict[str, str]) -> list[Step]:
 
 
 def common(one: Any, other: Any, name: str = "") -> Any:
-    """What both runs said. What differs or is volatile is its type only; so is the version of the build."""
+    """Merges the output of two runs. Differing values, volatile values and build versions are reduced to their type."""
     if isinstance(one, dict) and isinstance(other, dict):
         return {key: common(one[key], other[key], key) for key in one if key in other}
     if isinstance(one, list) and isinstance(other, list) and len(one) == len(other) and name not in VOLATILE:
@@ -373,7 +373,7 @@ def common(one: Any, other: Any, name: str = "") -> Any:
 
 @contextlib.contextmanager
 def joining(binaries: Path, data: Path, member: Member, addresses: list[str]) -> Iterator[None]:
-    """A second member that waits to be let in by the first."""
+    """Runs a second member that waits to be added to the first member's cluster."""
     client, peer, web = addresses
     command = [binaries / "quorated", "serve", "--member-id", "2", "--join", "true", "--data-dir", data]
     command += ["--client-listen", client, "--peer-listen", peer, "--http-listen", web]
@@ -387,14 +387,14 @@ def joining(binaries: Path, data: Path, member: Member, addresses: list[str]) ->
 
 
 def asked_twice(binaries: Path, data: Path | None, steps: list[Any], work: Path) -> tuple[list[Step], str]:
-    """The answers that two runs on copies of the same data agree on, and the metrics of the first."""
+    """Runs the steps on two copies of the same data. Returns the merged output and the first run's metrics."""
     runs, metrics = [], ""
     for run in range(2):
         copy = work / f"run-{run}"
         if data is not None:
             shutil.copytree(data, copy)
         member = Member(binaries, copy, [])
-        for _ in range(10 * run):  # a refused write is a transaction too: later zxids are others
+        for _ in range(10 * run):  # a rejected write consumes a zxid, so later zxids differ between the runs
             member.run("delete", "/no/such/node")
         folder = work / f"files-{run}"
         folder.mkdir()
@@ -413,7 +413,7 @@ def asked_twice(binaries: Path, data: Path | None, steps: list[Any], work: Path)
 
 
 def commands(binaries: Path) -> Iterator[tuple[str, str]]:
-    """Every command with its short help. Options of every command stand in the first one's only."""
+    """Yields every command with its short help. Global options are kept only for the top-level commands."""
     left = [["quorate"], ["quorated"]]
     while left:
         words = left.pop(0)
@@ -426,7 +426,7 @@ def commands(binaries: Path) -> Iterator[tuple[str, str]]:
 
 
 def series(metrics: str) -> Iterator[str]:
-    """Each metric once: name, type, names of its labels."""
+    """Yields one line per metric, with its name, type and label names."""
     types = dict(re.findall(r"^# TYPE (\S+) (\S+)$", metrics, re.MULTILINE))
     found: dict[str, set[str]] = {name: set() for name in types}
     for name, labels in re.findall(r"^([a-z_]+)(?:\{(.*)\})? ", metrics, re.MULTILINE):
@@ -437,7 +437,7 @@ def series(metrics: str) -> Iterator[str]:
 
 
 def main() -> None:
-    """Makes the whole folder."""
+    """Generates all fixtures in the output directory."""
     binaries, out = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
     out.mkdir(parents=True, exist_ok=True)
     said: dict[str, Any] = {}
@@ -445,7 +445,7 @@ def main() -> None:
         work = Path(name)
         long_sessions = ["--session-timeout-min-ms", HOUR_MS, "--session-timeout-max-ms", HOUR_MS]
 
-        # A checkpoint, a log behind it, an orderly end.
+        # First fixture: a checkpoint, log entries after it, and a graceful shutdown.
         stopped = Member(binaries, work / "stopped", [*long_sessions, "--checkpoint-seconds", "1"])
         store_nodes(stopped)
         (out / "snapshot").unlink(missing_ok=True)
@@ -462,7 +462,7 @@ def main() -> None:
         said["digests"] = [stopped.do("cluster", "digest", "--verify")]
         stopped.stop(signal.SIGTERM)
 
-        # No checkpoint, a log of two segments (one takes 64 MiB), a sudden end.
+        # Second fixture: no checkpoint, a log of two segments (64 MiB each), and a crash.
         killed = Member(binaries, work / "killed", [*long_sessions, "--checkpoint-seconds", "36000"])
         killed.do("create", "/filled")
         for _ in range(70):
@@ -478,7 +478,7 @@ def main() -> None:
                 archive.add(work / member, member)
         for member in ("stopped", "killed"):
             said[member], _ = asked_twice(binaries, work / member, QUESTIONS + CONTINUED, work)
-        # The same, restored from the snapshot. What had happened before is no longer told.
+        # Repeat the commands after a restore from the snapshot. Skip watches: earlier changes cannot be replayed.
         restore = [binaries / "quorated", "restore", "--snapshot", out / "snapshot", "--member-id", "1"]
         subprocess.run([*restore, "--data-dir", work / "restored"], check=True, capture_output=True)
         questions = [step for step in QUESTIONS + CONTINUED if step[0] != "watch"]

@@ -1,11 +1,11 @@
 #!/usr/bin/env python3
-"""Records what members of a release say to each other, and the logs that they keep, for the tests of later builds.
+"""Records a release's peer messages and Raft logs as compatibility fixtures for later builds.
 
-usage: peers.py FOLDER_OF_BINARIES OUT_FOLDER
+usage: peers.py BINARIES_DIR OUT_DIR
 
-Members call each other through proxies of this process, on loopback. It reads the frames that pass, and keeps
-some examples of each kind of message: OUT/peers.jsonl. Their logs, with changes of members and an entry that a new
-leader took back, are OUT/logs.tar.gz.
+The members connect to each other through loopback proxies in this process, which parse the frames and write a few
+examples of each kind of message to OUT_DIR/peers.jsonl. OUT_DIR/logs.tar.gz gets the members' logs, which include
+membership changes and an entry that a new leader truncated.
 """
 
 import contextlib
@@ -24,19 +24,19 @@ from typing import Any
 
 from fill import free_ports, wait_for
 
-# The first bytes of a connection, in both directions.
+# The length of the preamble that opens a connection, in both directions.
 OPENING_BYTES = 8
 METHODS = {b"quoratec": "Call", b"quoratea": "Append", b"quoratep": "Propose", b"quorates": "Snapshot"}
-# The kind of a frame that holds a message.
+# The frame type that carries a message.
 MESSAGE = 0
-# So many examples are kept of a kind: the shortest.
+# The number of examples kept for each kind of message. The shortest ones are chosen.
 EXAMPLES = 3
-# The kind of the call by which a learner that lost its disk tells the leader.
+# The kind of the call that notifies the leader that a learner restarted with an empty disk.
 BEGINS_ANEW = 11 << 8
 
 
 class Recorder:
-    """Every distinct message between members, by the kind of conversation and its direction."""
+    """Collects the distinct messages between members, keyed by method and direction."""
 
     def __init__(self) -> None:
         self.seen: dict[tuple[str, str], set[bytes]] = defaultdict(set)
@@ -71,7 +71,7 @@ class Direction:
 
 
 def forward(source: socket.socket, sink: socket.socket, direction: Direction) -> None:
-    """Passes bytes on until either side ends."""
+    """Forwards and records bytes until either side closes the connection."""
     with contextlib.suppress(OSError):
         while data := source.recv(1 << 16):
             direction.feed(data)
@@ -82,7 +82,7 @@ def forward(source: socket.socket, sink: socket.socket, direction: Direction) ->
 
 
 def proxy(port: int, target: int, recorder: Recorder) -> None:
-    """Listens in front of a member's peer port, for as long as this process lives."""
+    """Starts a recording proxy in front of a member's peer port. It runs until this process exits."""
     listener = socket.create_server(("127.0.0.1", port))
 
     def accept() -> None:
@@ -101,23 +101,23 @@ def proxy(port: int, target: int, recorder: Recorder) -> None:
 
 
 class Cluster:
-    """Three founders and a place for a fourth member, each behind a proxy."""
+    """Three initial members and a slot for a fourth, each behind a proxy."""
 
     def __init__(self, binaries: Path, work: Path, recorder: Recorder) -> None:
         self.binaries, self.work = binaries, work
         self.ports = {member: free_ports(4) for member in (1, 2, 3, 4)}
         for _, peer, _, front in self.ports.values():
             proxy(front, peer, recorder)
-        # Whom the fourth member knows.
+        # The member through which the fourth member joins.
         self.introducer = 1
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def address(self, member: int) -> str:
-        """Where its clients connect."""
+        """Returns a member's client address."""
         return f"127.0.0.1:{self.ports[member][0]}"
 
     def start(self, member: int) -> None:
-        """Starts a member on what it has."""
+        """Starts a member on its data directory, which may be empty."""
         client, peer, web, front = (f"127.0.0.1:{port}" for port in self.ports[member])
         known = (1, 2, 3) if member != 4 else (self.introducer,)
         founders = ",".join(f"{one}=127.0.0.1:{self.ports[one][3]}/{self.address(one)}" for one in known)
@@ -131,33 +131,33 @@ class Cluster:
             self.processes[member] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def end(self, member: int, how: signal.Signals) -> None:
-        """Ends a member, and waits until it has ended."""
+        """Sends a signal to a member and waits for it to exit."""
         self.processes[member].send_signal(how)
         self.processes.pop(member).wait()
 
     def run(self, *arguments: str, at: int = 1, given: str = "") -> subprocess.CompletedProcess[str]:
-        """Runs the command line at one member."""
+        """Runs the CLI against one member."""
         command = [self.binaries / "quorate", "--endpoints", self.address(at), "-o", "json", *arguments]
         return subprocess.run(command, input=given, capture_output=True, text=True, check=False)
 
     def status(self, at: int) -> dict[str, Any]:
-        """What a member knows of the cluster."""
+        """Returns the cluster status that a member reports."""
         return json.loads(self.run("cluster", "status", at=at).stdout or "{}")
 
     def leader(self, among: set[int]) -> int:
-        """The leader, waited for."""
+        """Waits until the given members agree on a leader among themselves, and returns it."""
         found: list[int] = []
 
         def is_known() -> bool:
             found[:] = [self.status(at).get("leader") or 0 for at in among]
             return len(set(found)) == 1 and found[0] in among
 
-        wait_for(f"one of {among} leads", is_known)
+        wait_for(f"one of {among} is the leader", is_known)
         return found[0]
 
 
 def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str, Any]:
-    """A life with everything that members talk about; returns their digest at its end."""
+    """Runs a scenario that triggers every kind of peer message. Returns the final state digest."""
     founders = {1, 2, 3}
     for member in founders:
         cluster.start(member)
@@ -167,17 +167,17 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
     cluster.run("get", "/a", at=follower)
     cluster.run("cluster", "digest", "--verify", at=follower)
     cluster.run("cluster", "remove", "77", at=follower)
-    # A session that a follower keeps alive.
+    # Open a session on a follower, which forwards its heartbeats to the leader.
     command = [cluster.binaries / "quorate", "--endpoints", cluster.address(follower)]
     session = subprocess.Popen([*command, "create", "-e", "/e", "x"], stdout=subprocess.DEVNULL)
 
-    # The newcomer gets a snapshot, for the log below the checkpoint is purged; then it loses its disk.
+    # The new member needs a snapshot, because the log is purged up to the checkpoint. Then it loses its disk.
     def is_purged() -> bool:
         cluster.run("set", "/a", "again", at=leader)
         return any(one.get("checkpoint_index", 0) > 5 for one in cluster.status(leader)["members"])
 
-    wait_for("a checkpoint", is_purged)
-    cluster.introducer = follower  # it tells the leader of a learner that begins anew
+    wait_for("a checkpoint is written", is_purged)
+    cluster.introducer = follower  # the follower notifies the leader when the learner restarts empty
     cluster.start(4)
     addresses = ["--peer", f"127.0.0.1:{cluster.ports[4][3]}", "--client", cluster.address(4)]
     cluster.run("cluster", "add", "4", *addresses, at=follower)
@@ -202,12 +202,12 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
     cluster.run("cluster", "remove", "4", at=leader)
     cluster.end(4, signal.SIGKILL)
 
-    # A leader alone writes what its successor takes back.
+    # A leader without a quorum appends an entry, which the next leader truncates.
     others = founders - {leader}
-    # The write is the end of an open session, because a new client needs a quorum before it writes.
+    # The entry closes an existing session, because a new client would need a quorum before it could write.
     command = [cluster.binaries / "quorate", "--endpoints", cluster.address(leader), "--timeout", "2s"]
     closing = subprocess.Popen([*command, "create", "-e", "/closing", "x"], stdout=subprocess.DEVNULL)
-    wait_for("a session at the leader", lambda: cluster.run("get", "/closing", at=leader).returncode == 0)
+    wait_for("a session is open on the leader", lambda: cluster.run("get", "/closing", at=leader).returncode == 0)
     for member in others:
         cluster.end(member, signal.SIGKILL)
     closing.terminate()
@@ -218,7 +218,7 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
     successor = cluster.leader(others)
     cluster.run("create", "/after", "x", at=successor)
     cluster.start(leader)
-    wait_for("the old leader follows", lambda: cluster.run("sync", at=leader).returncode == 0)
+    wait_for("the old leader has caught up", lambda: cluster.run("sync", at=leader).returncode == 0)
     session.kill()
     session.wait()
     digest = json.loads(cluster.run("cluster", "digest", "--verify", at=successor).stdout)
@@ -227,25 +227,25 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
     return digest
 
 
-# Choices inside these calls and answers are kinds of their own: changes of members, what a founder is told.
+# The nested variants of these messages count as separate kinds: membership changes and bootstrap responses.
 WITH_CHOICES = {("request", 8), ("answer", 2), ("answer", 7)}
 
 
 def kind_of(method: str, way: str, content: bytes) -> int:
-    """Which kind a message is, by what stands behind its envelope."""
+    """Classifies a message by the content after its envelope."""
     if method == "Call":
         return content[0] << 8 | (content[1] if (way, content[0]) in WITH_CHOICES else 0)
-    # In streams, an entry that changes the members is another kind than those of users.
+    # In streams, membership entries count as a different kind than client entries.
     return content[0] if way == "answer" else int(b"member-1" in content)
 
 
 def examples(recorder: Recorder) -> list[dict[str, str]]:
-    """The shortest of each kind."""
+    """Returns the shortest messages of each kind."""
     kinds: dict[tuple[str, str, int], list[bytes]] = defaultdict(list)
     for (method, way), messages in recorder.seen.items():
         for message in messages:
             envelope, content = split(message)
-            # Parts of a snapshot's file have no envelope.
+            # Snapshot chunks have no envelope.
             if envelope == split(min(recorder.seen["Append", "request"]))[0]:
                 kinds[method, way, kind_of(method, way, content)].append(message)
     return [
@@ -256,13 +256,13 @@ def examples(recorder: Recorder) -> list[dict[str, str]]:
 
 
 def split(message: bytes) -> tuple[bytes, bytes]:
-    """The envelope's first varint, which is the cluster, and what stands behind all three."""
+    """Returns the envelope's first varint (the cluster id) and the content after its three varints."""
     ends = [at for at, byte in enumerate(message) if byte < 0x80][:3]
     return message[: ends[0]], message[ends[-1] + 1 :]
 
 
 def main() -> None:
-    """Records a cluster's life."""
+    """Runs the scenario and writes the fixtures."""
     binaries, out = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
     out.mkdir(parents=True, exist_ok=True)
     recorder = Recorder()

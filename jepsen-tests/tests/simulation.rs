@@ -1,14 +1,14 @@
-//! The simulation's short form: seeds that must pass, and checks of the seeds themselves.
+//! A short run of the simulation: seeds that must pass, and checks of determinism and of the runner.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use jepsen_tests::simulation::runner::{Batch, Summary, run};
 
-/// Seeds that have found a bug, with their simulated time under faults.
+/// Regression seeds that once found a bug, each with its simulated fault duration in milliseconds.
 const FAILED_ONCE: &[(u64, u64)] = &[(14, 20_000), (54, 20_000), (1266, 20_000)];
 
-/// A dozen seeds, short: their time on two busy cores stays below a minute in a debug build.
+/// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.
 const SEEDS: std::ops::Range<u64> = 0..12;
 
 fn batch(seeds: impl IntoIterator<Item = u64>, time: Duration) -> Batch {
@@ -34,11 +34,11 @@ fn short_seeds_pass_and_inflict_faults() {
     let summary = run(&batch);
     assert_passed(&batch, &summary);
     let faults: u64 = summary.outcomes.iter().flat_map(|outcome| outcome.faults.0.values()).sum();
-    assert!(faults > summary.outcomes.len() as u64, "these seeds inflict next to nothing: {faults}");
+    assert!(faults > summary.outcomes.len() as u64, "these seeds inject too few faults: {faults}");
     for checker in ["linearizable", "sequence", "set", "fencing", "watch"] {
         let judged =
             summary.outcomes.iter().filter(|outcome| outcome.judged.iter().any(|name| name == checker));
-        assert!(judged.count() > 0, "{checker} had nothing to judge in any seed");
+        assert!(judged.count() > 0, "the {checker} checker validated no seed");
     }
 }
 

@@ -1,6 +1,8 @@
-//! A chapter: some hundred steps from one seed, which start and end with an empty tree.
+//! A chapter is one test case: a few hundred steps generated from a seed, starting and ending with an empty
+//! tree.
 //!
-//! Each chapter can be repeated alone, because it leaves nothing behind but counters that both sides share.
+//! Each chapter can be replayed on its own, because it leaves nothing behind except counters that both
+//! servers share.
 
 use super::Failure;
 use super::compare::Mapping;
@@ -9,27 +11,27 @@ use super::request::{Field, Request};
 use super::servers::Servers;
 use super::side::{Item, SLOTS, Side};
 
-/// Steps a chapter, its cleaning up not counted.
+/// The number of random steps per chapter, excluding setup and cleanup.
 const STEPS: usize = 150;
 /// The superuser's credential.
 const SUPERUSER: &[u8] = b"super:test";
-/// A clean tree has these alone.
+/// The nodes that exist in an empty tree.
 const KEPT: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
-/// What came of a chapter.
+/// The result of running a chapter.
 #[derive(Debug, Default)]
 pub struct Played {
-    /// Requests answered alike.
+    /// The number of requests with matching responses.
     pub requests: u64,
-    /// Events heard alike.
+    /// The number of matching watch events.
     pub events: u64,
-    /// Steps played.
+    /// The number of steps executed.
     pub steps: u64,
-    /// The first thing that was not alike.
+    /// The first difference between the two servers, if any.
     pub difference: Option<String>,
 }
 
-/// See the file's comment.
+/// One test case, executed step by step against both servers.
 pub struct Chapter<'a> {
     generator: Generator,
     zookeeper: Side,
@@ -39,7 +41,7 @@ pub struct Chapter<'a> {
     played: Played,
 }
 
-/// The chapter ends here: both sides differ, or one failed.
+/// The reason why a chapter stopped early: the servers differ, or one of them failed.
 enum End {
     Difference(String),
     Failure(Failure),
@@ -52,7 +54,7 @@ impl From<Failure> for End {
 }
 
 impl<'a> Chapter<'a> {
-    /// Not played yet.
+    /// Prepares chapter `number` of `seed` without running it.
     pub fn new(seed: u64, number: u64, servers: &Servers, mapping: &'a mut Mapping) -> Chapter<'a> {
         Chapter {
             generator: Generator::new(seed, number, servers.is_3_9()),
@@ -64,7 +66,7 @@ impl<'a> Chapter<'a> {
         }
     }
 
-    /// Plays it.
+    /// Runs the chapter until it ends or the servers differ.
     pub fn play(&mut self) -> Result<Played, Failure> {
         match self.play_all() {
             Ok(()) => {}
@@ -77,7 +79,7 @@ impl<'a> Chapter<'a> {
         Ok(std::mem::take(&mut self.played))
     }
 
-    /// Every step played, and what it was answered.
+    /// Prints every executed step with ZooKeeper's responses.
     pub fn show_transcript(&self) {
         for line in &self.transcript {
             println!("{line}");
@@ -88,7 +90,7 @@ impl<'a> Chapter<'a> {
         for slot in 0..SLOTS {
             self.step(&Step::Open { slot, timeout_ms: 40_000, with_read_only: slot > 0 })?;
         }
-        // Something to stand on: most random paths would miss.
+        // Create a few nodes first. Otherwise most random paths would not exist.
         let planted = ["/a", "/b", "/a/x", "/a/y", "/b/x"];
         let requests = planted.iter().map(|path| Request::create(path)).collect();
         self.step(&Step::Batch { slot: 0, requests })?;
@@ -99,7 +101,8 @@ impl<'a> Chapter<'a> {
         self.clean_up()
     }
 
-    /// Plays one step on both sides and compares; what the acting slot was told by ZooKeeper.
+    /// Runs one step on both servers and compares the output. Returns ZooKeeper's output for the step's own
+    /// slot.
     fn step(&mut self, step: &Step) -> Result<Vec<Item>, End> {
         self.transcript.push(format!("{step}"));
         let theirs = self.zookeeper.play(step)?;
@@ -125,7 +128,7 @@ impl<'a> Chapter<'a> {
                 let list =
                     |items: &[Item]| items.iter().map(|item| format!("\n      {item}")).collect::<String>();
                 return Err(End::Difference(format!(
-                    "{step}\n  slot {slot}: {difference}\n    ZooKeeper said:{}\n    Quorate said:{}",
+                    "{step}\n  slot {slot}: {difference}\n    ZooKeeper returned:{}\n    Quorate returned:{}",
                     list(theirs),
                     list(ours)
                 )));
@@ -159,7 +162,7 @@ impl<'a> Chapter<'a> {
             for name in names(&items) {
                 let child = format!("{prefix}/{name}");
                 if doomed.len() > 100_000 {
-                    return Err(End::Difference("more nodes than a chapter can make".into()));
+                    return Err(End::Difference("cleanup found more nodes than a chapter can create".into()));
                 }
                 doomed.push(child);
             }
@@ -178,7 +181,7 @@ fn is_fence(slot: usize, step: &Step, item: &Item) -> bool {
     slot != step.slot() && matches!(item, Item::Reply { .. })
 }
 
-/// The names in the answer to a list.
+/// Returns the child names in a getChildren response.
 fn names(items: &[Item]) -> Vec<String> {
     let mut names = Vec::new();
     for item in items {

@@ -1,12 +1,12 @@
-//! Compares two answers. Transactions and sessions are mapped one to one, in order. Times must both be
-//! present. Everything else must be equal.
+//! Compares the output of both servers. Zxids and session ids must map one to one, and zxids must keep their
+//! order. Timestamps must be set on both sides or on neither. Everything else must be equal.
 
 use std::collections::{BTreeMap, HashMap};
 
 use super::request::Field;
 use super::side::Item;
 
-/// The transactions and sessions of ZooKeeper, and which they are here.
+/// Maps ZooKeeper's zxids and session ids to Quorate's.
 #[derive(Debug, Default)]
 pub struct Mapping {
     transactions: BTreeMap<i64, i64>,
@@ -16,18 +16,20 @@ pub struct Mapping {
 }
 
 impl Mapping {
-    /// How many transactions both sides have named.
+    /// Returns the number of zxids mapped so far.
     pub fn transactions(&self) -> usize {
         self.transactions.len()
     }
 
-    /// Differences that the documentation explains, and how often they were met.
+    /// Returns the documented differences that occurred, each with its count.
     pub fn explained(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.explained.iter().map(|(what, count)| (*what, *count))
     }
 
-    /// Compares what one slot was told. `any_order`: the events of one transaction may come in any
-    /// order among themselves (a session's end deletes its ephemerals in no promised order).
+    /// Compares the output that one slot received from ZooKeeper (`theirs`) and from Quorate (`ours`).
+    ///
+    /// With `any_order`, consecutive events may differ in order. Closing a session deletes its ephemeral
+    /// nodes in an unspecified order.
     pub fn compare(&mut self, theirs: &[Item], ours: &[Item], any_order: bool) -> Result<(), String> {
         let (theirs, ours) = match any_order {
             true => (by_path(theirs), by_path(ours)),
@@ -36,8 +38,8 @@ impl Mapping {
         for index in 0..theirs.len().max(ours.len()) {
             match (theirs.get(index), ours.get(index)) {
                 (Some(theirs), Some(ours)) => self.compare_item(theirs, ours)?,
-                (Some(theirs), None) => return Err(format!("not here: {theirs}")),
-                (None, Some(ours)) => return Err(format!("only here: {ours}")),
+                (Some(theirs), None) => return Err(format!("missing from Quorate: {theirs}")),
+                (None, Some(ours)) => return Err(format!("sent only by Quorate: {ours}")),
                 (None, None) => {}
             }
         }
@@ -52,7 +54,7 @@ impl Mapping {
                 Item::Welcome { session: own, timeout_ms: own_timeout, read_only: own_read_only },
             ) => {
                 if (timeout_ms, read_only) != (own_timeout, own_read_only) {
-                    return Err(differ("welcome".into()));
+                    return Err(differ("the connect responses differ".into()));
                 }
                 self.session(*session, *own).map_err(differ)
             }
@@ -61,7 +63,7 @@ impl Mapping {
                 Item::Reply { xid: own_xid, zxid: own_zxid, error: own_error, fields: own_fields },
             ) => {
                 if (xid, error) != (own_xid, own_error) {
-                    return Err(differ("header".into()));
+                    return Err(differ("the reply headers differ".into()));
                 }
                 self.transaction(*zxid, *own_zxid).map_err(differ)?;
                 self.fields(fields, own_fields).map_err(differ)
@@ -71,7 +73,7 @@ impl Mapping {
                 Item::Event { zxid: own_zxid, kind: own_kind, state: own_state, path: own_path },
             ) => {
                 if (kind, state, path) != (own_kind, own_state, own_path) {
-                    return Err(differ("event".into()));
+                    return Err(differ("the events differ".into()));
                 }
                 if *zxid == -1 && *own_zxid > 0 {
                     *self.explained.entry("events carry no zxid before ZooKeeper 3.9").or_default() += 1;
@@ -80,13 +82,13 @@ impl Mapping {
                 self.transaction(*zxid, *own_zxid).map_err(differ)
             }
             (theirs, ours) if theirs == ours => Ok(()),
-            _ => Err(differ("kind".into())),
+            _ => Err(differ("the message kinds differ".into())),
         }
     }
 
     fn fields(&mut self, theirs: &[Field], ours: &[Field]) -> Result<(), String> {
         if theirs.len() != ours.len() {
-            return Err(format!("{} fields and {}", theirs.len(), ours.len()));
+            return Err(format!("{} fields from ZooKeeper, {} from Quorate", theirs.len(), ours.len()));
         }
         for (index, pair) in theirs.iter().zip(ours).enumerate() {
             match pair {
@@ -101,7 +103,9 @@ impl Mapping {
                     }
                 }
                 (theirs, ours) if theirs == ours => {}
-                (theirs, ours) => return Err(format!("field {index}: {theirs} and {ours}")),
+                (theirs, ours) => {
+                    return Err(format!("field {index}: {theirs} from ZooKeeper, {ours} from Quorate"));
+                }
             }
         }
         Ok(())
@@ -109,13 +113,17 @@ impl Mapping {
 
     fn transaction(&mut self, theirs: i64, ours: i64) -> Result<(), String> {
         if theirs <= 0 || ours <= 0 {
-            return if theirs == ours { Ok(()) } else { Err(format!("zxid {theirs:#x} and {ours:#x}")) };
+            return if theirs == ours {
+                Ok(())
+            } else {
+                Err(format!("zxid {theirs:#x} from ZooKeeper, {ours:#x} from Quorate"))
+            };
         }
         if let Some(known) = self.transactions.get(&theirs) {
             return if *known == ours {
                 Ok(())
             } else {
-                Err(format!("zxid {theirs:#x} was {known:#x} before, now {ours:#x}"))
+                Err(format!("ZooKeeper's zxid {theirs:#x} mapped to {known:#x} before, but now to {ours:#x}"))
             };
         }
         let before = self.transactions.range(..theirs).next_back();
@@ -123,7 +131,7 @@ impl Mapping {
         if before.is_some_and(|(_, before)| *before >= ours) || after.is_some_and(|(_, after)| *after <= ours)
         {
             return Err(format!(
-                "zxid {theirs:#x} and {ours:#x} are out of order: between {before:x?} and {after:x?}"
+                "the zxid mapping {theirs:#x} -> {ours:#x} is out of order: it must lie between {before:x?} and {after:x?}"
             ));
         }
         self.transactions.insert(theirs, ours);
@@ -132,19 +140,19 @@ impl Mapping {
 
     fn session(&mut self, theirs: i64, ours: i64) -> Result<(), String> {
         if (theirs == 0) != (ours == 0) {
-            return Err(format!("session {theirs:#x} and {ours:#x}"));
+            return Err(format!("session {theirs:#x} from ZooKeeper, {ours:#x} from Quorate"));
         }
         let known = *self.sessions.entry(theirs).or_insert(ours);
         let back = *self.sessions_back.entry(ours).or_insert(theirs);
         if (known, back) == (ours, theirs) {
             Ok(())
         } else {
-            Err(format!("session {theirs:#x} was {known:#x} before, now {ours:#x}"))
+            Err(format!("ZooKeeper's session {theirs:#x} mapped to {known:#x} before, but now to {ours:#x}"))
         }
     }
 }
 
-/// Runs of events sorted by their path and kind.
+/// Returns the items with each run of consecutive events sorted by path and kind.
 fn by_path(items: &[Item]) -> Vec<Item> {
     let mut items = items.to_vec();
     let is_event = |item: &Item| matches!(item, Item::Event { .. });

@@ -1,18 +1,18 @@
-//! Chooses the steps, from one seed and from what both sides have answered so far.
+//! Generates steps from a seed and from the responses so far.
 //!
-//! Some requests are left out because no client can rely on their answers, or because Quorate answers
-//! differently on purpose:
-//! - authentication after other requests of a batch: ZooKeeper's answer may overtake theirs;
-//! - anything after a request that ends the connection;
-//! - deletions below containers, where the servers' clocks decide when the container goes;
-//! - watches on invalid paths: ZooKeeper registers them, Quorate refuses them;
+//! Some requests are never generated, because no client can rely on their responses or because Quorate
+//! deliberately differs:
+//! - authentication after other requests of a batch: ZooKeeper's response may overtake theirs;
+//! - anything after a request that closes the connection;
+//! - deletions below container nodes, because the servers' timers decide when the container is removed;
+//! - watches on invalid paths: ZooKeeper registers them, Quorate rejects them;
 //! - setWatches for nodes that the client may not read: ZooKeeper reports them, Quorate does not;
-//! - a wrong password for a connected session: ZooKeeper ends that connection, Quorate does not;
-//! - permission bits beyond the five: ZooKeeper keeps them, Quorate drops them;
-//! - a null path to sync: ZooKeeper returns it, Quorate refuses it;
+//! - a wrong password for a connected session: ZooKeeper closes that connection, Quorate does not;
+//! - permission bits beyond the five defined ones: ZooKeeper keeps them, Quorate drops them;
+//! - a null path in sync: ZooKeeper returns it, Quorate rejects it;
 //! - requests right after a setACL: ZooKeeper may still use the old ACL;
 //! - getAllChildrenNumber of "": ZooKeeper counts the root among its children;
-//! - the contents of /zookeeper/config, which name the servers.
+//! - the contents of /zookeeper/config, which list the servers.
 
 use std::collections::VecDeque;
 
@@ -20,43 +20,43 @@ use super::jute::Writer;
 use super::request::{Field, Request, code};
 use super::side::{Item, SLOTS};
 
-/// One thing that happens.
+/// One action of a client.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// A new session.
+    /// Opens a new session.
     Open {
-        /// Which place.
+        /// The index of the session slot that acts.
         slot: usize,
-        /// The timeout asked for.
+        /// The requested session timeout.
         timeout_ms: i32,
-        /// Whether the byte about read-only members is sent.
+        /// Whether the connect request includes the optional `readOnly` byte.
         with_read_only: bool,
     },
-    /// A session on a new connection, whether or not an older one is open.
+    /// Resumes a session on a new connection, even if an older connection is still open.
     Resume {
-        /// Which place.
+        /// The index of the session slot that acts.
         slot: usize,
-        /// With a password that is not the session's.
+        /// Whether to send a wrong session password.
         wrong_password: bool,
-        /// As somebody who has seen more than there is.
+        /// Whether to claim a last seen zxid that is ahead of the server's.
         from_the_future: bool,
     },
-    /// The connection is cut.
+    /// Drops the connection without closing the session.
     Drop {
-        /// Which place.
+        /// The index of the session slot that acts.
         slot: usize,
     },
-    /// Pipelined requests.
+    /// Sends pipelined requests.
     Batch {
-        /// Which place.
+        /// The index of the session slot that acts.
         slot: usize,
-        /// In this order.
+        /// The requests, in the order in which they are sent.
         requests: Vec<Request>,
     },
 }
 
 impl Step {
-    /// Whose.
+    /// Returns the index of the session slot that acts.
     pub fn slot(&self) -> usize {
         match self {
             Step::Open { slot, .. }
@@ -66,7 +66,7 @@ impl Step {
         }
     }
 
-    /// Whether a session ends by it.
+    /// Returns true if the step closes its session.
     pub fn ends_session(&self) -> bool {
         matches!(self, Step::Batch { requests, .. } if requests.last() == Some(&Request::close()))
     }
@@ -78,10 +78,10 @@ impl std::fmt::Display for Step {
             Step::Open { slot, timeout_ms, .. } => write!(f, "{slot}: open, timeout {timeout_ms}"),
             Step::Resume { slot, wrong_password, from_the_future } => {
                 let with = if *wrong_password { " with a wrong password" } else { "" };
-                let when = if *from_the_future { " from the future" } else { "" };
+                let when = if *from_the_future { " with a future zxid" } else { "" };
                 write!(f, "{slot}: resume{with}{when}")
             }
-            Step::Drop { slot } => write!(f, "{slot}: cut"),
+            Step::Drop { slot } => write!(f, "{slot}: drop connection"),
             Step::Batch { slot, requests } => {
                 write!(f, "{slot}: ")?;
                 let texts: Vec<&str> = requests.iter().map(|request| request.text.as_str()).collect();
@@ -92,32 +92,37 @@ impl std::fmt::Display for Step {
 }
 
 impl Request {
-    /// Whether the connection ends behind the answer.
+    /// Returns true if the server closes the connection after responding to this request.
     pub fn ends_connection(&self) -> bool {
         self.code == code::CLOSE_SESSION || self.text.starts_with("fatal ")
     }
 }
 
-/// See the file's comment.
+/// Generates the random steps of one chapter.
 pub struct Generator {
     pub(super) random: fastrand::Rng,
-    /// Paths that were created with numbers.
+    /// Recently created paths that end in a sequence number.
     pub(super) learnt: VecDeque<String>,
     pub(super) is_3_9: bool,
-    /// Whether nodes are made that some may not read. Every other chapter of 3.9 (3.8 shows their
-    /// Stats to all): ZooKeeper's setWatches
-    /// tells of such nodes what ours keeps to itself.
+    /// Whether to create nodes that some clients may not read. This is set for every other chapter on
+    /// ZooKeeper 3.9 (3.8 shows their Stat to all clients). Such chapters omit setWatches, because ZooKeeper
+    /// reports unreadable nodes there and Quorate does not.
     pub(super) has_secrets: bool,
-    /// Nulls inside a multi make ZooKeeper's decoder fail in ways of their own.
+    /// Set while generating a multi. Nulls are then omitted, because ZooKeeper's decoder fails on them in
+    /// implementation-specific ways.
     pub(super) is_in_multi: bool,
 }
 
 impl Generator {
-    /// For one chapter. `is_3_9`: the server is ZooKeeper 3.9 or later; 3.8 knows no types 4
-    /// and 5 of removeWatches, looks at a multi's flags later, answers a create2
-    /// inside one as a create, finds a recursive watch when asked about nodes below it, counts
-    /// writes that it could not decode, forgets a persistent watch for a one-shot one on its path, and never
-    /// answers again after a check outside a multi.
+    /// Creates the generator for one chapter. `is_3_9` is true for ZooKeeper 3.9 or later.
+    ///
+    /// Otherwise the generator avoids these behaviours of ZooKeeper 3.8:
+    /// - it does not support watcher types 4 and 5 in removeWatches;
+    /// - it validates the create flags in a multi later, and responds to a create2 in a multi as to a create;
+    /// - it matches a recursive watch when a request names a node below it;
+    /// - it counts writes that it could not decode;
+    /// - it replaces a persistent watch with a one-shot watch on the same path;
+    /// - it stops responding after a check outside a multi.
     pub fn new(seed: u64, chapter: u64, is_3_9: bool) -> Generator {
         let random = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ chapter);
         Generator {
@@ -129,7 +134,7 @@ impl Generator {
         }
     }
 
-    /// The next step; `states`: for each slot, whether it is connected and whether it has a session.
+    /// Returns the next step. `states` holds `(is_connected, has_session)` for each slot.
     pub fn next(&mut self, states: &[(bool, bool)]) -> Step {
         let slot = self.random.usize(..SLOTS);
         match states[slot] {
@@ -161,7 +166,7 @@ impl Generator {
         }
     }
 
-    /// Remembers what was created.
+    /// Remembers the sequential paths that were created, for use in later requests.
     pub fn learn(&mut self, items: &[Item]) {
         for item in items {
             let Item::Reply { fields, .. } = item else { continue };
@@ -176,7 +181,7 @@ impl Generator {
         }
     }
 
-    /// What brings the root back to what it is in a new tree.
+    /// Returns the requests that reset the root node's ACL and data to their initial values.
     pub fn reset_root(&self) -> Vec<Request> {
         let mut acl = Writer::default();
         acl.text("/").int(1).int(31).text("world").text("anyone").int(-1);

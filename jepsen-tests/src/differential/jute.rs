@@ -1,30 +1,30 @@
-//! ZooKeeper's record encoding for this client: big-endian, lengths before contents, −1 for null. It can also
-//! write invalid records. Reading is strict.
+//! Jute, ZooKeeper's record encoding: big-endian and length-prefixed, with length −1 for null. The writer can
+//! also produce invalid records. The reader is strict.
 
 /// Appends fields to a record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Writer(pub Vec<u8>);
 
 impl Writer {
-    /// A byte.
+    /// Appends a byte.
     pub fn byte(&mut self, value: u8) -> &mut Writer {
         self.0.push(value);
         self
     }
 
-    /// A 32-bit integer.
+    /// Appends a 32-bit integer.
     pub fn int(&mut self, value: i32) -> &mut Writer {
         self.0.extend(value.to_be_bytes());
         self
     }
 
-    /// A 64-bit integer.
+    /// Appends a 64-bit integer.
     pub fn long(&mut self, value: i64) -> &mut Writer {
         self.0.extend(value.to_be_bytes());
         self
     }
 
-    /// A buffer or a string; null for none.
+    /// Appends a length-prefixed buffer. `None` is encoded as null.
     pub fn bytes(&mut self, value: Option<&[u8]>) -> &mut Writer {
         match value {
             None => self.int(-1),
@@ -36,17 +36,17 @@ impl Writer {
         }
     }
 
-    /// A string.
+    /// Appends a length-prefixed string.
     pub fn text(&mut self, value: &str) -> &mut Writer {
         self.bytes(Some(value.as_bytes()))
     }
 }
 
-/// Takes a record apart.
+/// Reads fields from a record.
 #[derive(Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
 
-/// A record that ends early or holds a length that cannot be.
+/// The record is truncated or contains an invalid length.
 #[derive(Debug)]
 pub struct Short;
 
@@ -57,24 +57,24 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
-    /// A byte.
+    /// Reads a byte.
     pub fn byte(&mut self) -> Result<u8, Short> {
         Ok(self.take(1)?[0])
     }
 
-    /// A 32-bit integer.
+    /// Reads a 32-bit integer.
     pub fn int(&mut self) -> Result<i32, Short> {
         let bytes = self.take(4)?;
         Ok(i32::from_be_bytes(bytes.try_into().map_err(|_| Short)?))
     }
 
-    /// A 64-bit integer.
+    /// Reads a 64-bit integer.
     pub fn long(&mut self) -> Result<i64, Short> {
         let bytes = self.take(8)?;
         Ok(i64::from_be_bytes(bytes.try_into().map_err(|_| Short)?))
     }
 
-    /// A buffer or a string.
+    /// Reads a length-prefixed buffer. Returns `None` for null.
     pub fn bytes(&mut self) -> Result<Option<&'a [u8]>, Short> {
         match self.int()? {
             -1 => Ok(None),
@@ -82,7 +82,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A string; a null one shows as such.
+    /// Reads a length-prefixed string. A null string is returned as `(null)`.
     pub fn text(&mut self) -> Result<String, Short> {
         Ok(self.bytes()?.map_or_else(|| "(null)".into(), |bytes| String::from_utf8_lossy(bytes).into_owned()))
     }

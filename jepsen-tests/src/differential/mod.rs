@@ -1,16 +1,16 @@
 //! Sends the same requests to a real ZooKeeper and to Quorate, and finds differences.
 //!
-//! One seed gives chapters of raw requests on a few sessions: pipelined, with watches, multis, sessions that
-//! are dropped and resumed, and many errors on purpose. Each step runs on both sides before the next one.
-//! Everything that either side says is compared: reply headers and records, Stats, events and their place
-//! between the replies, and whether a connection ends.
+//! A seed generates chapters (test cases) of raw requests on a few sessions: pipelined, with watches, multis,
+//! dropped and resumed sessions, and many deliberate errors. Each step runs on both servers before the next
+//! one. All output is compared: reply headers and records, Stats, events and their order relative to replies,
+//! and whether a connection is closed.
 //!
 //! - [`jute`] and [`wire`]: a small client that shares no code with the server;
-//! - [`request`]: requests and their replies; [`generator`] and `random_request`: choose them;
-//! - [`side`]: the sessions of one side; [`compare`]: compares answers; [`chapter`]: a run of steps;
-//! - [`servers`]: starts both servers, if they are not given.
+//! - [`request`]: requests and their replies; [`generator`] and `random_request`: generate them;
+//! - [`side`]: the sessions on one server; [`compare`]: compares responses; [`chapter`]: one test case;
+//! - [`servers`]: starts both servers, unless their addresses are given.
 //!
-//! This code knows no rules of the tree: the real server is the reference.
+//! This code has no model of the tree: the real ZooKeeper is the reference.
 
 pub mod chapter;
 pub mod compare;
@@ -29,49 +29,50 @@ use chapter::Chapter;
 use compare::Mapping;
 use servers::Servers;
 
-/// What to compare.
+/// The options of the `differential` command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
     /// Compare at least this many requests.
     #[arg(long, default_value_t = 100_000)]
     pub operations: u64,
-    /// The seed.
+    /// Generate the requests from this seed.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Play only this chapter.
+    /// Run only this chapter (test case).
     #[arg(long)]
     pub chapter: Option<u64>,
-    /// The address of a running ZooKeeper with the superuser super:test. Default: start Debian's.
+    /// Use the running ZooKeeper at this address, with superuser super:test. By default, Debian's ZooKeeper
+    /// is started.
     #[arg(long, requires = "quorate")]
     pub zookeeper: Option<String>,
-    /// The address of a running Quorate with the superuser super:test. Default: start one.
+    /// Use the running Quorate at this address, with superuser super:test. By default, one member is started.
     #[arg(long, requires = "zookeeper")]
     pub quorate: Option<String>,
-    /// A folder with the jars of another ZooKeeper version to start.
+    /// Start the ZooKeeper version whose jars are in this directory.
     #[arg(long, conflicts_with = "zookeeper")]
     pub zookeeper_jars: Option<std::path::PathBuf>,
-    /// Print every step of the chapters, not only those before a difference.
+    /// Print every step, even in chapters without a difference.
     #[arg(long)]
     pub show: bool,
 }
 
-/// Why there is no verdict.
+/// An error that prevented the comparison.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The servers could not be started.
-    #[error("servers: {0}")]
+    #[error("cannot start the servers: {0}")]
     Servers(String),
-    /// A side cannot be reached, or broke the protocol.
+    /// A server is unreachable or violated the protocol.
     #[error("{side}: {reason}")]
     Side {
-        /// Which.
+        /// The name of the server.
         side: &'static str,
-        /// How.
+        /// A description of the failure.
         reason: String,
     },
 }
 
-/// Compares; success if nothing differs.
+/// Runs the comparison. Exits with 0 if the servers agree, 1 if they differ and 2 on an error.
 pub fn main(plan: &Plan) -> ExitCode {
     match run(plan) {
         Ok(true) => ExitCode::SUCCESS,
@@ -101,7 +102,7 @@ fn run(plan: &Plan) -> Result<bool, Failure> {
         if let Some(difference) = played.difference {
             println!("\nDIFFERENCE in chapter {number}, after {requests} equal requests: {difference}");
             println!(
-                "again: jepsen-tests differential --seed {} --chapter {number}   ({})",
+                "to reproduce: jepsen-tests differential --seed {} --chapter {number}   ({})",
                 plan.seed,
                 servers.describe()
             );
@@ -115,7 +116,7 @@ fn run(plan: &Plan) -> Result<bool, Failure> {
         }
     }
     println!(
-        "equal: {requests} requests in {steps} steps, {events} events, {} transactions named, in {:.0} s (seed {})",
+        "equal: {requests} requests in {steps} steps, {events} events, {} zxids mapped, in {:.0} s (seed {})",
         mapping.transactions(),
         started.elapsed().as_secs_f64(),
         plan.seed

@@ -1,6 +1,6 @@
-//! Makes random requests: valid ones, invalid ones, and bytes that are no requests at all.
+//! Generates random requests: valid, invalid and malformed ones.
 //!
-//! This file decides how often each kind comes. [`super::generator`] makes steps of them.
+//! This file sets the frequency of each kind. [`super::generator`] combines them into steps.
 
 use super::generator::Generator;
 use super::jute::Writer;
@@ -54,7 +54,7 @@ impl Generator {
         from[self.random.usize(..from.len())]
     }
 
-    /// Any path.
+    /// Returns a random path, which is sometimes invalid.
     fn path(&mut self) -> String {
         match self.random.u8(..100) {
             0..8 => self.pick(&BAD_PATHS).into(),
@@ -66,7 +66,7 @@ impl Generator {
         }
     }
 
-    /// A path, as a string that may be null or no UTF-8.
+    /// Appends a path. Occasionally writes null or invalid UTF-8 instead.
     fn put_path<'a>(&mut self, record: &'a mut Writer, path: &str) -> &'a mut Writer {
         match self.random.u16(..500) {
             0 if !self.is_in_multi => record.bytes(None),
@@ -103,7 +103,7 @@ impl Generator {
     }
 
     fn put_acl(&mut self, record: &mut Writer) -> &'static str {
-        const DIGEST: &str = "ann:x8B0JoS4DVTA1jbrjIHgp8oEHKw="; // not bob's
+        const DIGEST: &str = "ann:x8B0JoS4DVTA1jbrjIHgp8oEHKw="; // only ann's credential matches
         let open = |record: &mut Writer| {
             record.int(31).text("world").text("anyone");
         };
@@ -127,7 +127,7 @@ impl Generator {
             }
             3 => {
                 record.int(1).int(31).text("nobody").text("anyone");
-                "acl of an unknown scheme"
+                "acl with an unknown scheme"
             }
             4 => {
                 record.int(1).int(31).text("world").text("someone");
@@ -143,7 +143,7 @@ impl Generator {
             }
             7 => {
                 record.int(1).int(31).text("digest").text("ann");
-                "acl of a malformed digest"
+                "acl with a malformed digest"
             }
             8 => {
                 record.int(2).int(31).text("digest").text(DIGEST).int(1).text("world").text("anyone");
@@ -159,13 +159,13 @@ impl Generator {
             }
             11 => {
                 record.int(1).int(31).text("ip").text("300.1.1.1");
-                "acl of no address"
+                "acl with an invalid IP address"
             }
             12 => {
                 record.int(2);
                 open(record);
                 open(record);
-                "acl twice the same"
+                "acl with a duplicate entry"
             }
             13 => {
                 record.int(1).int(1).text("world").text("anyone");
@@ -203,7 +203,7 @@ impl Generator {
         }
     }
 
-    /// The fields of a create; which operation, and its text.
+    /// Appends the fields of a random create request. Returns its opcode and description.
     fn create(&mut self, record: &mut Writer) -> (i32, String) {
         let operation = match self.random.u8(..20) {
             0..9 => code::CREATE,
@@ -213,7 +213,8 @@ impl Generator {
             _ => code::CREATE_TTL,
         };
         let flags = match (operation, self.random.u8(..20)) {
-            // What a TTL or container operation makes of another kind's flag, no client has relied on.
+            // Skip the flags of other node kinds: no client relies on how a TTL or container create treats
+            // them.
             (code::CREATE_CONTAINER | code::CREATE_TTL, 0) if self.is_3_9 || !self.is_in_multi => {
                 [-1, 7, 100][self.random.usize(..3)]
             }
@@ -270,7 +271,7 @@ impl Generator {
         (code::SET_DATA, format!("set {path:?} version {version}"))
     }
 
-    /// Any request that leaves the connection as it is.
+    /// Returns a random request that does not close the connection.
     pub(super) fn request(&mut self) -> Request {
         let mut record = Writer::default();
         let (operation, text) = match self.random.u8(..100) {
@@ -420,7 +421,7 @@ impl Generator {
         }
     }
 
-    /// A record cut short, or with more behind it.
+    /// Returns a request whose record is truncated or has trailing bytes.
     fn malformed(&mut self) -> Request {
         let mut record = Writer::default();
         let first = if self.is_3_9 { 0 } else { 3 };
@@ -435,15 +436,15 @@ impl Generator {
         let change = if self.random.bool() {
             let kept = self.random.usize(..record.0.len().max(1));
             record.0.truncate(kept);
-            format!("cut to {kept} bytes")
+            format!("truncated to {kept} bytes")
         } else {
             record.0.extend(b"more");
-            "with more behind it".into()
+            "with trailing bytes".into()
         };
         Request::new(operation, &record, format!("{text}, {change}"))
     }
 
-    /// A credential, good or bad.
+    /// Returns an auth request with a valid or an invalid credential.
     pub(super) fn auth(&mut self) -> Request {
         match self.random.u8(..12) {
             0..5 => Request::auth("digest", b"ann:secret"),
@@ -460,7 +461,7 @@ impl Generator {
         }
     }
 
-    /// A request that no server answers well.
+    /// Returns a request with an unsupported opcode, which makes the server close the connection.
     pub(super) fn fatal(&mut self) -> Request {
         let first = if self.is_3_9 { 0 } else { 1 };
         let operation = [code::CHECK, 99, 77, -3][self.random.usize(first..4)];
@@ -469,7 +470,7 @@ impl Generator {
         Request::new(operation, &record, format!("fatal operation {operation}"))
     }
 
-    /// Watches of an earlier connection, or none that ever was.
+    /// Returns a setWatches request for random paths, whether or not they were watched before.
     pub(super) fn set_watches(&mut self) -> Request {
         let since =
             [Since::Zero, Since::Opened, Since::Last, Since::Last, Since::Future][self.random.usize(..5)];

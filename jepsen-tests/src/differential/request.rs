@@ -1,4 +1,4 @@
-//! Requests and the contents of their replies, as fields with a meaning, so that two sides can be compared.
+//! Requests, and their replies decoded into typed fields so that the output of two servers can be compared.
 
 use super::jute::{Reader, Short, Writer};
 
@@ -34,59 +34,59 @@ pub mod code {
     pub const ERROR: i32 = -1;
 }
 
-/// A request.
+/// A raw ZooKeeper request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// Its operation.
+    /// The opcode, from [`code`].
     pub code: i32,
-    /// Its record.
+    /// The encoded record.
     pub body: Body,
-    /// For people.
+    /// A human-readable description for the transcript.
     pub text: String,
-    /// The xid that the protocol reserves for it, if any.
+    /// The reserved xid of this request type, if it has one.
     pub xid: Option<i32>,
 }
 
 /// A request's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// The same on both sides.
+    /// A record that is identical for both servers.
     Same(Vec<u8>),
-    /// Begins with a transaction that each side numbers itself.
+    /// A record that is prefixed with a zxid, which differs between the servers.
     After(Since, Vec<u8>),
 }
 
-/// A point in what a session has seen.
+/// Selects a zxid relative to what a session has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// Before everything.
+    /// Zxid 0, before all transactions.
     Zero,
-    /// When the session began.
+    /// The zxid of the session's first reply.
     Opened,
-    /// The last reply.
+    /// The zxid of the session's latest reply.
     Last,
-    /// After everything.
+    /// A zxid after all transactions.
     Future,
 }
 
-/// A part of a reply.
+/// A field of a reply. The variant determines how it is compared.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Field {
-    /// Equal on both sides.
+    /// An integer that must be equal on both servers.
     Int(i64),
-    /// Equal on both sides.
+    /// A string that must be equal on both servers.
     Text(String),
-    /// Equal on both sides; null is not empty.
+    /// A buffer that must be equal on both servers. Null differs from empty.
     Bytes(Option<Vec<u8>>),
-    /// A transaction: the same one on both sides.
+    /// A zxid that must identify the same transaction on both servers.
     Zxid(i64),
-    /// A time: present on both sides or on neither.
+    /// A timestamp that must be set on both servers or on neither.
     Time(i64),
-    /// A session: the same one on both sides.
+    /// A session id that must identify the same session on both servers.
     Session(i64),
-    /// In any order.
+    /// A collection whose order is ignored.
     Set(Vec<Vec<Field>>),
-    /// In this order.
+    /// A collection whose order must match.
     List(Vec<Vec<Field>>),
 }
 
@@ -114,17 +114,18 @@ impl std::fmt::Display for Field {
     }
 }
 
-/// Fields as one line.
+/// Formats fields as one line.
 pub fn join(fields: &[Field]) -> String {
     fields.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
 }
 
-/// Reads the record of a good reply to a request of this code. What is left over shows too.
+/// Decodes the record of a successful reply to a request with opcode `code`. Trailing bytes become an extra
+/// field.
 pub fn read_reply(code: i32, bytes: &[u8]) -> Vec<Field> {
     let mut reader = Reader(bytes);
     let mut fields = match read_record(code, &mut reader) {
         Ok(fields) => fields,
-        Err(Short) => vec![Field::Text("a record too short".into())],
+        Err(Short) => vec![Field::Text("truncated record".into())],
     };
     if !reader.0.is_empty() {
         fields.push(Field::Bytes(Some(reader.0.to_vec())));
@@ -151,7 +152,7 @@ fn read_record(code: i32, reader: &mut Reader<'_>) -> Result<Vec<Field>, Short> 
                 let permissions = Field::Int(reader.int()?.into());
                 Ok(vec![permissions, Field::Text(reader.text()?), Field::Text(reader.text()?)])
             };
-            // What "auth" stands for ZooKeeper lists in a hash's order.
+            // ZooKeeper lists the entries that the "auth" scheme expands to in hash order.
             let mut fields = vec![Field::Set(sorted(read_vector(reader, entry)?))];
             fields.extend(read_stat(reader)?);
             fields
@@ -226,12 +227,12 @@ fn read_vector<'a, T>(
 }
 
 impl Request {
-    /// One with a record that is the same on both sides.
+    /// Creates a request whose record is identical for both servers.
     pub fn new(code: i32, record: &Writer, text: String) -> Request {
         Request { code, body: Body::Same(record.0.clone()), text, xid: None }
     }
 
-    /// Proof of an identity.
+    /// Returns an auth request.
     pub fn auth(scheme: &str, credential: &[u8]) -> Request {
         let mut record = Writer::default();
         record.int(0).text(scheme).bytes(Some(credential));
@@ -239,33 +240,33 @@ impl Request {
         Request { xid: Some(-4), ..Request::new(code::AUTH, &record, text) }
     }
 
-    /// A plain node, open to all.
+    /// Returns a request that creates a persistent node with an open ACL.
     pub fn create(path: &str) -> Request {
         let mut record = Writer::default();
         record.text(path).bytes(Some(b"")).int(1).int(31).text("world").text("anyone").int(0);
         Request::new(code::CREATE, &record, format!("create {path}"))
     }
 
-    /// Children of a node.
+    /// Returns a getChildren request without a watch.
     pub fn children(path: &str) -> Request {
         let mut record = Writer::default();
         record.text(path).byte(0);
         Request::new(code::GET_CHILDREN, &record, format!("children {path}"))
     }
 
-    /// Removes a node of any version.
+    /// Returns a request that deletes a node at any version.
     pub fn delete(path: &str) -> Request {
         let mut record = Writer::default();
         record.text(path).int(-1);
         Request::new(code::DELETE, &record, format!("delete {path}"))
     }
 
-    /// The end of a session.
+    /// Returns a closeSession request.
     pub fn close() -> Request {
         Request::new(code::CLOSE_SESSION, &Writer::default(), "closeSession".into())
     }
 
-    /// A request whose reply stands behind all that came before.
+    /// Returns a read that acts as a barrier: its reply follows all earlier replies and events.
     pub fn fence() -> Request {
         let mut record = Writer::default();
         record.text("/zookeeper").byte(0);

@@ -1,5 +1,5 @@
-//! Starts both servers: Debian's ZooKeeper, alone, and one member of Quorate, each with an empty disk and the
-//! superuser `super:test`.
+//! Starts both servers: a standalone ZooKeeper from Debian's package and one Quorate member. Each has an
+//! empty data directory and the superuser `super:test`.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -17,17 +17,17 @@ const JAVA: &str = "/usr/bin/java";
 const CLASSES: &str = "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar";
 /// The digest of super:test.
 const SUPER_DIGEST: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
-/// How long a server may take to serve.
+/// How long a server may take to become ready.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Pause between two questions whether it does.
+/// The interval between readiness checks.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 
-/// Two servers; those started here end when this is dropped.
+/// The two servers under comparison. Servers started here are killed on drop.
 #[derive(Debug)]
 pub struct Servers {
     /// ZooKeeper's client address.
     pub zookeeper: String,
-    /// Quorate's.
+    /// Quorate's ZooKeeper-protocol address.
     pub quorate: String,
     versions: String,
     _started: Option<Started>,
@@ -36,28 +36,29 @@ pub struct Servers {
 #[derive(Debug)]
 struct Started {
     children: Vec<std::process::Child>,
-    // In this order: the processes first, then the guard that ends them otherwise, then their files.
+    // Drop order matters: first the processes, then the guard that would otherwise kill them, then their
+    // files.
     _guard: Guard,
     _ports: PortBlock,
     _folder: TempDir,
 }
 
 impl Servers {
-    /// Servers that run already.
+    /// Uses servers that are already running.
     pub fn given(zookeeper: &str, quorate: &str) -> Servers {
         let versions = describe(zookeeper, quorate);
         Servers { zookeeper: zookeeper.into(), quorate: quorate.into(), versions, _started: None }
     }
 
-    /// Starts both.
+    /// Starts both servers and waits until they are ready.
     ///
     /// # Errors
-    /// Says which, and how to install what is missing.
+    /// Fails if a server cannot start. If ZooKeeper is missing, the message explains how to install it.
     pub fn start(jars: Option<&Path>) -> Result<Servers, Failure> {
         let is_missing = jars.is_none() && !Path::new("/usr/share/java/zookeeper.jar").exists();
         if !Path::new(JAVA).exists() || is_missing {
             return Err(Failure::Servers(
-                "no ZooKeeper: apt-get install zookeeper default-jre-headless, or give --zookeeper and --quorate"
+                "ZooKeeper is not installed: run `apt-get install zookeeper default-jre-headless`, or pass --zookeeper and --quorate"
                     .into(),
             ));
         }
@@ -82,7 +83,7 @@ impl Servers {
         let mut java = Command::new(JAVA);
         java.args(["-Xmx500m", "-Dzookeeper.root.logger=ERROR,CONSOLE", "-Dzookeeper.forceSync=no"])
             .arg("-Dzookeeper.extendedTypesEnabled=true")
-            // Nodes go when a test says so, not by the clock.
+            // Disable the timer that removes empty container nodes, so that only requests delete nodes.
             .arg("-Dznode.container.checkIntervalMs=100000000")
             .arg(format!("-Dzookeeper.DigestAuthenticationProvider.superDigest={SUPER_DIGEST}"))
             .args(["-cp", &jars.map_or(CLASSES.into(), |jars| format!("{}/*", jars.display()))])
@@ -101,18 +102,19 @@ impl Servers {
 
         let (zookeeper, quorate) = (address(zookeeper), address(quorate));
         wait_for(&zookeeper, |answer| answer.contains("Mode: "))?;
-        // Its first transaction publishes the membership; after it, all are the test's.
+        // Quorate's first transaction publishes the membership. Wait for it, so that all later ones come from
+        // the test.
         wait_for(&quorate, |answer| answer.contains("Mode: ") && !answer.contains("Zxid: 0x0\n"))?;
         let versions = describe(&zookeeper, &quorate);
         Ok(Servers { zookeeper, quorate, versions, _started: Some(started) })
     }
 
-    /// Whether this is 3.9 or later.
+    /// Returns true if the ZooKeeper version is 3.9 or later.
     pub fn is_3_9(&self) -> bool {
         !self.versions.starts_with("3.8")
     }
 
-    /// Which versions.
+    /// Returns the versions of both servers.
     pub fn describe(&self) -> &str {
         &self.versions
     }
@@ -138,14 +140,14 @@ impl Drop for Started {
     fn drop(&mut self) {
         for child in &mut self.children {
             if let Some(pid) = Pid::from_raw(child.id().cast_signed()) {
-                let _ = kill_process(pid, Signal::KILL); // it may have ended by itself
+                let _ = kill_process(pid, Signal::KILL); // the process may have exited already
             }
             let _ = child.wait();
         }
     }
 }
 
-/// Asks a four-letter word.
+/// Sends a four-letter command and returns the response.
 fn ask(address: &str, word: &str) -> std::io::Result<String> {
     let address: SocketAddr = address.parse().map_err(std::io::Error::other)?;
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
@@ -162,7 +164,7 @@ fn wait_for(address: &str, is_ready: impl Fn(&str) -> bool) -> Result<(), Failur
         match ask(address, "srvr") {
             Ok(answer) if is_ready(&answer) => return Ok(()),
             Ok(answer) if started.elapsed() > PATIENCE => {
-                return Err(Failure::Servers(format!("{address} does not serve: {answer}")));
+                return Err(Failure::Servers(format!("{address} did not become ready: {answer}")));
             }
             Err(error) if started.elapsed() > PATIENCE => {
                 return Err(Failure::Servers(format!("{address}: {error}")));
@@ -175,7 +177,7 @@ fn wait_for(address: &str, is_ready: impl Fn(&str) -> bool) -> Result<(), Failur
 fn describe(zookeeper: &str, quorate: &str) -> String {
     let version = |address: &str| {
         let answer = ask(address, "srvr").unwrap_or_default();
-        let line = answer.lines().next().unwrap_or("no answer");
+        let line = answer.lines().next().unwrap_or("no response");
         line.trim_start_matches("Zookeeper version: ").split(',').next().unwrap_or_default().to_owned()
     };
     format!("{} against {}", version(zookeeper), version(quorate))

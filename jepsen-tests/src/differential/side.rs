@@ -1,4 +1,4 @@
-//! The sessions of one side, and its answers to each step.
+//! The client sessions on one server, and the server's output for each step.
 
 use super::Failure;
 use super::generator::Step;
@@ -6,46 +6,46 @@ use super::jute::{Reader, Short};
 use super::request::{Body, Field, Request, Since, join, read_reply};
 use super::wire::{Connection, Greeting, Incoming};
 
-/// Sessions played at once.
+/// The number of concurrent sessions.
 pub const SLOTS: usize = 3;
 
-/// Something that a side said.
+/// A message or connection event received from a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
-    /// A session was opened or resumed; 0 says that it has expired.
+    /// The response to a connect request.
     Welcome {
-        /// The session.
+        /// The session id, or 0 if the session has expired.
         session: i64,
-        /// The timeout granted.
+        /// The negotiated session timeout.
         timeout_ms: i32,
-        /// The trailing byte, if there was one.
+        /// The optional trailing `readOnly` byte.
         read_only: Option<u8>,
     },
-    /// The answer to a request.
+    /// The response to a request.
     Reply {
-        /// The request's.
+        /// The xid of the request.
         xid: i32,
-        /// The last transaction.
+        /// The zxid in the reply header.
         zxid: i64,
-        /// 0, or why not.
+        /// The error code, or 0 on success.
         error: i32,
-        /// The record.
+        /// The decoded response record.
         fields: Vec<Field>,
     },
     /// A watch fired.
     Event {
-        /// The transaction that did it.
+        /// The zxid of the transaction that triggered the event.
         zxid: i64,
-        /// Created, deleted, changed, children.
+        /// The event type: node created, deleted, data changed or children changed.
         kind: i32,
         /// The connection's state.
         state: i32,
-        /// The node.
+        /// The path of the node.
         path: String,
     },
-    /// The connection was ended.
+    /// The server closed the connection.
     Closed,
-    /// Something was to come, and nothing did.
+    /// An expected message did not arrive before the timeout.
     Silence,
 }
 
@@ -53,7 +53,7 @@ impl std::fmt::Display for Item {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Item::Welcome { session, timeout_ms, read_only } => {
-                write!(f, "welcome s{session:#x} timeout {timeout_ms} readOnly {read_only:?}")
+                write!(f, "connected s{session:#x} timeout {timeout_ms} readOnly {read_only:?}")
             }
             Item::Reply { xid, zxid, error, fields } => {
                 write!(f, "reply {xid} z{zxid:#x} error {error} {}", join(fields))
@@ -62,7 +62,7 @@ impl std::fmt::Display for Item {
                 write!(f, "event z{zxid:#x} kind {kind} state {state} {path}")
             }
             Item::Closed => f.write_str("closed"),
-            Item::Silence => f.write_str("silence"),
+            Item::Silence => f.write_str("timeout"),
         }
     }
 }
@@ -78,7 +78,7 @@ pub struct Side {
 #[derive(Debug, Default)]
 struct Slot {
     connection: Option<Connection>,
-    /// One that the session was taken from, still open from here.
+    /// The session's previous connection, which the client has not closed.
     older: Option<Connection>,
     session: i64,
     password: Vec<u8>,
@@ -88,12 +88,12 @@ struct Slot {
 }
 
 impl Side {
-    /// Without a session yet.
+    /// Creates a driver for the server at `address`, with no sessions yet.
     pub fn new(name: &'static str, address: &str) -> Side {
         Side { name, address: address.into(), slots: (0..SLOTS).map(|_| Slot::default()).collect() }
     }
 
-    /// Plays a step; what each slot was told, the step's own first.
+    /// Runs a step and returns what each slot received, starting with the step's own slot.
     pub fn play(&mut self, step: &Step) -> Result<Vec<(usize, Vec<Item>)>, Failure> {
         let name = self.name;
         let side = |reason| Failure::Side { side: name, reason };
@@ -131,7 +131,7 @@ impl Side {
                 (*slot, vec![(*slot, self.slots[*slot].ask(requests).map_err(side)?)])
             }
         };
-        // What the others hear of it stands before the answer to something asked later.
+        // Collect the events of the other sessions: they arrive before the response to a later request.
         for slot in (0..SLOTS).filter(|slot| *slot != acting) {
             let state = &mut self.slots[slot];
             if state.connection.is_some() {
@@ -141,7 +141,7 @@ impl Side {
         Ok(told)
     }
 
-    /// Which slots have a connection, and which a session.
+    /// Returns `(is_connected, has_session)` for each slot.
     pub fn states(&self) -> Vec<(bool, bool)> {
         self.slots.iter().map(|slot| (slot.connection.is_some(), slot.session != 0)).collect()
     }
@@ -160,7 +160,7 @@ impl Slot {
         let mut connection = connection;
         if welcome.session == 0 {
             items.push(item_of(&connection.receive()?)?);
-            // Refused: whoever had the session still has it.
+            // The connect request was rejected, so the previous connection still owns the session.
             self.connection = self.older.take();
         } else {
             if let Some(mut older) = self.older.take() {
@@ -175,7 +175,7 @@ impl Slot {
         Ok(items)
     }
 
-    /// Sends requests in one go and takes everything up to the last one's answer.
+    /// Sends pipelined requests and returns everything received up to the last response.
     fn ask(&mut self, requests: &[Request]) -> Result<Vec<Item>, String> {
         let mut items = Vec::new();
         let mut frames = Vec::new();
@@ -205,7 +205,7 @@ impl Slot {
             match connection.receive()? {
                 Incoming::Frame(frame) => {
                     let item =
-                        read_frame(&frame, code).map_err(|Short| format!("a frame too short: {frame:?}"))?;
+                        read_frame(&frame, code).map_err(|Short| format!("truncated frame: {frame:?}"))?;
                     if let Item::Reply { zxid, .. } = &item {
                         if self.zxid_opened == 0 {
                             self.zxid_opened = *zxid;
@@ -245,14 +245,12 @@ fn item_of(incoming: &Incoming) -> Result<Item, String> {
     match incoming {
         Incoming::Closed => Ok(Item::Closed),
         Incoming::Silence => Ok(Item::Silence),
-        Incoming::Frame(frame) => {
-            read_frame(frame, 0).map_err(|Short| format!("a frame too short: {frame:?}"))
-        }
+        Incoming::Frame(frame) => read_frame(frame, 0).map_err(|Short| format!("truncated frame: {frame:?}")),
     }
 }
 
 fn read_frame(frame: &[u8], code: i32) -> Result<Item, Short> {
-    /// The xid of events.
+    /// The reserved xid of watch events.
     const EVENT: i32 = -1;
     let mut reader = Reader(frame);
     let (xid, zxid, error) = (reader.int()?, reader.long()?, reader.int()?);

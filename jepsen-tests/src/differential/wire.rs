@@ -1,4 +1,4 @@
-//! One connection: handshake, frames out, frames in. It blocks, with a deadline for every read.
+//! A blocking ZooKeeper connection: the handshake and length-prefixed frames. Every read has a timeout.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
@@ -6,56 +6,57 @@ use std::time::Duration;
 
 use super::jute::{Reader, Short, Writer};
 
-/// The longest that an answer may take.
+/// The timeout for each read.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// How a client greets.
+/// The client's half of the session handshake.
 #[derive(Clone, Debug)]
 pub struct Greeting {
-    /// The last transaction seen.
+    /// The last zxid that the client has seen.
     pub zxid: i64,
-    /// The timeout asked for.
+    /// The requested session timeout.
     pub timeout_ms: i32,
-    /// 0 for a new session.
+    /// The session to resume, or 0 for a new session.
     pub session: i64,
-    /// The session's.
+    /// The password of the session to resume.
     pub password: Vec<u8>,
-    /// Whether the byte about read-only members is sent.
+    /// Whether to send the optional `readOnly` byte.
     pub with_read_only: bool,
 }
 
-/// How it is greeted.
+/// The server's half of the session handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Welcome {
-    /// The session; 0 for one that has expired.
+    /// The session id, or 0 if the session has expired.
     pub session: i64,
-    /// The timeout granted.
+    /// The negotiated session timeout.
     pub timeout_ms: i32,
     /// The session's password.
     pub password: Vec<u8>,
-    /// The trailing byte, if there was one.
+    /// The optional trailing `readOnly` byte.
     pub read_only: Option<u8>,
 }
 
-/// What comes in.
+/// The result of reading from a connection.
 #[derive(Debug)]
 pub enum Incoming {
-    /// A frame.
+    /// A complete frame, without its length prefix.
     Frame(Vec<u8>),
-    /// The other side ended the connection.
+    /// The server closed the connection.
     Closed,
-    /// Nothing came in time.
+    /// The read timed out.
     Silence,
 }
 
-/// A connection.
+/// A TCP connection to a server's ZooKeeper port.
 #[derive(Debug)]
 pub struct Connection {
     stream: TcpStream,
 }
 
 impl Connection {
-    /// Connects and greets; `None` for a welcome if the connection was ended instead.
+    /// Connects and performs the handshake. The response is `None` if the server closed the connection
+    /// instead.
     pub fn open(address: &str, greeting: &Greeting) -> Result<(Connection, Option<Welcome>), String> {
         let stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
         let set_up = stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(PATIENCE)));
@@ -70,15 +71,16 @@ impl Connection {
         connection.send(&[record.0])?;
         match connection.receive()? {
             Incoming::Frame(frame) => {
-                let welcome = read_welcome(&frame).map_err(|Short| "a welcome too short".to_owned())?;
+                let welcome =
+                    read_welcome(&frame).map_err(|Short| "truncated connect response".to_owned())?;
                 Ok((connection, Some(welcome)))
             }
             Incoming::Closed => Ok((connection, None)),
-            Incoming::Silence => Err("no welcome".into()),
+            Incoming::Silence => Err("timed out waiting for the connect response".into()),
         }
     }
 
-    /// Sends records, each in its frame, in one go.
+    /// Sends each record as a frame, all in a single write.
     pub fn send(&mut self, records: &[Vec<u8>]) -> Result<(), String> {
         let mut out = Vec::new();
         for record in records {
@@ -86,13 +88,13 @@ impl Connection {
             out.extend(record);
         }
         match self.stream.write_all(&out) {
-            // What the other side ended is told by the reads.
+            // Ignore a closed connection here. The next read reports it.
             Err(error) if !is_ended(error.kind()) => Err(error.to_string()),
             _ => Ok(()),
         }
     }
 
-    /// The next frame.
+    /// Reads the next frame.
     pub fn receive(&mut self) -> Result<Incoming, String> {
         let mut length = [0; 4];
         if let Some(other) = self.fill(&mut length)? {
@@ -100,7 +102,7 @@ impl Connection {
         }
         let length = u32::from_be_bytes(length) as usize;
         if length > 64 << 20 {
-            return Err(format!("a frame of {length} bytes"));
+            return Err(format!("a frame of {length} bytes exceeds the limit of 64 MiB"));
         }
         let mut frame = vec![0; length];
         match self.fill(&mut frame)? {

@@ -1,5 +1,6 @@
-//! Sends a member malformed, oversized, too many and too deep requests. The member refuses what it
-//! understands with a typed error, ends the connection for everything else, and frees the memory.
+//! Sends a member malformed, oversized and too deeply nested requests, and opens many idle connections. The
+//! member must reject requests that it can decode with a typed error, close the connection otherwise, and
+//! free the memory.
 
 use std::time::Duration;
 
@@ -16,33 +17,33 @@ use tonic::{Code, Status};
 use super::{Failure, Measured, ensure, in_time};
 use crate::cluster::{Cluster, Options, admin};
 
-/// Resident memory that may stay behind, in KiB: what an allocator keeps, not what leaks.
+/// The allowed growth of resident memory in KiB. It covers memory retained by the allocator, but not a leak.
 const MEMORY_LEFT_KIB: u64 = 64 << 10;
-/// The one that is treated badly.
+/// The member that receives the bad input.
 const VICTIM: u64 = 1;
 
-/// Every form that docs/semantics.md ("Paths") forbids, with its name.
+/// Every kind of invalid path listed in docs/semantics.md ("Paths"), with a description.
 const BAD_PATHS: [(&str, &str); 14] = [
     ("", "empty"),
     ("a", "relative"),
     ("a/b", "relative"),
     ("//", "an empty element"),
     ("/a//b", "an empty element"),
-    ("/a/", "a slash at the end"),
+    ("/a/", "a trailing slash"),
     ("/.", "a dot"),
     ("/..", "two dots"),
     ("/a/../b", "two dots inside"),
     ("/a/./b", "a dot inside"),
     ("/\0", "a null character"),
     ("/a\u{1f}", "a control character"),
-    ("/a\u{7f}", "delete"),
-    ("/a\u{f8ff}", "a private character"),
+    ("/a\u{7f}", "the DEL character"),
+    ("/a\u{f8ff}", "a private-use character"),
 ];
 
-/// Runs the scenario with so many idle connections.
+/// Runs the scenario with the given number of idle connections.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(connections: usize) -> Result<Measured, Failure> {
     raise_file_limit(connections);
     let mut measured = Measured::default();
@@ -51,7 +52,7 @@ pub async fn run(connections: usize) -> Result<Measured, Failure> {
         let member = cluster.member(VICTIM);
         (member.client.clone(), member.peer.clone(), member.http.clone())
     };
-    // A debug build takes its time to decode 100,000 operations; the session must outlive that.
+    // A debug build decodes 100,000 operations slowly, so the session needs a long timeout.
     let client = Client::builder()
         .endpoints([client_port.clone()])
         .session_timeout(Duration::from_secs(40))
@@ -63,30 +64,32 @@ pub async fn run(connections: usize) -> Result<Measured, Failure> {
     let memory_before = cluster.member(VICTIM).resident_kib().unwrap_or(0);
 
     bad_paths(&mut znodes.clone()).await?;
-    measured.note(format!("{} forbidden paths: typed errors", BAD_PATHS.len()));
+    measured.note(format!("{} invalid paths: rejected with typed errors", BAD_PATHS.len()));
     too_large(&client, &mut znodes.clone()).await?;
-    measured
-        .note("2 MiB of data, 100,000 operations, 300 elements of path, 300 entries of ACL: typed errors");
+    measured.note(
+        "2 MiB of data, 100,000 operations, 300 path elements, 300 ACL entries: rejected with typed errors",
+    );
     deep_tree(&client).await?;
-    measured.note("a tree of depth 200 comes and goes");
+    measured.note("a tree of depth 200 can be created and deleted");
     bad_sessions(&channel).await?;
-    measured
-        .note("false passwords, unknown sessions, missing and second greetings, gaps in numbers: refused");
+    measured.note(
+        "wrong passwords, unknown sessions, missing and repeated handshakes, gaps in write numbers: rejected",
+    );
     undecodable(&channel).await?;
-    measured.note("messages that are no protobuf of ours: refused");
+    measured.note("undecodable protobuf messages: rejected");
     oversized_frames(&znodes, &client_port).await?;
-    measured.note("a message of 80 MiB and a frame header that promises 16 MiB: refused");
+    measured.note("a message of 80 MiB and a frame header that declares 16 MiB: rejected");
     for port in [&client_port, &peer_port, &http_port] {
         random_bytes(port).await?;
     }
-    measured.note("random bytes on the client, peer and HTTP ports: connections end or wait");
+    measured.note("random bytes on the client, peer and HTTP ports: connections are closed or stay idle");
     let took = idle_connections(&client_port, &client, connections).await?;
     measured.note(format!(
-        "{connections} idle connections: opened in {} ms, a write among them works",
+        "{connections} idle connections: opened in {} ms, and a write still succeeds",
         took.as_millis()
     ));
 
-    in_time("a write at the end", client.set("/sane", "2").send()).await??;
+    in_time("the final write", client.set("/sane", "2").send()).await??;
     client.close().await?;
     drop((channel, znodes));
     cluster.wait_ready(VICTIM).await?;
@@ -104,17 +107,17 @@ pub async fn run(connections: usize) -> Result<Measured, Failure> {
         memory_after >> 10
     ));
     ensure(memory_after < memory_before + MEMORY_LEFT_KIB, || {
-        format!("resident memory went from {memory_before} KiB to {memory_after} KiB and stays there")
+        format!("resident memory grew from {memory_before} KiB to {memory_after} KiB and was not released")
     })?;
     for id in cluster.ids() {
-        ensure(cluster.member(id).is_running(), || format!("member {id} has ended"))?;
+        ensure(cluster.member(id).is_running(), || format!("member {id} has exited"))?;
     }
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
     Ok(measured)
 }
 
-/// Demands a refusal of one of these kinds.
+/// Fails unless `result` is an error of one of the given kinds.
 fn refused<T>(what: &str, result: Result<T, Status>, kinds: &[ErrorKind]) -> Result<(), Failure> {
     match result {
         Ok(_) => Err(Failure::Broken(format!("{what}: was accepted"))),
@@ -126,13 +129,13 @@ fn refused<T>(what: &str, result: Result<T, Status>, kinds: &[ErrorKind]) -> Res
 }
 
 async fn bad_paths(znodes: &mut ZnodesClient<Channel>) -> Result<(), Failure> {
-    // Where a parent is missing the server may say that first.
+    // If a parent is missing, the server may report that before it validates the path.
     let kinds = [ErrorKind::BadArguments, ErrorKind::NoNode];
     for (path, form) in BAD_PATHS {
         let what = format!("create at {path:?} ({form})");
         let request = proto::CreateRequest { path: path.into(), ..Default::default() };
         refused(&what, znodes.create(request).await, &kinds)?;
-        // A read looks a path up as it is, and "" names the root, as in ZooKeeper.
+        // Reads look up the path without validation, and "" means the root, as in ZooKeeper.
         if !path.is_empty() {
             let what = format!("get of {path:?} ({form})");
             let request = proto::GetRequest { path: path.into(), ..Default::default() };
@@ -173,21 +176,21 @@ async fn too_large(client: &Client, znodes: &mut ZnodesClient<Channel>) -> Resul
     kind_of("100,000 operations, session", transaction.await.map(drop), &large)?;
 
     let deep = "/d".repeat(300);
-    kind_of("300 elements of path", client.create(&deep, "").await.map(drop), &large)?;
+    kind_of("300 path elements", client.create(&deep, "").await.map(drop), &large)?;
     let long = format!("/{}", "x".repeat(100_000));
     kind_of("a path of 100,000 bytes", client.create(&long, "").await.map(drop), &large)?;
 
     let entry = proto::AclEntry { permissions: 31, scheme: "world".into(), id: "anyone".into() };
     let acl = Some(proto::Acl { entries: vec![entry; 300] });
     let request = proto::CreateRequest { path: "/acl".into(), acl, ..Default::default() };
-    refused("300 entries of ACL", znodes.create(request).await, &large)?;
+    refused("300 ACL entries", znodes.create(request).await, &large)?;
     let acl = Some(proto::Acl { entries: Vec::new() });
     let request = proto::CreateRequest { path: "/acl".into(), acl, ..Default::default() };
     refused("an empty ACL", znodes.create(request).await, &[ErrorKind::InvalidAcl])?;
     let request = proto::CreateRequest { path: "/mode".into(), mode: 99, ..Default::default() };
     refused("an unknown mode", znodes.create(request).await, &[ErrorKind::BadArguments])?;
     let request = proto::CreateRequest { path: "/e".into(), mode: 2, ..Default::default() };
-    refused("an ephemeral without a session", znodes.create(request).await, &[ErrorKind::BadArguments])
+    refused("an ephemeral node without a session", znodes.create(request).await, &[ErrorKind::BadArguments])
 }
 
 fn kind_of(what: &str, result: quorate::Result<()>, kinds: &[ErrorKind]) -> Result<(), Failure> {
@@ -200,16 +203,16 @@ fn kind_of(what: &str, result: quorate::Result<()>, kinds: &[ErrorKind]) -> Resu
 async fn deep_tree(client: &Client) -> Result<(), Failure> {
     let deep = "/d".repeat(200);
     client.ensure_path(&deep).await?;
-    ensure(client.count_descendants("/d").await? == 199, || "the deep tree is not whole".into())?;
+    ensure(client.count_descendants("/d").await? == 199, || "the deep tree is incomplete".into())?;
     let gone = client.delete_recursive("/d").await?;
-    ensure(gone == 200, || format!("{gone} nodes went"))
+    ensure(gone == 200, || format!("deleted {gone} nodes, expected 200"))
 }
 
-/// The greeting, or the status, that a first frame is answered with.
+/// Opens a session stream, sends `frames` and returns how the server responded.
 async fn greet(channel: &Channel, frames: Vec<proto::ClientFrame>) -> Result<Answer, Failure> {
     let mut client = SessionClient::new(channel.clone());
     let open = client.open(tokio_stream::iter(frames));
-    let mut stream = match in_time("an answer to a greeting", open).await? {
+    let mut stream = match in_time("the handshake response", open).await? {
         Ok(response) => response.into_inner(),
         Err(status) => return Ok(Answer::Ended(status)),
     };
@@ -244,9 +247,9 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
     let connect = |resume| proto::Connect { resume, timeout_ms: 10_000, ..Default::default() };
     let hello = |resume| proto::ClientFrame { connect: Some(connect(resume)), ..Default::default() };
 
-    // A session that exists, with a false password.
+    // Try to resume an existing session with a wrong password, and an unknown session.
     let Answer::Served { connected: Some(connected), .. } = greet(channel, vec![hello(None)]).await? else {
-        return Err(Failure::Broken("a plain session was not opened".into()));
+        return Err(Failure::Broken("cannot open a regular session".into()));
     };
     for (session_id, password) in [
         (connected.session_id, vec![0; 16]),
@@ -256,23 +259,31 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
         let resume = proto::ResumeSession { session_id, password: password.into() };
         match greet(channel, vec![hello(Some(resume))]).await? {
             Answer::Refused(_) | Answer::Ended(_) => {}
-            other => return Err(Failure::Broken(format!("a false session was served: {other:?}"))),
+            other => {
+                return Err(Failure::Broken(format!(
+                    "a session with invalid credentials was accepted: {other:?}"
+                )));
+            }
         }
     }
-    // No greeting, and none in the first frame.
+    // Send no frame at all, and then a first frame without a handshake.
     for frames in [Vec::new(), vec![proto::ClientFrame::default()]] {
         match greet(channel, frames).await? {
             Answer::Ended(status) if status.code() == Code::InvalidArgument => {}
-            other => return Err(Failure::Broken(format!("no greeting: {other:?}"))),
+            other => {
+                return Err(Failure::Broken(format!(
+                    "expected InvalidArgument for a missing handshake, got {other:?}"
+                )));
+            }
         }
     }
-    // Requests without a number, without an operation, with a gap.
+    // Send invalid requests after a valid handshake.
     let request =
         |xid, write_number, operation| proto::Request { xid, write_number, operation, consistency: None };
     let close = || Some(proto::request::Operation::CloseSession(proto::CloseSession {}));
     for (what, requests) in [
         ("a write without a number", vec![request(1, 0, close())]),
-        ("a gap in the numbers", vec![request(0, 9, close())]),
+        ("a gap in the write numbers", vec![request(0, 9, close())]),
         ("a request without an operation", vec![request(3, 0, None)]),
     ] {
         let mut frame = hello(None);
@@ -289,28 +300,28 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
                 ensure(all_refused, || format!("{what}: {messages:?}"))?;
             }
             Answer::Refused(detail) => {
-                return Err(Failure::Broken(format!("{what}: the greeting was refused: {detail:?}")));
+                return Err(Failure::Broken(format!("{what}: the handshake was rejected: {detail:?}")));
             }
         }
     }
     Ok(())
 }
 
-/// A message of one method sent to another: its bytes make no sense there.
+/// Sends one method's request message to other methods, which cannot decode it, and to an unknown method.
 async fn undecodable(channel: &Channel) -> Result<(), Failure> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     for path in ["/quorate.v1.Znodes/Create", "/quorate.v1.Znodes/Get", "/quorate.v1.Locks/Acquire"] {
         client.ready().await.map_err(|error| Failure::Broken(error.to_string()))?;
         let codec = tonic_prost::ProstCodec::<proto::PromoteRequest, proto::CreateResponse>::default();
-        // Field 1 is a number here and a string there.
+        // Field 1 is an integer in this message, but a string in the expected one.
         let request = tonic::Request::new(proto::PromoteRequest { id: 7 });
-        let answer = client.unary(request, path.parse().expect("a path"), codec).await;
-        ensure(answer.is_err(), || format!("{path} accepted nonsense"))?;
+        let answer = client.unary(request, path.parse().expect("the method path is valid"), codec).await;
+        ensure(answer.is_err(), || format!("{path} accepted a message of the wrong type"))?;
     }
     client.ready().await.map_err(|error| Failure::Broken(error.to_string()))?;
     let codec = tonic_prost::ProstCodec::<proto::PromoteRequest, proto::CreateResponse>::default();
     let request = tonic::Request::new(proto::PromoteRequest { id: 7 });
-    let path = "/quorate.v1.Nothing/AtAll".parse().expect("a path");
+    let path = "/quorate.v1.Nothing/AtAll".parse().expect("the method path is valid");
     let answer = client.unary(request, path, codec).await;
     ensure(answer.as_ref().is_err_and(|status| status.code() == Code::Unimplemented), || {
         format!("{answer:?}")
@@ -321,20 +332,20 @@ async fn oversized_frames(znodes: &ZnodesClient<Channel>, port: &str) -> Result<
     let data = vec![0; 80 << 20];
     let request =
         proto::CreateRequest { path: "/huge".into(), data: Some(data.into()), ..Default::default() };
-    let answer = in_time("an answer to 80 MiB", znodes.clone().create(request)).await?;
-    ensure(answer.is_err(), || "80 MiB were accepted".into())?;
+    let answer = in_time("the response to an 80 MiB request", znodes.clone().create(request)).await?;
+    ensure(answer.is_err(), || "an 80 MiB request was accepted".into())?;
 
     let mut stream = TcpStream::connect(port).await.map_err(|error| Failure::Broken(error.to_string()))?;
-    // HTTP/2's preface, empty settings, then a DATA frame that promises 16 MiB.
+    // Send the HTTP/2 preface, an empty SETTINGS frame and a DATA frame header that declares 16 MiB.
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend([0, 0, 0, 4, 0, 0, 0, 0, 0]);
     bytes.extend([0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]);
     bytes.extend(vec![0; 4096]);
-    // The server may close while we still write.
+    // The server may close the connection during this write.
     let _ = stream.write_all(&bytes).await;
     let mut answer = Vec::new();
     let reading = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await;
-    ensure(reading.is_ok(), || "a frame of 16 MiB did not end its connection".into())
+    ensure(reading.is_ok(), || "the server did not close the connection after a 16 MiB frame header".into())
 }
 
 async fn random_bytes(port: &str) -> Result<(), Failure> {
@@ -342,7 +353,7 @@ async fn random_bytes(port: &str) -> Result<(), Failure> {
     for round in 0..40 {
         let Ok(mut stream) = TcpStream::connect(port).await else {
             return Err(Failure::Broken(format!(
-                "{port} accepts nobody after {round} rounds of random bytes"
+                "{port} stopped accepting connections after {round} rounds of random bytes"
             )));
         };
         let mut bytes = Vec::new();
@@ -351,7 +362,7 @@ async fn random_bytes(port: &str) -> Result<(), Failure> {
         }
         let count = random.usize(1..8192);
         bytes.extend(std::iter::repeat_with(|| random.u8(..)).take(count));
-        // The server may close at any byte; whether it answers is its affair.
+        // The server may close the connection at any byte, and need not respond.
         let _ = stream.write_all(&bytes).await;
         let mut answer = [0; 1024];
         let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut answer)).await;
@@ -359,7 +370,8 @@ async fn random_bytes(port: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Opens connections that say nothing, or only that they speak HTTP/2, and writes among them.
+/// Opens connections that send nothing, or only the HTTP/2 preface, and checks that a write still succeeds.
+/// Returns how long they took to open.
 async fn idle_connections(port: &str, client: &Client, count: usize) -> Result<Duration, Failure> {
     let started = tokio::time::Instant::now();
     let mut connections = Vec::with_capacity(count);
@@ -372,7 +384,7 @@ async fn idle_connections(port: &str, client: &Client, count: usize) -> Result<D
             }
             std::io::Result::Ok(stream)
         });
-        for stream in in_time("connections open", join_all(opening)).await? {
+        for stream in in_time("the idle connections to open", join_all(opening)).await? {
             connections.push(stream.map_err(|error| {
                 Failure::Broken(format!("connection {} of {count}: {error}", connections.len() + 1))
             })?);
@@ -383,14 +395,14 @@ async fn idle_connections(port: &str, client: &Client, count: usize) -> Result<D
     Ok(took)
 }
 
-/// Both ends of every connection count against this process' and its children's limits.
+/// Raises the open file limit, which the members inherit, to cover both ends of every connection.
 fn raise_file_limit(connections: usize) {
     let mut limit = getrlimit(Resource::Nofile);
     let wanted = 2 * connections as u64 + 1024;
     if limit.current.is_some_and(|current| current < wanted) {
         limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            eprintln!("the limit of open files stays: {error}");
+            eprintln!("cannot raise the open file limit: {error}");
         }
     }
 }

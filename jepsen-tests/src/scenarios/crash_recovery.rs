@@ -1,5 +1,5 @@
-//! Kills a member at random moments while it writes its log and its checkpoints. It recovers each time, and
-//! nothing is lost.
+//! Kills a member at random moments while it writes its log and its checkpoints. The member must recover each
+//! time without losing data.
 
 use std::time::{Duration, Instant};
 
@@ -8,16 +8,16 @@ use super::{Failure, Measured, ensure, median_and_worst};
 use crate::cluster::{Cluster, Options};
 use crate::history::Recorder;
 
-/// The longest a member may write before it is killed.
+/// The maximum delay before each kill.
 const LIFE_MAX: Duration = Duration::from_millis(1_500);
 
-/// Runs the scenario with so many kills, drawn from `seed`.
+/// Runs the scenario with `times` kills. `seed` determines their victims and timing.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(times: u32, seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
-    // Checkpoints all the time, so that kills fall into them too.
+    // Checkpoint frequently, so that some kills interrupt a checkpoint.
     let options = Options::members(3).flag("--checkpoint-log-mb", 1).flag("--checkpoint-seconds", 1);
     let mut cluster = Cluster::start(options).await?;
     let recorder = Recorder::start(None)?;

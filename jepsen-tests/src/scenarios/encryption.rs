@@ -1,7 +1,7 @@
-//! Members move from plain text to TLS and back, one by one, while clients work, half of them encrypted. In between,
-//! certificates and their authority are replaced in the files.
+//! Switches the members from plaintext to TLS and back, one by one, while plaintext and TLS clients write. In
+//! between, the certificates and the CA are rotated on disk.
 //!
-//! No acknowledged write is lost, and no call of an encrypted client fails.
+//! No acknowledged write may be lost, and no call of a TLS client may fail.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -20,16 +20,16 @@ use crate::cluster::{Cluster, Options};
 use crate::history::Recorder;
 
 const MEMBERS: u64 = 3;
-/// Writes that succeed between two steps.
+/// The number of successful writes to wait for between two steps.
 const BETWEEN: u64 = 20;
-/// Members read their files every ten seconds.
+/// The time to wait for new certificates to take effect. Members reload the files every ten seconds.
 const TAKEN_UP: Duration = Duration::from_secs(12);
 const DAYS: u32 = 1;
 
-/// Runs the scenario with the orders that this seed draws.
+/// Runs the scenario. `seed` determines the order of the restarts.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
     let folder = tempfile::tempdir()?;
@@ -61,18 +61,18 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
         wait_for_successes(&recorder, BETWEEN).await?;
         if mode == "required" {
             replace_authority(&files, &first_own).await?;
-            measured.note("certificates and their authority were replaced while all members ran");
+            measured.note("the certificates and the CA were rotated without a restart");
         }
     }
     let calls = encrypted.finish().await?;
-    measured.note(format!("{calls} calls of an encrypted client, none failed"));
+    measured.note(format!("{calls} calls of a TLS client, none failed"));
     measured.0.extend(load.finish(&cluster).await?.0);
     cluster.wait_digests_agree(PATIENCE).await?;
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
 }
 
-/// The order that never leaves anybody out: the new authority beside the old one, new certificates, the old one away.
+/// Rotates the CA without downtime: trusts both CAs, reissues the certificates, then removes the old CA.
 async fn replace_authority(files: &Files, old: &Pair) -> Result<(), Failure> {
     let (second, second_own) = authority("second")?;
     files.put("ca.pem", &format!("{}{}", old.certificate, second_own.certificate))?;
@@ -92,7 +92,7 @@ fn broken(error: AuthorityError) -> Failure {
     Failure::Broken(error.to_string())
 }
 
-/// The certificates' files. All members share theirs.
+/// The directory with the certificate files, which all members share.
 #[derive(Clone, Debug)]
 struct Files {
     folder: PathBuf,
@@ -103,14 +103,15 @@ impl Files {
         self.folder.join(name)
     }
 
-    /// Replaces a file at once: nobody reads half of it.
+    /// Replaces a file atomically, so that no reader sees a partial write.
     fn put(&self, name: &str, contents: &str) -> Result<(), Failure> {
         let new = self.path("new");
         std::fs::write(&new, contents)?;
         Ok(std::fs::rename(&new, self.path(name))?)
     }
 
-    /// New certificates for the members and the client. Each is in one file with its key, so that they change as one.
+    /// Issues new certificates for the members and the client. Each shares a file with its key, so that both
+    /// change atomically.
     fn certify(&self, authority: &Authority) -> Result<(), Failure> {
         let hosts = vec!["127.0.0.1".to_owned()];
         let member = Owner::Member { cluster: "quorate".into(), id: 1, hosts };
@@ -127,7 +128,7 @@ impl Files {
     }
 }
 
-/// A client that writes all the time, on a new connection every second.
+/// A TLS client that writes continuously and reconnects every second.
 struct Encrypted {
     stop: Rc<Cell<bool>>,
     writer: tokio::task::JoinHandle<Result<u64, Failure>>,
@@ -143,9 +144,9 @@ impl Encrypted {
 
     async fn finish(self) -> Result<u64, Failure> {
         self.stop.set(true);
-        in_time("the encrypted client ends", self.writer)
+        in_time("the TLS client to finish", self.writer)
             .await?
-            .map_err(|error| Failure::Broken(format!("the encrypted client panicked: {error}")))?
+            .map_err(|error| Failure::Broken(format!("the TLS client panicked: {error}")))?
     }
 }
 

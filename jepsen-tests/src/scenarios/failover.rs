@@ -1,5 +1,5 @@
-//! Kills the leader again and again under a constant write load. No acknowledged write is lost, none is
-//! applied twice, and writes resume.
+//! Kills the leader repeatedly under a constant write load. No acknowledged write may be lost or applied
+//! twice, and writes must resume.
 
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ use crate::checkers::availability;
 use crate::cluster::{Cluster, Options};
 use crate::history::{NEMESIS, Operation, Recorder};
 
-/// Runs the scenario with so many kills.
+/// Runs the scenario with `times` kills.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(times: u32) -> Result<Measured, Failure> {
     let mut cluster = Cluster::start(Options::members(3)).await?;
     let recorder = Recorder::start(None)?;
     let load = Load::start(&cluster, &recorder, 4).await?;
     for _ in 0..times {
-        // Long enough that the load runs evenly before the next kill.
+        // Let the load reach a steady state before the next kill.
         wait_for_successes(&recorder, 50).await?;
         let leader = cluster.leader().await?;
         let fault =
@@ -32,7 +32,9 @@ pub async fn run(times: u32) -> Result<Measured, Failure> {
     wait_for_successes(&recorder, 20).await?;
     let mut measured = load.finish(&cluster).await?;
     let outages = availability::outages(&recorder.finish()?);
-    ensure(outages.len() == times as usize, || format!("{} outages of {times} kills", outages.len()))?;
+    ensure(outages.len() == times as usize, || {
+        format!("recorded {} outages for {times} kills", outages.len())
+    })?;
     measured.note(format!(
         "kill -9 of the leader to the next acknowledged write: {}",
         median_and_worst(&outages)
@@ -43,7 +45,7 @@ pub async fn run(times: u32) -> Result<Measured, Failure> {
     Ok(measured)
 }
 
-/// Waits until so many more operations have succeeded.
+/// Waits until `count` more operations have succeeded.
 pub(super) async fn wait_for_successes(recorder: &Recorder, count: u64) -> Result<(), Failure> {
     let goal = recorder.completed() + count;
     let waiting = async {
@@ -51,5 +53,5 @@ pub(super) async fn wait_for_successes(recorder: &Recorder, count: u64) -> Resul
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    in_time("writes succeed", waiting).await
+    in_time("writes to succeed", waiting).await
 }

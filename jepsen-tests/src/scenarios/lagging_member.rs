@@ -1,5 +1,5 @@
-//! Pauses a member until the others have purged the log that it needs. Its clients have writes under way and
-//! watches of every kind. The member installs a snapshot, and no reply and no event is lost.
+//! Pauses a member until the others have purged the log entries that it needs. Its clients have writes in
+//! flight and watches of every kind. The member must install a snapshot without losing a reply or an event.
 
 use std::time::{Duration, Instant};
 
@@ -10,22 +10,22 @@ use super::load::number_of;
 use super::{Failure, Measured, ensure, in_time};
 use crate::cluster::{Cluster, Options, admin};
 
-/// The one that stands still.
+/// The member that is paused.
 const LAGGARD: u64 = 3;
-/// Bytes of each value written meanwhile.
+/// The size in bytes of each value written during the pause.
 const VALUE: usize = 20_000;
-/// How many; together well beyond the log that is kept.
+/// The number of values written during the pause. Their total size far exceeds the retained log.
 const VALUES: usize = 600;
-/// Bytes and count of the values written besides, to one node: more than what fits between two
-/// members while one of them does not read (HTTP/2's windows, the kernel's buffers).
+/// The size in bytes and the count of additional writes to one node. Their total exceeds the HTTP/2 windows
+/// and kernel buffers between the leader and the paused member.
 const BULK: (usize, usize) = (500_000, 80);
-/// Writes that hang in the laggard's client.
+/// The number of writes that stay pending in the paused member's client.
 const PENDING: u64 = 50;
 
 /// Runs the scenario.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run() -> Result<Measured, Failure> {
     let options = Options::members(3).flag("--checkpoint-log-mb", 1).flag("--checkpoint-seconds", 1);
     let mut cluster = Cluster::start(options).await?;
@@ -43,7 +43,7 @@ pub async fn run() -> Result<Measured, Failure> {
     others.create("/once", "").await?;
     session.create("/mine", "").mode(CreateMode::Ephemeral).await?;
 
-    // Every kind of watch, and one without a session.
+    // Register every kind of watch, and one watch without a session.
     let mut recursive = session.watch("/events").recursive().capacity(10 * VALUES).await?;
     let mut persistent = session.watch("/events").capacity(10 * VALUES).await?;
     let (_, data) = session.get("/once").and_watch().await?;
@@ -61,7 +61,7 @@ pub async fn run() -> Result<Measured, Failure> {
 
     cluster.pause(LAGGARD)?;
     let paused_at = Instant::now();
-    // Unanswered until the member goes on: these must take effect once, and be answered.
+    // These writes block until the member resumes. Each must then take effect once and get a reply.
     let pending: Vec<_> = (0..PENDING)
         .map(|_| session.create("/mine-", "").mode(CreateMode::EphemeralSequential).send())
         .collect();
@@ -76,7 +76,9 @@ pub async fn run() -> Result<Measured, Failure> {
     }
     wait_for_purge(&cluster, before.applied_index).await?;
     let lag = paused_at.elapsed();
-    ensure(lag < Duration::from_secs(35), || format!("too slow for the session's timeout: {lag:?}"))?;
+    ensure(lag < Duration::from_secs(35), || {
+        format!("the pause of {lag:?} came too close to the session timeout")
+    })?;
     cluster.resume(LAGGARD)?;
 
     let mut numbers = Vec::new();
@@ -87,9 +89,13 @@ pub async fn run() -> Result<Measured, Failure> {
     let mut unique = numbers.clone();
     unique.sort_unstable();
     unique.dedup();
-    ensure(unique.len() as u64 == PENDING, || format!("{PENDING} writes made {numbers:?}"))?;
+    ensure(unique.len() as u64 == PENDING, || {
+        format!("{PENDING} writes produced the sequence numbers {numbers:?}")
+    })?;
     let mine = session.ephemerals().await?;
-    ensure(mine.len() as u64 == PENDING + 1, || format!("{} ephemerals", mine.len()))?;
+    ensure(mine.len() as u64 == PENDING + 1, || {
+        format!("unexpected number of ephemeral nodes: {}", mine.len())
+    })?;
 
     let mut heard = Vec::new();
     for _ in 0..VALUES {
@@ -99,7 +105,7 @@ pub async fn run() -> Result<Measured, Failure> {
         }
     }
     let expected: Vec<String> = (0..VALUES).map(|number| format!("/events/{number:04}")).collect();
-    ensure(heard == expected, || format!("the recursive watch heard {heard:?}"))?;
+    ensure(heard == expected, || format!("the recursive watch received unexpected events: {heard:?}"))?;
     for number in 0..VALUES {
         match in_time("an event of the persistent watch", persistent.next()).await? {
             Some(Ok(WatchEvent::Node(event))) if event.path == "/events" => {}
@@ -110,19 +116,21 @@ pub async fn run() -> Result<Measured, Failure> {
     in_time("the child watch", child).await??;
     in_time("the exists watch", exists).await??;
 
-    // A stream without a session cannot resume by itself: it says why it ended.
-    let ended = in_time("the stream without a session ends", async {
+    // A watch stream without a session cannot resume, so it must end with a retryable error.
+    let ended = in_time("the sessionless watch stream to end", async {
         loop {
             match unary.message().await {
                 Ok(Some(_)) => {}
-                Ok(None) => return "in good order".to_owned(),
+                Ok(None) => return "ended without an error".to_owned(),
                 Err(status) => return status.message().to_owned(),
             }
         }
     });
     let ended = ended.await?;
-    // The member may find that it is stale before the snapshot has arrived.
-    ensure(ended.starts_with("Unavailable"), || format!("the stream's end is not retryable: {ended}"))?;
+    // The member may detect that it is stale before the snapshot arrives.
+    ensure(ended.starts_with("Unavailable"), || {
+        format!("the stream did not end with a retryable error: {ended}")
+    })?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
     let log = std::fs::read_to_string(&cluster.member(LAGGARD).log)?;
     ensure(log.contains("received a snapshot"), || format!("no snapshot was installed: {log}"))?;
@@ -140,12 +148,14 @@ pub async fn run() -> Result<Measured, Failure> {
     Ok(measured)
 }
 
-/// Waits until the running members' logs no longer have the entry behind `index`, writing a little so
-/// that there is something to checkpoint. A leader keeps what it is just sending to a peer, so this
-/// also waits until it has given the silent one up.
+/// Waits until the running members have purged the log entry after `index`. Keeps writing, so that there is
+/// something to checkpoint.
+///
+/// A leader retains the entries that it is sending to a peer, so this also waits until replication to the
+/// paused member has timed out.
 async fn wait_for_purge(cluster: &Cluster, index: u64) -> Result<(), Failure> {
     let client = Client::builder().endpoints([cluster.member(1).client.clone()]).connect().await?;
-    let purged = in_time("the log is purged", async {
+    let purged = in_time("the log to be purged", async {
         loop {
             client.set("/bulk", vec![b'y'; VALUE]).await?;
             let mut purged = u64::MAX;

@@ -1,7 +1,9 @@
-//! Three clusters of three members, 80 ms apart, each linked to the others. A caller in the first one works all the time, while
-//! the way to the second is cut and healed again and again; then while its own instances are gone, and while leaders die.
+//! Runs three linked clusters of three members each, with a round-trip time of 80 ms between them. A caller
+//! in the first cluster sends requests continuously: while the link to the second cluster is repeatedly cut
+//! and healed, after the local instances are deregistered, and while leaders are killed.
 //!
-//! The instances are the members themselves: their status says who has answered.
+//! The service instances are the members themselves, so each status response identifies the instance that
+//! served it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,29 +22,30 @@ use tokio::time::sleep;
 use super::{Failure, Measured, ensure, in_time, median_and_worst};
 use crate::cluster::{Cluster, Options, Weather, admin};
 
-/// What the clusters call each other.
+/// The link names of the three clusters.
 const SITES: [&str; 3] = ["a", "b", "c"];
-/// Members of each.
+/// The number of members in each cluster.
 const MEMBERS: u64 = 3;
-/// One way between two sites.
+/// The one-way delay between two sites.
 const WAY_MS: u64 = 40;
 const SERVICE: &str = "status";
-/// A call begins so often.
+/// The interval between calls.
 const PACE: Duration = Duration::from_millis(20);
-/// The other side of a cut is stale after 10 s of silence. It may have been heard just before, and the mark takes a write.
+/// The expected time from a cut until imported instances are marked stale. The timeout is 10 s, but it counts
+/// from the last message before the cut, and marking takes a write.
 const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(13));
 
-/// Runs the scenario with so many cuts, of which every tenth lasts until instances are stale.
+/// Runs the scenario with `cuts` partitions. Every tenth one lasts until the imported instances are stale.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     let mut cluster = Cluster::start(Options::members(3 * MEMBERS).sites(3)).await?;
     set_ways(&cluster, &[])?;
     let clients = link(&cluster).await?;
     let mut follower = clients[0].registry().follow(SERVICE).await?;
     let everybody = |service: &Service| service.entries().len() == 9 && stale(service).is_empty();
-    in_time("each cluster's instances are known in the first", wait(&mut follower, everybody)).await??;
+    in_time("the first cluster to import all instances", wait(&mut follower, everybody)).await??;
     let caller = Caller::start(&clients[0]).await?;
     let mut measured = Measured::default();
 
@@ -50,35 +53,44 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     for cut in 0..cuts {
         let is_long = cut % 10 == 0;
         if is_long {
-            // Silence counts from the last word, which a former cut may have held up.
+            // The timeout counts from the last message, which an earlier cut may have delayed. Force a fresh
+            // message first.
             joined.push(join(&cluster, &mut follower).await?);
         }
         let way = if cut % 2 == 0 { Cut::Both(0, 1) } else { Cut::OneWay(1, 0) };
         let began = Instant::now();
         set_ways(&cluster, &[way])?;
         if is_long {
-            in_time("the other side is stale", wait(&mut follower, |service| !stale(service).is_empty()))
-                .await??;
+            in_time(
+                "the imported instances to become stale",
+                wait(&mut follower, |service| !stale(service).is_empty()),
+            )
+            .await??;
             marks.push(began.elapsed());
             let is_b = |service: &Service| stale(service).iter().all(|id| id.ends_with(".b"));
-            ensure(is_b(&follower.current()), || format!("stale: {:?}", stale(&follower.current())))?;
+            ensure(is_b(&follower.current()), || {
+                format!("expected only instances of cluster b to be stale: {:?}", stale(&follower.current()))
+            })?;
         } else {
             sleep(Duration::from_millis(200 + 100 * u64::from(cut % 20))).await;
         }
         let mended = Instant::now();
         set_ways(&cluster, &[])?;
-        in_time("all instances are known again", wait(&mut follower, everybody)).await??;
+        in_time("all instances to be current again", wait(&mut follower, everybody)).await??;
         healed.push(mended.elapsed());
     }
     for mark in &marks {
-        ensure((STALE.0..STALE.1).contains(mark), || format!("stale after {mark:?}"))?;
+        ensure((STALE.0..STALE.1).contains(mark), || {
+            format!("instances became stale after {mark:?}, expected {STALE:?}")
+        })?;
     }
     let near = caller.take();
     ensure(near.failed.is_empty() && near.served.keys().all(|id| *id <= MEMBERS), || format!("{near:?}"))?;
-    measured.note(format!("{cuts} cuts: {} calls, none failed, all stayed near", near.count()));
-    measured.note(format!("a new instance is known over the link: {}", median_and_worst(&joined)));
+    measured
+        .note(format!("{cuts} cuts: {} calls, none failed, all served by the local cluster", near.count()));
+    measured.note(format!("time to import a new instance: {}", median_and_worst(&joined)));
     measured.note(format!(
-        "stale after a cut: {}; known again after healing: {}",
+        "time until stale after a cut: {}; until current after healing: {}",
         median_and_worst(&marks),
         median_and_worst(&healed)
     ));
@@ -95,7 +107,7 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     served_by(&caller, 1).await?;
     let far = caller.take();
     measured.note(format!(
-        "own instances gone: {} calls to others, {} failed; over to the third cluster {} ms after the second was cut off",
+        "without local instances: {} calls to other clusters, {} failed; failover to the third cluster {} ms after the second was cut off",
         far.count(),
         far.failed.len(),
         over.as_millis()
@@ -108,13 +120,13 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
         cluster.restart(leader).await?;
     }
     let killed = caller.take();
-    ensure(killed.failed.is_empty(), || format!("while leaders died: {killed:?}"))?;
+    ensure(killed.failed.is_empty(), || format!("calls failed while leaders were killed: {killed:?}"))?;
     measured.note(format!("leaders killed on both sides: {} calls, none failed", killed.count()));
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
 }
 
-/// What does not get through, from and to which site.
+/// A partition between two sites, in one or both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cut {
     OneWay(usize, usize),
@@ -130,7 +142,7 @@ impl Cut {
     }
 }
 
-/// Sites are far from each other, and some ways are cut. The caller is in the first site.
+/// Applies the inter-site latency and the given cuts to the network. The caller is in the first site.
 fn set_ways(cluster: &Cluster, cuts: &[Cut]) -> Result<(), Failure> {
     let network = cluster.network()?;
     let weather = |from: usize, to: usize| match cuts.iter().any(|cut| cut.holds(from, to)) {
@@ -205,19 +217,24 @@ async fn link(cluster: &Cluster) -> Result<Vec<Client>, Failure> {
     Ok(clients)
 }
 
-/// Lets an instance come and go in the second cluster. How long the first one took to hear of it.
+/// Registers and deregisters an instance in the second cluster. Returns how long the first cluster took to
+/// import it.
 async fn join(cluster: &Cluster, follower: &mut ServiceFollower) -> Result<Duration, Failure> {
     let (address, port) = cluster.member(MEMBERS + 1).client.rsplit_once(':').unwrap_or_default();
     let guest = Instance::new("guest", address, port.parse().unwrap_or_default());
-    // A session of its own: none lives through a long cut.
+    // Use a new session, because no session survives a long cut.
     let there = connect(cluster, 1).await?;
     there.registry().register_lasting(SERVICE, guest).await?;
     let began = Instant::now();
-    in_time("a new instance is known", wait(follower, |service| service.entry("guest.b").is_some()))
+    in_time("the new instance to be imported", wait(follower, |service| service.entry("guest.b").is_some()))
         .await??;
     let took = began.elapsed();
     there.registry().deregister(SERVICE, "guest").await?;
-    in_time("it is gone", wait(follower, |service| service.entry("guest.b").is_none())).await??;
+    in_time(
+        "the deregistered instance to disappear",
+        wait(follower, |service| service.entry("guest.b").is_none()),
+    )
+    .await??;
     Ok(took)
 }
 
@@ -248,7 +265,7 @@ async fn leader(cluster: &Cluster, site: usize) -> Result<u64, Failure> {
     Err(Failure::Broken(format!("site {site} has no leader")))
 }
 
-/// Waits until calls are answered by one site alone.
+/// Waits until all recent calls were served by the given site.
 async fn served_by(caller: &Caller, wanted: usize) -> Result<(), Failure> {
     let until = async {
         loop {
@@ -261,16 +278,16 @@ async fn served_by(caller: &Caller, wanted: usize) -> Result<(), Failure> {
             sleep(PACE).await;
         }
     };
-    in_time(&format!("calls go to {}", SITES[wanted]), until).await
+    in_time(&format!("calls to be served by cluster {}", SITES[wanted]), until).await
 }
 
-/// What became of calls.
+/// The outcomes of the caller's requests.
 #[derive(Clone, Debug, Default)]
 struct Calls {
-    /// By member.
+    /// The number of calls served by each member.
     served: BTreeMap<u64, u32>,
     failed: Vec<String>,
-    /// Who answered the last ones.
+    /// The member that served each recent call, or `None` if the call failed.
     recent: Vec<Option<u64>>,
 }
 
@@ -280,7 +297,7 @@ impl Calls {
     }
 }
 
-/// Calls the service all the time.
+/// Calls the service continuously in the background.
 struct Caller {
     calls: Rc<RefCell<Calls>>,
     task: JoinHandle<()>,
@@ -302,7 +319,7 @@ impl Caller {
         Ok(Caller { calls, task })
     }
 
-    /// What became of the calls since the last time.
+    /// Returns and resets the outcomes recorded so far.
     fn take(&self) -> Calls {
         std::mem::take(&mut self.calls.borrow_mut())
     }

@@ -1,7 +1,8 @@
-//! A constant load of sequential creates, each noted in a history, so that lost and repeated ones show.
+//! A constant load of sequential creates. Each is recorded in a history, so that lost and duplicated writes
+//! are detected.
 //!
-//! Each writer is a client of its own with one create under way. The client retries by itself. A create whose
-//! outcome it does not know is noted as unknown.
+//! Each writer has its own client and one create in flight. The SDK handles retries. A create with an unknown
+//! outcome is recorded as indeterminate.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -17,12 +18,13 @@ use crate::checkers::{Checker, Verdict};
 use crate::cluster::Cluster;
 use crate::history::{Kind, NEMESIS, Operation, Process, Recorder};
 
-/// The parent of what is created.
+/// The parent of the created nodes.
 const PARENT: &str = "/load";
-/// Between two creates of a writer: enough of them are under way at any moment, and the machine has time for the members.
+/// The pause between a writer's creates. It keeps enough writes in flight while leaving CPU time for the
+/// members.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Writers at work.
+/// A set of running writers.
 #[derive(Debug)]
 pub struct Load {
     recorder: Recorder,
@@ -31,10 +33,10 @@ pub struct Load {
 }
 
 impl Load {
-    /// Starts so many writers, in the current thread's `LocalSet`.
+    /// Starts `writers` writers on the current thread's `LocalSet`.
     ///
     /// # Errors
-    /// The client's, if it cannot connect.
+    /// Fails if the client cannot connect.
     pub async fn start(cluster: &Cluster, recorder: &Recorder, writers: u32) -> Result<Load, Failure> {
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.ensure_path(PARENT).await?;
@@ -49,25 +51,25 @@ impl Load {
         Ok(Load { recorder: recorder.clone(), stop, writers })
     }
 
-    /// Stops the writers, lists what is there, and judges the whole.
+    /// Stops the writers, lists the created nodes and checks the history.
     ///
     /// # Errors
-    /// A writer's, or what the checker rejects.
+    /// Fails if a writer failed or the checker rejects the history.
     pub async fn finish(self, cluster: &Cluster) -> Result<Measured, Failure> {
         self.stop.set(true);
         for writer in self.writers {
-            in_time("a writer ends", writer)
+            in_time("a writer to finish", writer)
                 .await?
                 .map_err(|error| Failure::Broken(format!("a writer panicked: {error}")))??;
         }
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         let asked = Operation::ReadSequence { nodes: None };
         self.recorder.invoke(0, asked);
-        let mut list = in_time("the last list", client.list(PARENT).with_data().send()).await??;
+        let mut list = in_time("the final listing", client.list(PARENT).with_data().send()).await??;
         let mut children = std::mem::take(&mut list.children);
         while let Some(last) = children.last().filter(|_| list.more) {
             let page = client.list(PARENT).with_data().after(last.name.clone());
-            list = in_time("the next page of the last list", page.send()).await??;
+            list = in_time("the next page of the final listing", page.send()).await??;
             children.append(&mut list.children);
         }
         let nodes = children.iter().map(|child| {
@@ -75,18 +77,18 @@ impl Load {
             Some((number_of(&child.name)?, tag?))
         });
         let nodes = nodes.collect::<Option<Vec<_>>>();
-        ensure(nodes.is_some(), || format!("{PARENT} holds what nobody wrote"))?;
+        ensure(nodes.is_some(), || format!("{PARENT} contains a node that no writer created"))?;
         self.recorder.ok(0, Operation::ReadSequence { nodes }, Some(list.zxid.0));
         client.close().await?;
 
         let history = self.recorder.finish()?;
         let mut measured = Measured::default();
         match Sequence.check(&history) {
-            Verdict::Valid { summary } => measured.note(format!("no write lost, none twice: {summary}")),
+            Verdict::Valid { summary } => measured.note(format!("no write lost or duplicated: {summary}")),
             verdict => return Err(Failure::Rejected { checker: Sequence.name(), verdict }),
         }
         let failed = history.entries.iter().filter(|e| e.process < NEMESIS && e.kind == Kind::Fail).count();
-        ensure(failed == 0, || format!("{failed} creates were refused that nothing forbids"))?;
+        ensure(failed == 0, || format!("{failed} creates were rejected unexpectedly"))?;
         Ok(measured)
     }
 }
@@ -117,7 +119,7 @@ async fn write(
                     return Err(error.into());
                 }
             }
-            // Its session is over: so is this writer, and with it the constant load.
+            // The session has ended, so this writer stops and the load is no longer constant.
             Err(error) => {
                 recorder.info(process, asked, Some(error.to_string()));
                 return Err(error.into());
@@ -128,12 +130,12 @@ async fn write(
     Ok(())
 }
 
-/// The number at the end of a sequential node's name.
+/// Parses the sequence number at the end of a sequential node's name.
 pub fn number_of(name: &str) -> Option<u64> {
     name.rsplit('-').next()?.parse().ok()
 }
 
-/// A number as node data.
+/// Parses node data as a decimal number.
 pub fn parse(data: &[u8]) -> Option<u64> {
     std::str::from_utf8(data).ok()?.parse().ok()
 }

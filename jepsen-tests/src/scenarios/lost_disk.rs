@@ -1,5 +1,5 @@
-//! Deletes a member's data directory. The member refuses to start and says what to do. `quorate cluster
-//! replace` brings the machine back under a new id, and the old id cannot vote.
+//! Deletes a member's data directory. The member must fail to start and print the remedy. `quorate cluster
+//! replace` then adds the host under a new id, and the old id can no longer vote.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::cluster::{Cluster, Options, admin};
 /// Runs the scenario.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run() -> Result<Measured, Failure> {
     let mut measured = Measured::default();
     let mut cluster = Cluster::start(Options::members(3)).await?;
@@ -21,23 +21,24 @@ pub async fn run() -> Result<Measured, Failure> {
         client.create(&format!("/kept/{number}"), vec![7; 1000]).await?;
     }
 
-    // Member 2 loses its disk while member 3 is away: with its vote, two would be a quorum.
+    // Member 2 loses its disk while member 3 is down. If member 2 voted, it would form a quorum with member
+    // 1.
     cluster.kill(2)?;
     cluster.wipe(2)?;
     cluster.kill(3)?;
     cluster.launch(2)?;
     let status = cluster.reap(2, PATIENCE).await?;
     let said = cluster.member(2).log_tail(12);
-    ensure(!status.success(), || format!("member 2 ended with {status}"))?;
+    ensure(!status.success(), || format!("member 2 should have failed, but exited with {status}"))?;
     ensure(said.contains("quorate cluster replace"), || {
-        format!("member 2 does not say what to do:\n{said}")
+        format!("member 2 did not print the remedy:\n{said}")
     })?;
     measured.note(format!(
-        "with an empty directory member 2 ends with {status} and names `quorate cluster replace`"
+        "with an empty directory member 2 exits with {status} and suggests `quorate cluster replace`"
     ));
-    in_time("member 1 alone is not ready", until_unready(&cluster, 1)).await?;
+    in_time("member 1 to become unready without a quorum", until_unready(&cluster, 1)).await?;
 
-    // Asked to join as a new member it still has its old id: it may not.
+    // Member 2 cannot rejoin under its old id, so restore the quorum and replace it with member 4.
     cluster.restart(3).await?;
     in_time("a write after member 3 came back", client.set("/kept", "with 1 and 3").send()).await??;
 
@@ -65,12 +66,12 @@ pub async fn run() -> Result<Measured, Failure> {
     let members = voters(&cluster, 1).await?;
     ensure(members == [1, 3, 4], || format!("voters after the replacement: {members:?}"))?;
     let zxid = cluster.wait_digests_agree(Duration::from_secs(30)).await?;
-    measured.note(format!("member 4 replaces it; the digests of 1, 3 and 4 agree at zxid {zxid}"));
+    measured.note(format!("member 4 replaced member 2; the digests of 1, 3 and 4 agree at zxid {zxid}"));
 
-    // The new member's vote counts: with one of the old ones it is a quorum.
+    // The new member's vote counts: it forms a quorum with one of the original members.
     cluster.kill(3)?;
     in_time("a write with members 1 and 4", client.set("/kept", "with 1 and 4").send()).await??;
-    // The old id is gone for good: it is no member, and cannot be added.
+    // The old id is retired permanently and cannot be added again.
     let again = cluster
         .quorate(&[
             "--timeout",
@@ -88,13 +89,13 @@ pub async fn run() -> Result<Measured, Failure> {
     cluster.kill(4)?;
     cluster.launch(2)?;
     let status = cluster.reap(2, PATIENCE).await?;
-    ensure(!status.success(), || format!("member 2 ended with {status}"))?;
-    in_time("member 1, with only the old id beside it, is not ready", until_unready(&cluster, 1)).await?;
-    measured.note("the old id is refused as a founder, cannot be added, and makes no quorum");
+    ensure(!status.success(), || format!("member 2 should have failed, but exited with {status}"))?;
+    in_time("member 1 to become unready with only the old id running", until_unready(&cluster, 1)).await?;
+    measured.note("the old id cannot bootstrap, cannot be added, and does not count towards a quorum");
 
     cluster.restart(4).await?;
     cluster.restart(3).await?;
-    let kept = in_time("a read at the end", client.get("/kept").send()).await??;
+    let kept = in_time("the final read", client.get("/kept").send()).await??;
     ensure(kept.data.as_deref() == Some(b"with 1 and 4"), || format!("{kept:?}"))?;
     client.close().await?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
@@ -102,7 +103,7 @@ pub async fn run() -> Result<Measured, Failure> {
     Ok(measured)
 }
 
-/// The ids of the voters as a member sees them.
+/// Returns the voter ids that a member reports.
 async fn voters(cluster: &Cluster, member: u64) -> Result<Vec<u64>, Failure> {
     let status = admin::status(&cluster.member(member).client).await.map_err(Failure::Broken)?;
     let voter = quorate_proto::v1::MemberRole::Voter as i32;

@@ -1,8 +1,9 @@
-//! Registers thousands of instances in hundreds of services with thousands of followers, and measures how
-//! fast that is. A rolling restart of all members must lose no instance and add none.
+//! Registers thousands of instances in hundreds of services with thousands of subscribers
+//! ([`ServiceFollower`]s), and measures throughput and latency. A rolling restart of all members must not
+//! lose or add an instance.
 //!
-//! Nothing changes a service while the members restart. So afterwards its followers must not only know the
-//! same instances, but be at the same version: an instance that had gone and come back would change it.
+//! No service changes during the restarts, so subscribers must afterwards see the same instances and the same
+//! version. An instance that was removed and registered again would change the version.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,38 +18,40 @@ use tonic::transport::Channel;
 use super::{Failure, Measured, PATIENCE, ensure, in_time};
 use crate::cluster::{Cluster, Options, admin};
 
-/// Sessions that share the instances and the followers.
+/// The number of sessions across which instances and subscribers are spread.
 const SESSIONS: usize = 20;
-/// Registrations under way in all.
+/// The maximum number of concurrent registrations.
 const REGISTERING: usize = 1280;
-/// Other requests under way in all.
+/// The maximum number of other concurrent requests.
 const ASKING: usize = 256;
-/// Reports of health whose way to the audience is measured.
+/// The number of health changes whose propagation latency is measured.
 const HEALTH_CHANGES: usize = 4;
-/// An instance's health is written once a second at most; what is measured is not to wait for that.
+/// The pause between health changes. It exceeds the limit of one health write per second, which would
+/// otherwise add to the latency.
 const HEALTH_PACE: Duration = Duration::from_millis(1100);
-/// In which namespace all of this is.
+/// The namespace of all services in this scenario.
 const NAMESPACE: &str = "many";
 
-/// How much of everything.
+/// The scale of the scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    /// Instances, in all services together.
+    /// The total number of instances.
     pub instances: usize,
-    /// Services.
+    /// The number of services.
     pub services: usize,
-    /// Followers, of all services together.
+    /// The total number of subscribers, spread across all services.
     pub followers: usize,
-    /// Followers of the one service of the last measurement.
+    /// The number of subscribers to a single service in the fan-out measurements.
     pub audience: usize,
-    /// Changes whose way to followers is measured; a fifth as many to the audience.
+    /// The number of weight changes whose propagation latency is measured. The fan-out measurement uses a
+    /// fifth as many.
     pub changes: usize,
 }
 
 /// Runs the scenario.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(size: Size) -> Result<Measured, Failure> {
     let mut measured = Measured::default();
     let mut cluster = Cluster::start(Options::members(3)).await?;
@@ -57,7 +60,7 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     measured.note(format!("resident memory, empty: {}", memory(&cluster)));
     let mut clients = Vec::new();
     for _ in 0..SESSIONS {
-        // Longer than a member's restart takes on a machine that has much to do.
+        // The session timeout must exceed a member's restart time on a busy machine.
         let builder = Client::builder().endpoints(cluster.endpoints());
         clients.push(builder.session_timeout(Duration::from_secs(40)).connect().await?);
     }
@@ -80,7 +83,7 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     let mut followers = follow(size.followers, |number| (of(number + 7), service(size, number))).await?;
     let seen: usize = followers.iter().map(|follower| follower.current().entries().len()).sum();
     measured.note(format!(
-        "{} followers see {seen} instances after {} ms",
+        "{} subscribers see {seen} instances after {} ms",
         size.followers,
         started.elapsed().as_millis()
     ));
@@ -95,13 +98,17 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
             .collect();
         times.extend(weight_change(of(change), &changed, change, audience).await?);
     }
-    measured.note(format!("a changed weight, to the service's followers: {}", spread(&mut times)));
+    measured.note(format!("latency of a weight change to the service's subscribers: {}", spread(&mut times)));
     let mut audience = follow(size.audience, |number| (of(number), service(size, 0))).await?;
     let mut times = Vec::new();
     for _ in 0..size.changes.div_ceil(5) {
         times.extend(weight_change(of(0), &service(size, 0), 0, audience.iter_mut().collect()).await?);
     }
-    measured.note(format!("a changed weight, to {} followers: {}", size.audience, spread(&mut times)));
+    measured.note(format!(
+        "latency of a weight change to {} subscribers: {}",
+        size.audience,
+        spread(&mut times)
+    ));
     let mut times = Vec::new();
     let channel = admin::channel(&cluster.member(1).client).await.map_err(Failure::Broken)?;
     for change in 0..HEALTH_CHANGES {
@@ -109,12 +116,16 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
         times.extend(health_change(channel.clone(), size, health, &mut audience).await?);
         tokio::time::sleep(HEALTH_PACE).await;
     }
-    measured.note(format!("a reported health, to {} followers: {}", size.audience, spread(&mut times)));
+    measured.note(format!(
+        "latency of a health change to {} subscribers: {}",
+        size.audience,
+        spread(&mut times)
+    ));
     drop(audience);
 
     let before = everything(of(0), size).await?;
     let count: usize = before.values().map(|known| known.1.len()).sum();
-    ensure(count == size.instances, || format!("{count} of {} instances stand", size.instances))?;
+    ensure(count == size.instances, || format!("{count} of {} instances are registered", size.instances))?;
     let started = Instant::now();
     for id in cluster.ids() {
         cluster.terminate(id, PATIENCE).await?;
@@ -123,26 +134,26 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
         let after = everything(of(id as usize), size).await?;
         ensure(after == before, || difference(&format!("after the restart of {id}"), &before, &after))?;
     }
-    measured.note(format!("three members restarted in turn in {} ms", started.elapsed().as_millis()));
+    measured.note(format!("rolling restart of three members took {} ms", started.elapsed().as_millis()));
     for client in &clients {
-        // Behind its answer nothing that concerns the followers is still on its way.
-        in_time("every session lives", client.sync("/")).await??;
+        // Once the sync returns, all pending updates for this session's subscribers have arrived.
+        in_time("a sync on each session", client.sync("/")).await??;
     }
     for follower in &followers {
         let name = follower.current().name().to_string();
         let known = facts(&follower.current());
         ensure(before.get(&name) == Some(&known), || {
-            format!("a follower of {name} knows {known:?} rather than {:?}", before.get(&name))
+            format!("a subscriber of {name} sees {known:?} rather than {:?}", before.get(&name))
         })?;
     }
-    // What the members tell whoever has no session: they have just loaded their state.
+    // Also check sessionless discovery on each member, which has just reloaded its state.
     for id in cluster.ids() {
         let told = told_by(&cluster, id, size).await?;
-        ensure(told == before, || difference(&format!("member {id} tells"), &before, &told))?;
+        ensure(told == before, || difference(&format!("discovery on member {id}"), &before, &told))?;
     }
     measured.note(format!(
-        "all {count} instances stood throughout, and nothing else: by the tree after each restart, by {} \
-         followers, which saw no change, and by each member's Registry",
+        "all {count} instances were unchanged: verified in the tree after each restart, by {} \
+         subscribers, and through each member's Registry service",
         size.followers
     ));
     measured.note(format!("resident memory, after the restarts: {}", memory(&cluster)));
@@ -150,7 +161,7 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     drop((followers, registrations));
     let closing: Vec<_> = clients.into_iter().map(Client::close).collect();
     for closed in closing {
-        in_time("a session closes", closed).await??;
+        in_time("a session to close", closed).await??;
     }
     let witness = Client::builder().endpoints(cluster.endpoints()).connect().await?;
     let left = everything(&witness.registry(), size).await?;
@@ -182,8 +193,7 @@ async fn follow<'a>(
     Ok(stream::iter(following).buffer_unordered(ASKING).try_collect().await?)
 }
 
-/// Changes an instance's weight; how long it takes, from before the write is sent, until each of the
-/// audience has it.
+/// Changes an instance's weight. Returns each subscriber's latency, measured from before the write is sent.
 async fn weight_change(
     registry: &Registry,
     service: &str,
@@ -199,8 +209,8 @@ async fn weight_change(
     Ok(times?)
 }
 
-/// Reports the health of the first service's first instance, as an agent beside it does; how long it
-/// takes until each of the audience has it.
+/// Reports the health of the first service's first instance, as a sidecar agent would. Returns each
+/// subscriber's latency.
 async fn health_change(
     channel: Channel,
     size: Size,
@@ -231,7 +241,7 @@ async fn health_change(
     Ok(times?)
 }
 
-/// How long each of the audience takes from now on until it knows an instance as it is to be.
+/// Waits until every subscriber sees instance `id` satisfy the predicate. Returns how long each one took.
 async fn heard(
     id: &str,
     audience: Vec<&mut ServiceFollower>,
@@ -249,7 +259,7 @@ async fn heard(
     join_all(waiting).await.into_iter().collect()
 }
 
-/// A service's version, and each instance with what it was registered and changed by.
+/// A service's version, and the registration zxid and last change zxid of each instance.
 type Facts = (u64, BTreeMap<String, (u64, u64)>);
 
 fn facts(service: &Service) -> Facts {
@@ -260,7 +270,7 @@ fn facts(service: &Service) -> Facts {
     (service.version().0, instances.collect())
 }
 
-/// Every service as the tree has it.
+/// Reads every service from the tree.
 async fn everything(registry: &Registry, size: Size) -> Result<BTreeMap<String, Facts>, Failure> {
     let reading = (0..size.services).map(|number| {
         let name = service(size, number);
@@ -270,10 +280,10 @@ async fn everything(registry: &Registry, size: Size) -> Result<BTreeMap<String, 
         }
     });
     let reading = stream::iter(reading).buffer_unordered(ASKING).try_collect();
-    Ok(in_time("all services are read", reading).await??)
+    Ok(in_time("all services to be read", reading).await??)
 }
 
-/// Every service as one member's `Registry` tells it.
+/// Reads every service through one member's gRPC `Registry` service.
 async fn told_by(cluster: &Cluster, id: u64, size: Size) -> Result<BTreeMap<String, Facts>, Failure> {
     let channel = admin::channel(&cluster.member(id).client).await.map_err(Failure::Broken)?;
     let asking = (0..size.services).map(|number| {
@@ -295,7 +305,7 @@ async fn told_by(cluster: &Cluster, id: u64, size: Size) -> Result<BTreeMap<Stri
         }
     });
     let asking = stream::iter(asking).buffer_unordered(ASKING).try_collect();
-    in_time("a member tells its services", asking).await?
+    in_time("a member's discovery responses", asking).await?
 }
 
 fn difference(when: &str, before: &BTreeMap<String, Facts>, after: &BTreeMap<String, Facts>) -> String {
@@ -306,16 +316,16 @@ fn difference(when: &str, before: &BTreeMap<String, Facts>, after: &BTreeMap<Str
     }
 }
 
-/// Each member's resident memory.
+/// Formats each member's resident memory.
 fn memory(cluster: &Cluster) -> String {
     let of = |id: u64| match cluster.member(id).resident_kib() {
         Some(kib) => format!("{} MiB", kib >> 10),
-        None => "gone".into(),
+        None => "not running".into(),
     };
     cluster.ids().into_iter().map(of).collect::<Vec<_>>().join(", ")
 }
 
-/// Of the whole machine: times mean little without it.
+/// Returns the machine's load average, which is needed to interpret the latencies.
 fn load_average() -> String {
     let text = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ').take(3).collect::<Vec<_>>().join(" ")
@@ -325,5 +335,5 @@ fn spread(times: &mut [Duration]) -> String {
     times.sort_unstable();
     let Some(last) = times.len().checked_sub(1) else { return "nothing measured".into() };
     let at = |part: f64| times[(last as f64 * part) as usize].as_secs_f64() * 1000.0;
-    format!("p50 {:.1} ms, p99 {:.1} ms, most {:.1} ms ({} samples)", at(0.5), at(0.99), at(1.0), times.len())
+    format!("p50 {:.1} ms, p99 {:.1} ms, max {:.1} ms ({} samples)", at(0.5), at(0.99), at(1.0), times.len())
 }

@@ -1,23 +1,23 @@
-//! In a cluster of two releases, a member that lags takes a snapshot from a leader of the other one: first today's
-//! build from the last release, then the last release from today's build.
+//! In a mixed-version cluster, a lagging member installs a snapshot from a leader of the other version: first
+//! the current build from the last release, then the reverse.
 
 use super::{Failure, Measured, PATIENCE, ensure};
 use crate::cluster::{Build, Cluster, Options, Release};
 use crate::nemesis::snapshot::leave_behind;
 
-/// What a member logs when it has one.
+/// The message that a member logs after receiving a snapshot.
 const RECEIVED: &str = "received a snapshot from the leader";
 
 /// Runs the scenario.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(release: Release) -> Result<Measured, Failure> {
     let options = Options::members(3).build(Build::Released(release));
     let options = options.flag("--checkpoint-seconds", 1).flag("--checkpoint-log-mb", 1);
     let mut cluster = Cluster::start(options).await?;
     let mut measured = Measured::default();
-    // While one is dead, the two others are of the other build, and so is the leader.
+    // While the lagging member is down, the other two run the other build, so the leader does too.
     change(&mut cluster, 1, Build::Today).await?;
     take_snapshot(&mut cluster, 1, &mut measured).await?;
     change(&mut cluster, 2, Build::Today).await?;
@@ -34,14 +34,14 @@ async fn change(cluster: &mut Cluster, id: u64, build: Build) -> Result<(), Fail
 
 async fn take_snapshot(cluster: &mut Cluster, id: u64, measured: &mut Measured) -> Result<(), Failure> {
     let is_purged = leave_behind(cluster, id).await?;
-    ensure(is_purged, || "the others keep the log".into())?;
+    ensure(is_purged, || "the other members did not purge their logs".into())?;
     let leader = cluster.leader().await?;
     cluster.restart(id).await?;
     cluster.wait_digests_agree(PATIENCE).await?;
     let log = std::fs::read_to_string(&cluster.member(id).log)?;
-    ensure(log.contains(RECEIVED), || format!("member {id} came back without a snapshot:\n{log}"))?;
+    ensure(log.contains(RECEIVED), || format!("member {id} caught up without a snapshot:\n{log}"))?;
     let builds = [id, leader].map(|id| cluster.member(id).build);
-    ensure(builds[0] != builds[1], || format!("both members are {:?}", builds[0]))?;
-    measured.note(format!("a member ({:?}) took a snapshot from a leader ({:?})", builds[0], builds[1]));
+    ensure(builds[0] != builds[1], || format!("the lagging member and the leader both run {:?}", builds[0]))?;
+    measured.note(format!("a member ({:?}) installed a snapshot from a leader ({:?})", builds[0], builds[1]));
     Ok(())
 }

@@ -1,21 +1,22 @@
-//! Scenarios: stories on real processes. One a file.
+//! Scripted scenarios on real processes. Each has its own file.
 //!
-//! - [`failover`]: the leader is killed again and again under a constant write load;
-//! - [`session_move`]: a session outlives its member;
-//! - [`lost_disk`]: a member with an empty disk must not come back under its old id;
+//! - [`failover`]: the leader is killed repeatedly under a constant write load;
+//! - [`session_move`]: a session survives the crash of its member;
+//! - [`lost_disk`]: a member with an empty disk must not rejoin under its old id;
 //! - [`crash_recovery`]: a member is killed at random moments while it writes;
-//! - [`lagging_member`]: a member installs a snapshot while clients wait for it;
-//! - [`overload`]: far more writes than the members can do, and no election or disconnect;
-//! - [`stability`]: high latency, and no election or disconnect;
-//! - [`bad_input`]: no input of a client stops a member;
-//! - [`many_services`]: thousands of instances and followers, through a rolling restart;
-//! - [`rolling_upgrade`]: from the last release to this build, back, and to its rules;
-//! - [`linked`]: three clusters far from each other, whose ways are cut;
-//! - [`encryption`]: from plain text to TLS and back;
-//! - [`mixed_snapshots`]: a lagging member takes a snapshot from a leader of the other release.
+//! - [`lagging_member`]: a member installs a snapshot while its clients have requests pending;
+//! - [`overload`]: a write load far above capacity causes no election or disconnect;
+//! - [`stability`]: high latency causes no election or disconnect;
+//! - [`bad_input`]: no client input crashes a member;
+//! - [`many_services`]: thousands of instances and subscribers survive a rolling restart;
+//! - [`rolling_upgrade`]: upgrade from the last release, roll back, upgrade again and raise the cluster
+//!   version;
+//! - [`linked`]: three distant linked clusters under partitions;
+//! - [`encryption`]: switch from plaintext to TLS and back;
+//! - [`mixed_snapshots`]: a lagging member installs a snapshot from a leader of another release.
 //!
-//! The tests run short forms, and `jepsen-tests scenario NAME --times N` the long ones. Each returns its
-//! measurements, or says what went wrong.
+//! The tests run short versions, and `jepsen-tests scenario NAME --times N` runs the long ones. Each scenario
+//! returns its measurements or a [`Failure`].
 
 pub mod bad_input;
 pub mod crash_recovery;
@@ -38,38 +39,38 @@ use crate::checkers::Verdict;
 use crate::cluster::ClusterError;
 use crate::history::HistoryError;
 
-/// How long any single thing may take before a scenario gives up on it.
+/// The timeout for any single step of a scenario.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Why a scenario did not show what it must.
+/// The reason why a scenario failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The fixture failed.
+    /// The cluster fixture failed.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The client failed where it must not.
+    /// A client call failed unexpectedly.
     #[error("client: {0}")]
     Client(#[from] quorate::Error),
-    /// No runtime.
+    /// An I/O error, for example while creating the async runtime.
     #[error("runtime: {0}")]
     Runtime(#[from] std::io::Error),
     /// The history could not be written.
     #[error(transparent)]
     History(#[from] HistoryError),
-    /// A checker rejects what was seen.
+    /// A checker rejected the history.
     #[error("{checker}: {verdict:?}")]
     Rejected {
-        /// Which.
+        /// The name of the checker.
         checker: &'static str,
-        /// What it says.
+        /// The checker's verdict.
         verdict: Verdict,
     },
-    /// A promise was broken.
+    /// An assertion of the scenario failed.
     #[error("{0}")]
     Broken(String),
 }
 
-/// What a scenario measured, as lines for people.
+/// The measurements of a scenario, as human-readable lines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Measured(pub Vec<String>);
 
@@ -85,25 +86,30 @@ impl std::fmt::Display for Measured {
     }
 }
 
-/// Breaks the scenario unless `holds`.
+/// Fails the scenario with the message from `what` unless `holds` is true.
 pub(crate) fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), Failure> {
     if holds { Ok(()) } else { Err(Failure::Broken(what())) }
 }
 
-/// Breaks the scenario if this takes longer than [`PATIENCE`].
+/// Awaits `future`, and fails the scenario if that takes longer than [`PATIENCE`].
 pub(crate) async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> Result<T, Failure> {
     tokio::time::timeout(PATIENCE, future)
         .await
-        .map_err(|_| Failure::Broken(format!("not in {PATIENCE:?}: {what}")))
+        .map_err(|_| Failure::Broken(format!("timed out after {PATIENCE:?} waiting for {what}")))
 }
 
-/// Median and worst, for people.
+/// Formats the median and the maximum of `times`.
 pub(crate) fn median_and_worst(times: &[Duration]) -> String {
     let mut sorted = times.to_vec();
     sorted.sort_unstable();
     match (sorted.get(sorted.len() / 2), sorted.last()) {
         (Some(median), Some(worst)) => {
-            format!("median {} ms, worst {} ms of {}", median.as_millis(), worst.as_millis(), sorted.len())
+            format!(
+                "median {} ms, worst {} ms ({} samples)",
+                median.as_millis(),
+                worst.as_millis(),
+                sorted.len()
+            )
         }
         _ => "nothing measured".into(),
     }

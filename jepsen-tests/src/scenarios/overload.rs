@@ -1,5 +1,5 @@
-//! Sends far more writes than the members can do, for a long time. There is no election or disconnect, memory stays
-//! limited, no accepted write is lost, and the members recover afterwards.
+//! Sustains a write load far above the cluster's capacity. There must be no election or disconnect, memory
+//! must stay bounded, no accepted write may be lost, and the members must recover afterwards.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -13,21 +13,21 @@ use super::stability::Monitor;
 use super::{Failure, Measured, ensure, in_time};
 use crate::cluster::{Cluster, Options};
 
-/// Clients at work.
+/// The number of writing clients.
 const CLIENTS: u64 = 24;
-/// Sets that each keeps under way.
+/// The number of writes that each client keeps in flight.
 const UNDER_WAY: usize = 1024;
-/// Znodes that each client sets, over and over.
+/// The number of znodes that each client writes repeatedly.
 const ZNODES: u64 = 32;
-/// Between two looks at terms, memory and progress.
+/// The interval for sampling memory and progress.
 const LOOK: Duration = Duration::from_secs(1);
-/// No progress for so long is a stall.
+/// The scenario fails if no write completes for this long.
 const STALL: Duration = Duration::from_secs(5);
 
-/// Runs the scenario for that long.
+/// Runs the scenario for the given duration.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(time: Duration) -> Result<Measured, Failure> {
     let cluster = Cluster::start(Options::members(3).zookeeper()).await?;
     let monitor = Monitor::start(&cluster).await?;
@@ -49,7 +49,9 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
             slowest = slowest.max(progress.1.elapsed());
             progress = (done.get(), Instant::now());
         }
-        ensure(progress.1.elapsed() < STALL, || format!("no write for {STALL:?} after {}", done.get()))?;
+        ensure(progress.1.elapsed() < STALL, || {
+            format!("no write completed for {STALL:?}, after {} writes", done.get())
+        })?;
         let largest = cluster.ids().into_iter().filter_map(|id| cluster.member(id).resident_kib()).max();
         resident.push(largest.unwrap_or(0) / 1024);
     }
@@ -57,7 +59,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
     stop.set(true);
     let mut acknowledged = Vec::new();
     for client in clients {
-        let written = in_time("a client ends", client)
+        let written = in_time("a client to finish", client)
             .await?
             .map_err(|error| Failure::Broken(format!("a client panicked: {error}")))??;
         acknowledged.push(written);
@@ -77,7 +79,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
 
     let mut measured = Measured::default();
     measured.note(format!(
-        "{} sets in {took:.0} s ({:.0}/s) with {} under way, the longest wait for any {slowest:?}",
+        "{} sets in {took:.0} s ({:.0}/s) with {} in flight, longest time without progress {slowest:?}",
         done.get(),
         done.get() as f64 / took,
         CLIENTS as usize * UNDER_WAY
@@ -91,7 +93,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
         peak(&resident[resident.len() - quarter..])
     ));
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
-    measured.note("every acknowledged set is there; the digests of all members agree");
+    measured.note("every acknowledged write is stored; the digests of all members agree");
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
 }
@@ -100,7 +102,7 @@ fn path(client: u64, znode: u64) -> String {
     format!("/overload/{client}/{znode}")
 }
 
-/// Sets znodes until told to stop; the version that each was last acknowledged with.
+/// Writes znodes until `stop` is set. Returns the last acknowledged version of each.
 async fn write(
     endpoints: Vec<String>,
     id: u64,

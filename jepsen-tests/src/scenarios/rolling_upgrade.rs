@@ -1,7 +1,9 @@
-//! Three members of the last release become today's build one by one, in random order, while clients work. They go
-//! back the same way, come again, and the operator raises the cluster's rules; from then on the old build refuses.
+//! Upgrades three members from the last release to the current build, one by one in random order, under load.
+//! It then rolls them back, upgrades them again and raises the cluster version. After that, the old build
+//! must fail to start.
 //!
-//! No acknowledged write is lost or repeated, and a session keeps its ephemeral node and its lock all the way.
+//! No acknowledged write may be lost or duplicated, and a session must keep its ephemeral node and its lock
+//! throughout.
 
 use std::process::Output;
 use std::time::Duration;
@@ -19,13 +21,13 @@ use crate::history::{NEMESIS, Operation, Recorder};
 
 const MEMBERS: u64 = 3;
 const LOCK: &str = "/lock";
-/// Writes that succeed between two steps.
+/// The number of successful writes to wait for between two steps.
 const BETWEEN: u64 = 20;
 
-/// Runs the scenario with the orders that this seed draws.
+/// Runs the scenario. `seed` determines the order of the restarts.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
     let options = Options::members(MEMBERS).build(Build::Released(release));
@@ -35,7 +37,7 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     let load = Load::start(&cluster, &recorder, 4).await?;
     let holder = Holder::start(&cluster).await?;
 
-    // A release that has the newest cluster version leaves nothing to raise.
+    // If the release already has the newest cluster version, there is nothing to raise.
     let is_raisable = release.cluster_version < NEWEST.0;
     let mut steps = Vec::new();
     let ways = [Build::Today, Build::Released(release), Build::Today];
@@ -67,14 +69,16 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
         if is_killed { &mut killed } else { &mut stopped }.push(pause);
         let how = if is_killed { "killed" } else { "stopped" };
         measured.note(format!(
-            "member {member} {how}, then {build:?}: longest pause of writes {} ms",
+            "member {member} {how}, restarted as {build:?}: longest write stall {} ms",
             pause.as_millis()
         ));
     }
     let [stopped, killed] = [stopped, killed].map(|pauses| median_and_worst(&pauses));
-    measured.note(format!("longest pause of writes a step, stopped: {stopped}; killed: {killed}"));
+    measured.note(format!(
+        "longest write stall per restart, after a graceful stop: {stopped}; after a kill: {killed}"
+    ));
     if let Some(refusal) = refusal {
-        measured.note(format!("after the raise the old build says: {refusal}"));
+        measured.note(format!("after the cluster version was raised, the old build fails with: {refusal}"));
     }
     cluster.wait_digests_agree(PATIENCE).await?;
     measured.note("the digests of all members agree");
@@ -82,17 +86,17 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     Ok(measured)
 }
 
-/// One member's change to another build.
+/// One restart of a member with a different build.
 struct Step {
     member: u64,
     build: Build,
     is_killed: bool,
-    /// Since the history's beginning.
+    /// The start of the restart, relative to the start of the history.
     from: Duration,
     to: Duration,
 }
 
-/// Stops a member as an operator does, or kills it, and starts it again as another build.
+/// Stops a member gracefully or kills it, and restarts it with another build.
 async fn change(
     cluster: &mut Cluster,
     recorder: &Recorder,
@@ -115,7 +119,8 @@ async fn change(
     Ok(Step { member, build, is_killed, from, to: recorder.elapsed() })
 }
 
-/// With one old member left, the command names it, its release and the remedy, and changes nothing.
+/// Checks that, with one old member left, `cluster upgrade --dry-run` fails and names that member, its
+/// release and the remedy.
 async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<(), Failure> {
     let Release { version, cluster_version, .. } = release;
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;
@@ -124,11 +129,13 @@ async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<
         "member {old} runs release {version}, which follows rules up to {cluster_version}: install release"
     );
     ensure(!output.status.success() && said.contains(&expected), || {
-        format!("upgrade --dry-run does not say {expected:?}:\n{said}")
+        format!("upgrade --dry-run did not print {expected:?}:\n{said}")
     })?;
     let others = cluster.ids().into_iter().filter(|id| *id != old);
     let blamed = others.into_iter().find(|id| said.contains(&format!("member {id} ")));
-    ensure(blamed.is_none(), || format!("upgrade --dry-run blames member {blamed:?}, too:\n{said}"))
+    ensure(blamed.is_none(), || {
+        format!("upgrade --dry-run also reports the upgraded member {blamed:?}:\n{said}")
+    })
 }
 
 async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
@@ -136,10 +143,11 @@ async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
     let said = text(&output);
     let expected = format!("follows rules {}; before it was {}", NEWEST.0, release.cluster_version);
     let is_raised = output.status.success() && said.contains(&expected);
-    ensure(is_raised, || format!("the rules are not raised:\n{said}"))
+    ensure(is_raised, || format!("the cluster version was not raised:\n{said}"))
 }
 
-/// A member of the old build does not start any more, and says why; today's does. What it said.
+/// Checks that the old build fails to start and that the current build still starts. Returns the old build's
+/// last log line.
 async fn check_refusal(
     cluster: &mut Cluster,
     recorder: &Recorder,
@@ -152,7 +160,9 @@ async fn check_refusal(
     cluster.launch(id)?;
     let status = cluster.reap(id, PATIENCE).await?;
     let said = cluster.member(id).log_tail(1);
-    ensure(!status.success(), || format!("the old build ended with {status}: {said}"))?;
+    ensure(!status.success(), || {
+        format!("the old build should have failed, but exited with {status}: {said}")
+    })?;
     cluster.install(id, Build::Today);
     cluster.restart(id).await?;
     Ok(said)
@@ -178,14 +188,15 @@ impl Holder {
         Ok(Holder { session: client.session_id(), client, node, guard })
     }
 
-    /// Its session is the same, and what it holds is still its own.
+    /// Checks that the session is unchanged and still owns its ephemeral node and its lock.
     async fn check(&self) -> Result<(), Failure> {
         let now = self.client.session_id();
-        ensure(now == self.session, || format!("session {now}, was {}", self.session))?;
-        let owned = in_time("the holder's node is read", self.client.exists(&self.node).send()).await??;
+        ensure(now == self.session, || format!("the session changed to {now} from {}", self.session))?;
+        let owned =
+            in_time("a read of the holder's ephemeral node", self.client.exists(&self.node).send()).await??;
         ensure(owned.is_some_and(|stat| stat.ephemeral_owner == self.session), || format!("{owned:?}"))?;
         let write = self.client.transaction().guard_lock(LOCK, self.guard.token()).set(&self.node, "");
-        in_time("the holder writes under its lock", write.send()).await??;
+        in_time("a write guarded by the holder's lock", write.send()).await??;
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! Opens a session through member 1 and kills that member. The session continues on member 2 with its
-//! ephemeral nodes, and its recursive watch gets every change of a numbered sequence once.
+//! Opens a session through member 1 and kills that member. The session must continue on member 2 with its
+//! ephemeral nodes, and its recursive watch must receive every change of a numbered sequence exactly once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use super::load::parse;
 use super::{Failure, Measured, ensure, in_time};
 use crate::cluster::{Cluster, Options};
 
-/// Numbered changes before and after the kill.
+/// The number of changes before the kill, and again after it.
 const CHANGES: u64 = 100;
 
 /// Runs the scenario.
 ///
 /// # Errors
-/// [`Failure`] says what broke.
+/// Returns a [`Failure`] that describes the first failed check.
 pub async fn run() -> Result<Measured, Failure> {
     let mut cluster = Cluster::start(Options::members(3)).await?;
     let session = open_through(&cluster, 1, 2).await?;
@@ -29,12 +29,12 @@ pub async fn run() -> Result<Measured, Failure> {
     }
     let mut watch = session.watch("/sequence").recursive().with_value().await?;
 
-    // Somebody else makes the changes, through the member that is not hurt.
+    // A second client makes the changes through member 3, which stays up.
     let writer = Client::builder().endpoints([cluster.member(3).client.clone()]).connect().await?;
     let writing = tokio::task::spawn_local(async move {
         let mut zxids = BTreeMap::new();
         for number in 1..=2 * CHANGES {
-            // Creates and sets in turn, so that both kinds cross the gap.
+            // Alternate creates and sets, so that both event kinds occur during the reconnect.
             let path = format!("/sequence/{:03}", number.div_ceil(2));
             let zxid = match number % 2 {
                 1 => writer.create(&path, number.to_string()).await?.stat.czxid,
@@ -70,26 +70,30 @@ pub async fn run() -> Result<Measured, Failure> {
         }
         Ok::<(), Failure>(())
     };
-    in_time("the watch hears the whole sequence", listening).await??;
-    let zxids = in_time("the writer ends", writing)
+    in_time("the watch to receive the whole sequence", listening).await??;
+    let zxids = in_time("the writer to finish", writing)
         .await?
         .map_err(|error| Failure::Broken(format!("the writer panicked: {error}")))??;
 
     let expected: Vec<u64> = (1..=2 * CHANGES).collect();
     let numbers: Vec<u64> = heard.iter().map(|(number, _)| *number).collect();
-    ensure(numbers == expected, || format!("heard {numbers:?}"))?;
+    ensure(numbers == expected, || format!("the watch received an unexpected sequence: {numbers:?}"))?;
     for (number, position) in &heard {
         ensure(zxids[number] == position.zxid.0, || {
-            format!("change {number} was zxid {}, its event says {}", zxids[number], position.zxid)
+            format!("change {number} has zxid {}, but its event has zxid {}", zxids[number], position.zxid)
         })?;
     }
     ensure(session.session_id() == id && session.member_id().0 == 2, || {
-        format!("session {} of member {}, was {id} of 1", session.session_id(), session.member_id())
+        format!(
+            "session {} is on member {}, expected session {id} on member 2",
+            session.session_id(),
+            session.member_id()
+        )
     })?;
-    ensure(*session.state().borrow() == SessionState::Connected, || "not connected".into())?;
+    ensure(*session.state().borrow() == SessionState::Connected, || "the session is not connected".into())?;
     let mut kept = session.ephemerals().await?;
     kept.sort();
-    ensure(kept == mine, || format!("ephemerals: {kept:?}, were {mine:?}"))?;
+    ensure(kept == mine, || format!("the ephemeral nodes are {kept:?}, expected {mine:?}"))?;
     let other = Client::builder().endpoints([cluster.member(3).client.clone()]).connect().await?;
     for path in &mine {
         let stat = other.exists(path).await?;
@@ -101,19 +105,19 @@ pub async fn run() -> Result<Measured, Failure> {
     }
     let mut measured = Measured::default();
     measured.note(format!(
-        "{} events, each once, in order, across the death of the session's member",
+        "{} events, each once, in order, across the crash of the session's member",
         heard.len()
     ));
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
 }
 
-/// A session attached to `first` that knows `second` too.
+/// Opens a session on member `first` that can fail over to member `second`.
 async fn open_through(cluster: &Cluster, first: u64, second: u64) -> Result<Client, Failure> {
     let endpoints = [cluster.member(first).client.clone(), cluster.member(second).client.clone()];
     let opening = async {
         loop {
-            // The client starts anywhere: ask until it has started where we want it.
+            // The client picks a random endpoint, so retry until it picks `first`.
             let client = Client::builder().endpoints(endpoints.clone()).connect().await?;
             if client.member_id().0 == first {
                 return Ok::<Client, quorate::Error>(client);

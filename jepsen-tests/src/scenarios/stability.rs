@@ -1,7 +1,7 @@
 //! Checks for false positives: a healthy cluster holds no election and disconnects no client.
 //!
-//! [`Monitor`] watches for both. [`run`] uses it on a cluster with high latency, and
-//! [`overload`](super::overload) under load.
+//! [`Monitor`] detects both. [`run`] uses it on a cluster with high latency, and
+//! [`overload`](super::overload) uses it under load.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Runs a cluster with high latency and the timeouts documented for it.
 ///
 /// # Errors
-/// [`Failure`] names the election or the disconnect.
+/// Returns a [`Failure`] that describes the election or the disconnect.
 pub async fn run(time: Duration) -> Result<Measured, Failure> {
     let options = Options { network: true, ..Options::members(3).zookeeper() };
     let options =

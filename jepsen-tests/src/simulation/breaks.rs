@@ -1,8 +1,8 @@
-//! Builds members with a bug on purpose and finds the seed that catches it. This proves that the simulation
-//! can find bugs.
+//! Builds the server with injected bugs and finds a seed that catches each one. This shows that the
+//! simulation can find bugs.
 //!
-//! cargo makes the build with this program as the compiler's wrapper, which adds `--cfg quorate_break="any"`
-//! to the crates of this workspace only. It has its own target directory.
+//! The build uses this program as cargo's compiler wrapper, which adds `--cfg quorate_break="any"` to the
+//! crates of this workspace only. It has its own target directory.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -12,10 +12,12 @@ use quorate_core::breaks::BREAKS;
 
 use super::runner::{self, Batch, Failure};
 
-/// Tells this program that it is the compiler's wrapper, and which bug to build in.
+/// Environment variable that makes this program act as the compiler wrapper. Its value names the bug to
+/// inject.
 const WRAPPED: &str = "QUORATE_BREAK_CFG";
 
-/// If cargo has called this program in the compiler's place: compiles, with the bug built in.
+/// Runs rustc with the bug injected if cargo invoked this program as its compiler wrapper. Returns `None`
+/// otherwise.
 pub fn compile_if_asked() -> Option<ExitCode> {
     let bug = std::env::var(WRAPPED).ok()?;
     let mut arguments = std::env::args_os().skip(1);
@@ -26,13 +28,13 @@ pub fn compile_if_asked() -> Option<ExitCode> {
         Ok(status) if status.success() => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
-            eprintln!("jepsen-tests: the compiler: {error}");
+            eprintln!("jepsen-tests: cannot run the compiler: {error}");
             ExitCode::FAILURE
         }
     })
 }
 
-/// Builds the broken program; where it is.
+/// Builds this program with the injected bugs and returns the path of the binary.
 fn build() -> Result<PathBuf, String> {
     let this = std::env::current_exe().map_err(|error| error.to_string())?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap_or(Path::new("."));
@@ -53,12 +55,12 @@ fn build() -> Result<PathBuf, String> {
         .env(WRAPPED, "any");
     let status = cargo.status().map_err(|error| format!("cargo: {error}"))?;
     if !status.success() {
-        return Err("the broken program does not build".into());
+        return Err("the build with injected bugs failed".into());
     }
     Ok(target.join(if is_release { "release" } else { "debug" }).join("jepsen-tests"))
 }
 
-/// Shows for each bug which seed catches it, and how.
+/// Prints a table with the seed and the violation that catch each injected bug.
 pub fn show(seeds: &[u64], jobs: usize, time: Duration, program: Option<PathBuf>) -> ExitCode {
     let program = match program.map_or_else(build, Ok) {
         Ok(program) => program,
@@ -67,7 +69,7 @@ pub fn show(seeds: &[u64], jobs: usize, time: Duration, program: Option<PathBuf>
             return ExitCode::from(2);
         }
     };
-    println!("| break | caught by | seed | seeds tried | time to catch |");
+    println!("| injected bug | caught by | seed | seeds tried | time to catch |");
     println!("|---|---|---|---|---|");
     let mut all_caught = true;
     for (_, bug, _) in BREAKS {
@@ -89,11 +91,11 @@ pub fn show(seeds: &[u64], jobs: usize, time: Duration, program: Option<PathBuf>
             Some(failure) if failure.is_judged => {
                 println!("| {bug} | {} | {} | {tried} | {seconds:.0} s |", what(failure), failure.seed);
             }
-            // A process that just ended shows nothing of the bug.
+            // A process that exited without reporting a violation does not count as catching the bug.
             Some(failure) => {
                 all_caught = false;
                 println!(
-                    "| {bug} | **not judged**: {} | {} | {tried} | {seconds:.0} s |",
+                    "| {bug} | **no violation reported**: {} | {} | {tried} | {seconds:.0} s |",
                     what(failure),
                     failure.seed
                 );

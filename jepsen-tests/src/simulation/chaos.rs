@@ -1,4 +1,4 @@
-//! Faults: which, when, and when they are healed, all drawn from the seed.
+//! Fault injection. The seed determines which faults occur, when they start and when they are healed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use super::verdicts::Diary;
 use super::workload::{probe, read_through};
 use crate::history::Process;
 
-/// How often each kind of fault was inflicted.
+/// The number of injected faults of each kind.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Faults(pub BTreeMap<String, u64>);
 
@@ -31,7 +31,7 @@ impl fmt::Display for Faults {
     }
 }
 
-/// What is to be done later.
+/// An action scheduled for a later time.
 #[derive(Clone, Copy, Debug)]
 enum Later {
     Start(usize),
@@ -44,60 +44,60 @@ enum Later {
     Hear(Node, Node),
 }
 
-/// Writes that a member begins while it hears nobody.
+/// The number of writes that a leader starts while its inbound links are cut.
 const WRITES_HELD_UP: u32 = 8;
-/// The first of the processes that only read once.
+/// The first history process id for one-off readers.
 const NEWCOMERS: Process = 10_000;
-/// How often a replacement of a lost disk is asked for.
+/// The interval between attempts to replace a member that lost its disk.
 const REPLACE_AGAIN: Duration = Duration::from_secs(2);
-/// How often the leader is looked at, whether it stands between the two steps of a change of members.
+/// The interval for polling whether the leader is in a joint membership configuration.
 const LOOK: Duration = Duration::from_millis(1);
 
-/// What a new machine is made from.
+/// The inputs for creating a replacement host.
 pub struct Spare {
-    /// As the others.
+    /// The same setup as the other hosts use.
     pub setup: Setup,
-    /// As the others.
+    /// The state shared with the other hosts.
     pub shared: Shared,
     /// When the simulation began.
     pub started: Instant,
 }
 
-/// A lost disk, on its way to be replaced.
+/// The pending replacement of a member that lost its disk.
 struct Replacement {
-    /// The machine that lost it.
+    /// The index of the host that lost its disk.
     lost: usize,
-    /// The machine that takes its place, once the first has refused to start.
+    /// The index of the replacement host. Set once the old member has failed to start on its empty disk.
     by: Option<usize>,
-    /// Whether the operator's command has said that it is done.
+    /// Whether the membership change has reported success.
     is_done: Arc<AtomicBool>,
 }
 
-/// Inflicts faults on a cluster.
+/// Injects faults into a simulated cluster.
 pub struct Chaos {
-    /// The machines.
+    /// The simulated hosts, one per member.
     pub hosts: Vec<Host>,
-    /// Their network.
+    /// The network between hosts and clients.
     pub network: Network,
     /// The clients' addresses.
     pub clients: Vec<Node>,
-    /// Told when a tripwire has crashed a member.
+    /// Notified when a disk tripwire has crashed a member.
     pub tripped: Arc<Notify>,
-    /// Chooses.
+    /// The source of all fault choices.
     pub random: fastrand::Rng,
-    /// What was inflicted.
+    /// The faults injected so far.
     pub faults: Faults,
     agenda: BTreeMap<(Instant, u64), Later>,
     count: u64,
     spare: Spare,
     replacement: Option<Replacement>,
-    /// How long nothing more goes wrong, nor is mended, after the last fault.
+    /// The minimum time after the last fault before the next one is injected.
     undisturbed: Duration,
     diary: Diary,
 }
 
 impl Chaos {
-    /// Nothing has gone wrong yet.
+    /// Creates a fault injector with nothing scheduled.
     pub fn new(
         hosts: Vec<Host>,
         spare: Spare,
@@ -125,7 +125,7 @@ impl Chaos {
         }
     }
 
-    /// Starts the members, each in its own time.
+    /// Schedules each member to start after a random delay of at most `within`.
     pub fn start_all_soon(&mut self, within: Duration) {
         for host in 0..self.hosts.len() {
             let pause = Duration::from_millis(self.random.u64(..=within.as_millis() as u64));
@@ -133,7 +133,8 @@ impl Chaos {
         }
     }
 
-    /// Does what is due, crashes what has tripped, and, if `rough`, inflicts faults; for so long.
+    /// Runs scheduled actions and completes tripwire crashes for `duration`. Also injects new faults if
+    /// `rough` is set.
     pub async fn run(&mut self, duration: Duration, rough: bool) {
         let end = Instant::now() + duration;
         let mut next = Instant::now() + self.pause(200, 2000);
@@ -163,7 +164,7 @@ impl Chaos {
         }
     }
 
-    /// Mends everything: from here on the cluster must heal.
+    /// Heals all faults and restarts all members. The cluster must recover after this.
     pub fn mend(&mut self) {
         self.collect_tripped();
         self.agenda.retain(|_, later| matches!(later, Later::Replace));
@@ -283,9 +284,11 @@ impl Chaos {
         }
     }
 
-    /// One member's disk is gone for good, and no other's until it is replaced: what only it held besides
-    /// one other is then held by one alone. One founder keeps its disk, for it alone can tell the others
-    /// from founders that have never started.
+    /// Destroys the disk of one member.
+    ///
+    /// Only one disk is lost at a time, because some committed entries may have a single copy until the
+    /// member is replaced. One initial member always keeps its disk: only it can distinguish a member that
+    /// lost its disk from one that has never started.
     fn lose_disk(&mut self) {
         let lost = self.someone();
         let are_whole = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
@@ -306,24 +309,25 @@ impl Chaos {
         }
     }
 
-    /// The leader crashes between the two steps of a change of members.
+    /// Crashes the leader during joint consensus, between the two steps of a membership change.
     fn cut_short(&mut self) {
         if self.is_replaced() && !self.is_between_members() {
             return;
         }
         let leader = self.hosts.iter().position(|host| host.leads() && is_between_members(host));
-        // What only the leader knows of goes with it.
+        // If only the leader has the joint configuration, its crash would discard that entry.
         let is_known = self.hosts.iter().filter(|host| is_between_members(host)).count() > 1;
         match leader {
             Some(leader) if is_known && self.random.bool() => {
-                self.noted("crash between two sets of members");
+                self.noted("crash during joint consensus");
                 self.crash(leader, 4000);
             }
             _ => self.later(LOOK, Later::CutShort),
         }
     }
 
-    /// What an operator does about it: a new id on a new machine, and the command that the refusal names.
+    /// Replaces the member that lost its disk as an operator would: starts a new host with a new member id
+    /// and requests the membership change.
     fn replace(&mut self) {
         if self.is_replaced() {
             return;
@@ -368,14 +372,14 @@ impl Chaos {
         by
     }
 
-    /// Whether no disk was lost, or the operator's command has replaced the member that lost it: until it
-    /// says so, both the lost one and the new one may count.
+    /// Returns true if no disk was lost, or if the replacement has reported success. Until then, both the old
+    /// and the new member may be voters.
     pub fn is_replaced(&self) -> bool {
         let done = self.replacement.as_ref().map(|replacement| replacement.is_done.load(Ordering::Relaxed));
         done.unwrap_or(true)
     }
 
-    /// Whether some member still counts the voters of before an unfinished change, too.
+    /// Returns true if any member is still in a joint membership configuration.
     pub fn is_between_members(&self) -> bool {
         self.hosts.iter().any(is_between_members)
     }
@@ -401,7 +405,7 @@ impl Chaos {
                 }
             }
             3 => {
-                self.noted("halves");
+                self.noted("partition into halves");
                 let mut shuffled = nodes.clone();
                 self.random.shuffle(&mut shuffled);
                 let (left, right) = shuffled.split_at(nodes.len() / 2);
@@ -433,7 +437,8 @@ impl Chaos {
         self.later(pause, Later::Heal);
     }
 
-    /// The leader hears nobody. It has writes under way, whose answers are held up, when it falls silent too.
+    /// Cuts the leader's inbound links and starts writes on it, so that the followers' responses are delayed.
+    /// Its outbound links are cut shortly afterwards.
     fn hold_answers_up(&mut self) {
         let leader = self.leader();
         let one = self.hosts[leader].node;
@@ -465,10 +470,13 @@ impl Chaos {
         host.with_rooms(|rooms| rooms.backend.coordinator.clone())
     }
 
-    /// One that hears nobody is not heard any more either. What the others had answered before comes late: after
-    /// they have agreed on things without it, and while it is asked for the newest. Its links heal one by one.
+    /// Cuts the outbound links of a member whose inbound links are already cut, then heals its links one by
+    /// one.
+    ///
+    /// The delayed responses arrive after the other members have committed entries without it, and while it
+    /// is serving linearizable reads.
     fn mute(&mut self, one: Node) {
-        self.noted("answers held up");
+        self.noted("delayed responses");
         for other in self.others(one) {
             self.network.cut(one, other);
         }
@@ -486,17 +494,17 @@ impl Chaos {
         self.later(heals, Later::Heal);
     }
 
-    /// A newcomer reads all registers through one member.
+    /// Reads all registers through one member, as a new history process.
     fn ask(&mut self, one: Node) {
         let Some(coordinator) = self.coordinator(one) else { return };
         self.count += 1;
         self.network.carry(read_through(coordinator, self.diary.clone(), NEWCOMERS + self.count as Process));
     }
 
-    /// The leader alone with its clients for longer than sessions live: whatever it then tells them
-    /// of their sessions, the others decide.
+    /// Isolates the leader from its peers, but not from its clients, for longer than a session timeout. The
+    /// majority then decides on session expiry, regardless of what the old leader reports to its clients.
     fn isolate_leader_for_long(&mut self) {
-        self.noted("leader isolated for long");
+        self.noted("long leader isolation");
         let leader = self.leader();
         let leader = self.hosts[leader].node;
         self.network.heal();
@@ -527,7 +535,7 @@ impl Chaos {
     }
 
     fn storm(&mut self) {
-        self.noted("storm");
+        self.noted("degraded network");
         let weather = Weather {
             delay_max: Duration::from_millis(self.random.u64(3..120)),
             slow_max: Duration::from_millis(self.random.u64(50..1500)),

@@ -1,9 +1,9 @@
 //! A simulated client: a session that outlives its connections, like the SDK's.
 //!
-//! It numbers its writes and keeps them until they are answered. After a lost connection it resumes the
-//! session on any member and sends the writes again that had not taken effect. Sometimes it does what the
-//! attachment's epoch allows: it treats unanswered writes after the session's last number as *never done*,
-//! and uses their numbers for others.
+//! The client numbers its writes and keeps them until it has a response. After losing a connection, it
+//! resumes the session on any member and resends the writes that were not applied. Sometimes it relies on
+//! epoch fencing instead: it treats pending writes after the session's last applied number as *never
+//! applied*, and reuses their numbers for other writes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -25,43 +25,43 @@ use super::life::Node;
 use super::link::{Down, Greeting, Link, NoLink, connect};
 use super::watcher::Watcher;
 
-/// Without an answer for so long, the client tries another member.
+/// The client switches to another member after this long without a message.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// Requests of all slots that may wait for the client.
+/// The capacity of the request queue that all workers of a client share.
 const ASKS: usize = 64;
 
-/// Why there is no answer.
+/// The reason why a request has no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Lost {
-    /// It may have happened.
+    /// The request may have taken effect.
     Unknown,
-    /// It did not happen and never will.
+    /// The request did not take effect and never will.
     NotDone,
 }
 
-/// A request to the client.
+/// A request submitted to the client task.
 pub enum Ask {
     /// A numbered write.
     Write(Operation, oneshot::Sender<Result<WriteReply, Lost>>),
-    /// A read.
+    /// A read at the given consistency level.
     Read(ReadRequest, Consistency, oneshot::Sender<Result<ReadReply, Lost>>),
 }
 
-/// Asks a client. Cheap to clone.
+/// A handle for submitting requests to a client. Cheap to clone.
 #[derive(Clone)]
 pub struct Asker {
     asks: mpsc::Sender<Ask>,
 }
 
 impl Asker {
-    /// Writes; ordered by the call.
+    /// Sends a write and waits for its reply. Writes are ordered as they are submitted.
     pub async fn write(&self, operation: Operation) -> Result<WriteReply, Lost> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Write(operation, answer)).await.map_err(|_| Lost::Unknown)?;
         answered.await.unwrap_or(Err(Lost::Unknown))
     }
 
-    /// Reads.
+    /// Sends a read and waits for its reply.
     pub async fn read(&self, request: ReadRequest, consistency: Consistency) -> Result<ReadReply, Lost> {
         let (answer, answered) = oneshot::channel();
         self.asks.send(Ask::Read(request, consistency, answer)).await.map_err(|_| Lost::Unknown)?;
@@ -89,7 +89,7 @@ struct Session {
     timeout: Duration,
 }
 
-/// A client.
+/// A simulated client with one session at a time.
 pub struct Client {
     node: Node,
     shared: Shared,
@@ -102,7 +102,7 @@ pub struct Client {
     writes: VecDeque<PendingWrite>,
     reads: BTreeMap<u64, PendingRead>,
     xid: u64,
-    /// Answers from the reply table follow, up to here.
+    /// Writes up to this number were applied before this connection. Their replies come from the reply table.
     repeats_up_to: WriteNumber,
     heartbeats: BTreeMap<u64, Instant>,
     sequence: u64,
@@ -112,14 +112,14 @@ pub struct Client {
 
 /// Why a connection ended.
 enum End {
-    /// Connect again.
+    /// The client must reconnect.
     Again,
-    /// Nobody asks any more, and all is answered.
+    /// All handles are dropped and all requests have completed.
     Done,
 }
 
 impl Client {
-    /// A client that has not connected yet, and the way to ask it.
+    /// Creates a disconnected client and a handle for submitting requests to it.
     pub fn new(
         node: Node,
         shared: Shared,
@@ -149,7 +149,8 @@ impl Client {
         (client, Asker { asks })
     }
 
-    /// Serves until nobody asks any more, all is answered, and its watch has heard to the end.
+    /// Runs until all handles are dropped, all requests have completed and the watch has received every
+    /// event.
     pub async fn run(mut self) {
         loop {
             let member = self.random.choice(self.shared.network.members()).unwrap_or_default();
@@ -198,7 +199,7 @@ impl Client {
             self.shared.verdicts.violated(
                 "session view",
                 format_args!(
-                    "client {} was told that write {} had taken effect; it had sent {last_sent} and been answered {}",
+                    "client {} resumed with last applied write {}, but it had sent up to write {last_sent} and had replies up to write {}",
                     self.node,
                     attachment.last_applied.0,
                     self.view.answered().0
@@ -207,7 +208,7 @@ impl Client {
         }
         self.check(self.sees_greeting(greeting.zxid));
         if self.random.u32(..4) == 0 {
-            // Behind this attachment, nothing of the older ones takes effect any more.
+            // The new epoch fences earlier connections, so their pending writes can no longer be applied.
             while let Some(write) = self.writes.pop_back_if(|write| write.number > attachment.last_applied) {
                 let _ = write.answer.send(Err(Lost::NotDone));
             }
@@ -217,12 +218,12 @@ impl Client {
 
     fn sees_greeting(&self, zxid: Zxid) -> Result<(), String> {
         if zxid < self.view.seen() {
-            return Err(format!("had seen zxid {} and was greeted with {zxid}", self.view.seen()));
+            return Err(format!("had seen zxid {} but the handshake returned zxid {zxid}", self.view.seen()));
         }
         Ok(())
     }
 
-    /// The session is gone: what was not answered stays unknown.
+    /// Handles session expiry: the outcome of all pending requests is unknown.
     fn expired(&mut self) {
         self.shared.network.trace.note(format_args!("c{} expired", self.node));
         self.session = None;
@@ -245,7 +246,7 @@ impl Client {
         self.leave_watch(&mut link);
         let acknowledged = self.view.answered();
         for write in &self.writes {
-            // What took effect already is answered without being sent again, and ignored if it is.
+            // The server replies to an already applied write on its own, and ignores the resent copy.
             let (number, operation) = (write.number, write.operation.clone());
             link.send(Incoming::Write { number, acknowledged, operation });
         }
@@ -288,7 +289,7 @@ impl Client {
                             return End::Again;
                         }
                         if self.random.u32(..200) == 0 {
-                            return End::Again; // some clients just move
+                            return End::Again; // occasionally reconnect without a failure
                         }
                     }
                 },
@@ -343,7 +344,7 @@ impl Client {
                     self.shared.verdicts.violated(
                         "session view",
                         format_args!(
-                            "client {} was answered write {}, which it does not await",
+                            "client {} received a reply to write {}, which is not pending",
                             self.node, number.0
                         ),
                     );
@@ -415,7 +416,7 @@ impl Client {
     }
 }
 
-/// Whether a read was refused for want of freshness: it saw nothing.
+/// Returns true if a read failed before it observed any state, so that its zxid is meaningless.
 fn is_unserved(error: &Option<&Error>) -> bool {
     error.is_some_and(|error| error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown)
 }

@@ -10,14 +10,14 @@ use quorate_core::id::Timestamp;
 use quorate_runtime::environment::World;
 use tokio::time::Instant;
 
-/// What the wall shows when a simulation begins.
+/// The wall-clock time at the start of a simulation, in Unix milliseconds.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 
-/// Clock and generator of one member, over all its lives.
+/// The wall clock and random number generator of one member. Both survive restarts.
 #[derive(Clone)]
 pub struct Clock {
     started: Instant,
-    /// Milliseconds ahead of the truth.
+    /// The clock skew in milliseconds. Positive values mean that the clock is ahead.
     ahead_ms: Arc<AtomicI64>,
     random: Arc<Mutex<fastrand::Rng>>,
 }
@@ -29,12 +29,12 @@ impl fmt::Debug for Clock {
 }
 
 impl Clock {
-    /// A clock that is right.
+    /// Creates a clock without skew.
     pub fn new(started: Instant, random: fastrand::Rng) -> Clock {
         Clock { started, ahead_ms: Arc::default(), random: Arc::new(Mutex::new(random)) }
     }
 
-    /// Sets it wrong by so many milliseconds.
+    /// Sets the clock skew in milliseconds.
     pub fn set_ahead(&self, ms: i64) {
         self.ahead_ms.store(ms, Ordering::Relaxed);
     }

@@ -1,8 +1,8 @@
 //! A simulated member's disk. Its synced contents survive a crash; the rest may not.
 //!
-//! The production code for log, snapshots and founding file runs over [`MemoryFiles`], and that for
-//! checkpoints over [`MemoryCheckpoints`]. A crashed process can no longer reach either. A [`Tripwire`] can
-//! crash it at any of its disk operations.
+//! The production code for the log, snapshots and the bootstrap file runs on [`MemoryFiles`], and the
+//! checkpoint code on [`MemoryCheckpoints`]. A crashed process can no longer access either. A [`Tripwire`]
+//! can crash the process at any disk operation.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,28 +22,28 @@ use tokio::sync::Notify;
 
 use super::life::Life;
 
-/// What outlives a process.
+/// The disk contents, which outlive a process.
 #[derive(Clone, Default)]
 pub struct Platter {
     files: MemoryFiles,
     checkpoints: MemoryCheckpoints,
 }
 
-/// Crashes its process at an operation of the disk.
+/// Crashes a process at a chosen disk operation.
 #[derive(Debug)]
 pub struct Tripwire {
     life: Life,
-    /// Told when the wire has been tripped.
+    /// Notified when the tripwire fires.
     tripped: Arc<Notify>,
-    /// Operations until then; 0 is never.
+    /// The number of disk operations until the crash. 0 disables the tripwire.
     countdown: AtomicU64,
-    /// Whether the operation that trips it still takes effect.
+    /// Whether the operation that triggers the crash still takes effect.
     takes_effect: Mutex<bool>,
     operations: AtomicU64,
 }
 
 impl Tripwire {
-    /// A wire that is not set.
+    /// Creates a disarmed tripwire.
     pub fn new(life: Life, tripped: Arc<Notify>) -> Tripwire {
         Tripwire {
             life,
@@ -54,18 +54,19 @@ impl Tripwire {
         }
     }
 
-    /// Sets it: the process crashes at its `operations`th operation from now.
+    /// Arms the tripwire to crash the process at its `operations`th disk operation from now.
     pub fn set(&self, operations: u64, takes_effect: bool) {
         *self.takes_effect.lock().unwrap_or_else(PoisonError::into_inner) = takes_effect;
         self.countdown.store(operations, Ordering::Relaxed);
     }
 
-    /// How many operations there were.
+    /// Returns the number of mutating disk operations so far.
     pub fn operations(&self) -> u64 {
         self.operations.load(Ordering::Relaxed)
     }
 
-    /// Does something to the disk, unless the process crashes first.
+    /// Runs a mutating disk operation. Returns the error from `dead` if the process has crashed or crashes at
+    /// this operation.
     fn pass<T, E>(&self, dead: impl Fn() -> E, act: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         if !self.life.is_alive() {
             return Err(dead());
@@ -95,7 +96,7 @@ impl Tripwire {
         self.pass(|| CheckpointError::Stopped, act)
     }
 
-    /// Reading changes nothing, but the dead do not read.
+    /// Fails if the process has crashed. Reads use this check and do not count towards the tripwire.
     fn check(&self) -> io::Result<()> {
         if self.life.is_alive() {
             return Ok(());
@@ -105,8 +106,10 @@ impl Tripwire {
 }
 
 impl Platter {
-    /// The disk as one life of a process sees it. What goes to the log takes time, at most `slowest`
-    /// but for one group in thirty, which takes ten times as long; `random` draws how much.
+    /// Returns the disk for one incarnation of a process.
+    ///
+    /// Each group of log writes takes a random time of at most `slowest`. One group in thirty takes ten times
+    /// as long.
     pub fn mount(
         &self,
         wire: &Arc<Tripwire>,
@@ -136,13 +139,13 @@ impl Platter {
         }
     }
 
-    /// The power has gone: what was not synced is lost, except sectors that the dice spare.
+    /// Simulates a power loss. Unsynced data is lost, except the sectors for which `survives` returns true.
     pub fn crash(&self, survives: impl FnMut() -> bool) {
         self.files.crash(survives);
         self.checkpoints.crash();
     }
 
-    /// The next operation of the fault's kind fails, once.
+    /// Makes the next operation of the fault's kind fail once.
     pub fn inject(&self, fault: Fault) {
         self.files.inject(fault);
     }
@@ -281,7 +284,7 @@ impl Replacement for LivingReplacement {
     }
 }
 
-/// Where a member's files are.
+/// Returns the data directory of a member.
 pub fn data_dir(member: u64) -> PathBuf {
     PathBuf::from(format!("/member-{member}"))
 }
@@ -302,8 +305,8 @@ mod tests {
     #[test]
     fn a_process_that_crashed_reaches_its_disk_no_more() {
         let (_, _, disk, life) = mounted();
-        disk.files.create_directory(Path::new("/d")).expect("alive");
-        let file = disk.files.create(Path::new("/d/f")).expect("alive");
+        disk.files.create_directory(Path::new("/d")).expect("the process is alive");
+        let file = disk.files.create(Path::new("/d/f")).expect("the process is alive");
         life.end();
         assert!(file.write_at(0, b"x").is_err());
         assert!(disk.files.create(Path::new("/d/g")).is_err());
@@ -314,9 +317,9 @@ mod tests {
     fn the_wire_crashes_the_process_at_the_operation_it_was_set_to() {
         for takes_effect in [false, true] {
             let (platter, wire, disk, life) = mounted();
-            disk.files.create_directory(Path::new("/d")).expect("alive");
+            disk.files.create_directory(Path::new("/d")).expect("the process is alive");
             wire.set(2, takes_effect);
-            let file = disk.files.create(Path::new("/d/f")).expect("the first operation");
+            let file = disk.files.create(Path::new("/d/f")).expect("the first operation succeeds");
             assert!(file.write_at(0, b"x").is_err() && !life.is_alive());
             let seen = platter.files.contents(Path::new("/d/f")).unwrap_or_default();
             assert_eq!(seen, if takes_effect { b"x".to_vec() } else { Vec::new() });

@@ -1,4 +1,4 @@
-//! A machine: its disk and clock stay, while the member on it starts, crashes and starts again.
+//! A simulated host. Its disk and clock persist while its member starts, crashes and restarts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -28,36 +28,37 @@ use super::socket::Sockets;
 use super::transport::{Transport, address};
 use super::verdicts::Verdicts;
 
-/// What all machines share.
+/// State shared by all hosts.
 #[derive(Clone)]
 pub struct Shared {
-    /// Connects them.
+    /// The simulated network.
     pub network: Network,
-    /// Judges what they apply.
+    /// Checks invariants on every applied entry.
     pub inspector: Inspector,
-    /// Where failures go.
+    /// Collects invariant violations.
     pub verdicts: Verdicts,
 }
 
-/// How members are set up; drawn from the seed.
+/// The cluster configuration, generated from the seed.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The founders.
+    /// The number of initial members.
     pub members: u64,
-    /// A checkpoint after so many bytes of log,
+    /// The number of log bytes that triggers a checkpoint.
     pub checkpoint_bytes: u64,
-    /// or after this long.
+    /// The maximum time between checkpoints.
     pub checkpoint_interval: Duration,
-    /// Of the log.
+    /// The sizes of log segments.
     pub segments: SegmentSizes,
-    /// How long a group of the log's writes takes, as a rule at most.
+    /// The usual upper bound on the latency of a group of log writes.
     pub disk_slowest: Duration,
-    /// Some founders speak as release 0.1.0 until they have crashed a few times.
+    /// Whether some initial members use the peer protocol of release 0.1.0 until they have crashed a few
+    /// times.
     pub is_mixed: bool,
 }
 
 impl Setup {
-    /// The configuration of one member: a founder, or one that joins.
+    /// Returns the configuration of an initial member, or of a joining member if `join` is set.
     pub fn config(&self, member: Node, join: bool) -> Config {
         let founders: Vec<String> =
             (1..=self.members).map(|id| format!("{id}={}/{id}:7400", address(id))).collect();
@@ -79,11 +80,11 @@ impl Setup {
     }
 }
 
-/// A machine.
+/// A simulated host that runs one member.
 pub struct Host {
-    /// Its member's id and address.
+    /// The member's id, which is also its network address.
     pub node: Node,
-    /// Its wall clock.
+    /// The host's wall clock.
     pub clock: Clock,
     shared: Shared,
     config: Config,
@@ -93,22 +94,22 @@ pub struct Host {
     running: Option<Running>,
     tripped: Arc<Notify>,
     random: fastrand::Rng,
-    /// Crashes so far.
+    /// The number of crashes so far.
     pub crashes: u64,
-    /// After so many crashes it no longer speaks as release 0.1.0: somebody has upgraded it meanwhile.
+    /// The number of crashes after which the member is upgraded from release 0.1.0.
     pub upgraded_after: u64,
     operations: u64,
     lost: Arc<Loss>,
 }
 
-/// What became of a member's disk.
+/// Whether a member's disk was lost, and whether the member has detected that.
 #[derive(Debug, Default)]
 struct Loss {
     is_lost: AtomicBool,
     is_noticed: AtomicBool,
 }
 
-/// One life of a member.
+/// The running incarnation of a member.
 struct Running {
     life: Life,
     wire: Arc<Tripwire>,
@@ -116,7 +117,7 @@ struct Running {
 }
 
 impl Host {
-    /// A machine with an empty disk, switched off.
+    /// Creates a stopped host with an empty disk.
     pub fn new(
         config: Config,
         setup: &Setup,
@@ -145,7 +146,7 @@ impl Host {
         }
     }
 
-    /// Starts the member, if it does not run.
+    /// Starts the member unless it is already running.
     pub fn start(&mut self) {
         if self.running.is_some() {
             return;
@@ -185,7 +186,7 @@ impl Host {
         self.running = Some(Running { life, wire, rooms });
     }
 
-    /// The member crashes here and now, and with it the power: unsynced writes are lost or torn.
+    /// Crashes the member with a power loss: unsynced writes are lost or torn.
     pub fn crash(&mut self) {
         let Some(Running { life, wire, rooms }) = self.running.take() else { return };
         life.end();
@@ -193,16 +194,16 @@ impl Host {
         self.operations += wire.operations();
         self.shared.network.trace.note(format_args!("crash {}", self.node));
         let random = &mut self.random;
-        // One crash in three loses all that was not synced, as a cut of power does with most disks.
+        // One crash in three loses all unsynced data, as a power loss does on most disks.
         let spared = [0, 50, 90][random.usize(..3)];
         self.platter.crash(|| random.u32(..100) < spared);
         let Some(Member { replica, tasks, .. }) = lock(&rooms).take() else { return };
         drop(tasks);
-        // What is left of it is fenced off from the world; this only gives its memory back.
+        // The replica can no longer reach the disk or the network. Shutting it down only frees its memory.
         self.shared.network.carry(async move { replica.shut_down().await });
     }
 
-    /// The member crashes and its disk is gone for good; an empty one takes its place.
+    /// Crashes the member and replaces its disk with an empty one.
     pub fn lose_disk(&mut self) {
         self.crash();
         self.platter = Platter::default();
@@ -214,64 +215,64 @@ impl Host {
         self.lost.is_lost.load(Ordering::Relaxed)
     }
 
-    /// Whether the member has noticed, and refused to take part.
+    /// Returns true if the member has detected the loss of its disk and failed to start.
     pub fn has_refused(&self) -> bool {
         self.lost.is_noticed.load(Ordering::Relaxed)
     }
 
-    /// Crashes the member at its `operations`th operation of the disk from now.
+    /// Crashes the member at its `operations`th disk operation from now.
     pub fn crash_at(&self, operations: u64, takes_effect: bool) {
         if let Some(running) = &self.running {
             running.wire.set(operations, takes_effect);
         }
     }
 
-    /// Whether the tripwire crashed the member; [`Host::crash`] must follow.
+    /// Returns true if the tripwire has crashed the member. The caller must then call [`Host::crash`].
     pub fn has_tripped(&self) -> bool {
         self.running.as_ref().is_some_and(|running| !running.life.is_alive())
     }
 
-    /// Whether a member runs here and has not tripped.
+    /// Returns true if the member was started and has not crashed.
     pub fn is_running(&self) -> bool {
         self.running.as_ref().is_some_and(|running| running.life.is_alive())
     }
 
-    /// Whether the member has started whole: its log is open and it answers clients.
+    /// Returns true if the member has finished starting: its log is open and it accepts clients.
     pub fn is_open(&self) -> bool {
         self.is_running() && self.with_rooms(|_| ()).is_some()
     }
 
-    /// Runs `look` on the parts of the running member.
+    /// Calls `look` with the components of the member. Returns `None` if it has not finished starting.
     pub fn with_rooms<T>(&self, look: impl FnOnce(&Member) -> T) -> Option<T> {
         let running = self.running.as_ref()?;
         let rooms = lock(&running.rooms);
         rooms.as_ref().map(look)
     }
 
-    /// Whether it leads, as far as it knows.
+    /// Returns true if the member considers itself the leader.
     pub fn leads(&self) -> bool {
         self.with_rooms(|rooms| rooms.replica.leadership().borrow().leader == Some(MemberId(self.node)))
             .unwrap_or(false)
     }
 
-    /// The last log index that it has applied.
+    /// Returns the last log index that the member has applied.
     pub fn applied(&self) -> u64 {
         self.with_rooms(|rooms| rooms.local.progress_now().index).unwrap_or(0)
     }
 
-    /// Whether the digest kept up with each apply is the one that all records give.
+    /// Returns true if the incrementally updated digest equals the digest recomputed from all records.
     pub fn digest_is_true(&self) -> bool {
         self.with_rooms(|rooms| rooms.local.with_state(|state| state.recompute_digest() == state.digest()))
             .unwrap_or(true)
     }
 
-    /// Disk operations of all its lives.
+    /// Returns the number of disk operations across all restarts.
     pub fn operations(&self) -> u64 {
         self.operations + self.running.as_ref().map_or(0, |running| running.wire.operations())
     }
 }
 
-/// A member on its way up.
+/// The inputs of a member's startup task.
 struct Boot {
     config: Config,
     platform: Platform,
@@ -283,7 +284,7 @@ struct Boot {
 }
 
 impl Boot {
-    /// Starts the member: what `server::serve` does, without its ports. Ends with it.
+    /// Starts the member like `server::serve`, but without listeners. Returns when the member stops.
     async fn run(self) {
         let Boot { config, platform, life, shared, rooms: slot, lost, is_released } = self;
         let node = life.node();
@@ -296,20 +297,21 @@ impl Boot {
             _ if !life.is_alive() => return,
             Ok(rooms) => rooms,
             Err(ServerError::Founding(FoundingError::DiskLost { .. })) if is_lost => {
-                shared.network.trace.note(format_args!("{node} refused to start: its disk was lost"));
+                shared.network.trace.note(format_args!("{node} failed to start: its disk was lost"));
                 lost.is_noticed.store(true, Ordering::Relaxed);
                 return;
             }
             Err(error) => {
-                // Nobody has touched its disk.
-                shared.verdicts.violated("member does not start", format_args!("{node}: {error}"));
+                // The disk is intact, so the member must be able to start.
+                shared.verdicts.violated("member failed to start", format_args!("{node}: {error}"));
                 return;
             }
         };
         if is_lost {
-            shared
-                .verdicts
-                .violated("lost disk", format_args!("member {node} takes part although its disk was lost"));
+            shared.verdicts.violated(
+                "lost disk",
+                format_args!("member {node} joined the cluster although its disk was lost"),
+            );
         }
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
         rooms.tasks.push(TaskGuard::spawn("links", rooms.backend.links.clone().run_links(linked)));
@@ -324,7 +326,7 @@ impl Boot {
         *lock(&slot) = Some(rooms);
         let reason = replica.failed().await;
         if life.is_alive() {
-            shared.verdicts.violated("member stopped by itself", format_args!("{node}: {reason}"));
+            shared.verdicts.violated("member stopped unexpectedly", format_args!("{node}: {reason}"));
         }
     }
 }

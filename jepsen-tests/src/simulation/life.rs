@@ -1,18 +1,18 @@
-//! One life of a simulated process, from its start to its crash.
+//! One incarnation of a simulated process, from its start to its crash.
 //!
-//! A crash drops the process' tasks where they are. Everything through which it could still act (disk,
-//! network, connections) asks [`Life::is_alive`] first. We cannot drop openraft's own tasks: they are cut off
-//! at once and collected later.
+//! A crash aborts the process's tasks. The disk, the network and connections check [`Life::is_alive`] before
+//! every action. openraft's own tasks cannot be aborted, so they are fenced off immediately and shut down
+//! later.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::task::JoinSet;
 
-/// Whoever has an address on the network: members by their ids, clients above them.
+/// An address on the simulated network. Members use their ids, and clients use higher numbers.
 pub type Node = u64;
 
-/// A process while it lives. Cheap to clone.
+/// One run of a process, from start to crash. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Life {
     inner: Arc<Inner>,
@@ -26,13 +26,13 @@ struct Inner {
 }
 
 impl Life {
-    /// A process starts.
+    /// Starts a new incarnation at the given address.
     pub fn begin(node: Node) -> Life {
         let inner = Inner { node, is_alive: AtomicBool::new(true), tasks: Mutex::new(JoinSet::new()) };
         Life { inner: Arc::new(inner) }
     }
 
-    /// Whose life.
+    /// Returns the network address of the process.
     pub fn node(&self) -> Node {
         self.inner.node
     }
@@ -52,7 +52,7 @@ impl Life {
         tasks.spawn(task);
     }
 
-    /// The process crashes: nothing that it does reaches the world from here on.
+    /// Crashes the process: aborts its tasks and fences it off from the disk and the network.
     pub fn end(&self) {
         self.inner.is_alive.store(false, Ordering::Relaxed);
         self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).abort_all();

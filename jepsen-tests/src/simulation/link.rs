@@ -1,9 +1,9 @@
-//! A client's connection to a member: does what the gRPC frontend does, between the simulated network and the
-//! coordinator.
+//! A client's connection to a member. It takes the role of the gRPC frontend between the simulated network
+//! and the coordinator.
 //!
-//! Requests go into the session's inbox in the order sent, and replies and events come out of its outbox in
-//! batches, without HTTP. The member notices late that a client has vanished, so an old connection can exist
-//! beside a new one for a while.
+//! Requests enter the session's inbox in the order sent, and replies and events leave its outbox in batches,
+//! without HTTP. The member detects a disconnected client only after a delay, so an old and a new connection
+//! can briefly coexist.
 
 use std::time::Duration;
 
@@ -19,46 +19,47 @@ use tokio::time::{Instant, timeout};
 use super::life::Node;
 use super::network::Network;
 
-/// Messages of one direction under way.
+/// The maximum number of messages in flight in one direction.
 const UNDER_WAY: usize = 256;
-/// Messages taken from an outbox at once, as the gRPC frontend does.
+/// The maximum number of messages taken from the outbox at once, as in the gRPC frontend.
 const FRAME_MESSAGES: usize = 256;
 /// How long a client waits for a connection.
 const PATIENCE: Duration = Duration::from_secs(3);
 
-/// The member's greeting.
+/// The member's response to a connection request.
 #[derive(Clone, Copy, Debug)]
 pub struct Greeting {
-    /// The session.
+    /// The session that was opened or resumed.
     pub attachment: Attachment,
-    /// The last transaction applied there.
+    /// The last zxid that the member has applied.
     pub zxid: Zxid,
 }
 
-/// Why there is no connection.
+/// The reason why a connection attempt failed.
 #[derive(Debug)]
 pub enum NoLink {
-    /// Nobody answered, or the connection broke.
+    /// The attempt timed out, or the connection was reset.
     Broken,
-    /// The member refused.
+    /// The member rejected the connection.
     Refused(Error),
 }
 
-/// From a member to its client.
+/// A message from a member to its client.
 pub enum Down {
-    /// A reply, an event, an answered heartbeat.
+    /// A reply, a watch event or a heartbeat response.
     Message(Outgoing),
-    /// The member ends the connection.
+    /// The member closed the connection.
     Ended(Option<Error>),
 }
 
-/// From a client to its member.
+/// A message from a client to its member.
 enum Up {
     Request(Box<Incoming>),
     Goodbye,
 }
 
-/// A connection, at the client's end. Dropping it is vanishing; see [`Link::goodbye`].
+/// The client's end of a connection. Dropping it disconnects abruptly; [`Link::goodbye`] closes it
+/// gracefully.
 pub struct Link {
     network: Network,
     up: mpsc::Sender<(Instant, Up)>,
@@ -120,7 +121,7 @@ pub async fn connect(
             Ok((Link { network: network.clone(), up, up_last, down }, greeting))
         }
         Ok(Ok(Err(error))) => {
-            network.trace.note(format_args!("c{client} refused by {member}: {error}"));
+            network.trace.note(format_args!("c{client} rejected by {member}: {error}"));
             Err(NoLink::Refused(error))
         }
         Ok(Err(_)) | Err(_) => Err(NoLink::Broken),
@@ -128,12 +129,12 @@ pub async fn connect(
 }
 
 impl Link {
-    /// Sends a request; false if it cannot be sent.
+    /// Sends a request. Returns false if the connection is closed or its queue is full.
     pub fn send(&mut self, request: Incoming) -> bool {
         self.push(Up::Request(Box::new(request)))
     }
 
-    /// Says goodbye: what was sent before is still answered.
+    /// Closes the connection gracefully. Requests that were already sent still get responses.
     pub fn goodbye(&mut self) {
         self.push(Up::Goodbye);
     }
@@ -143,7 +144,7 @@ impl Link {
         self.up.try_send((self.up_last, up)).is_ok()
     }
 
-    /// The next message; `None` when the connection broke.
+    /// Returns the next message, or `None` if the connection was lost.
     ///
     /// # Cancel safety
     /// Nothing is lost if the future is dropped.
@@ -152,7 +153,7 @@ impl Link {
     }
 }
 
-/// Lets messages arrive at the client, each at its time, for as long as it listens.
+/// Delivers each message to the client at its arrival time, until the client disconnects.
 async fn deliver(
     network: Network,
     member: Node,
@@ -182,7 +183,7 @@ async fn deliver(
     }
 }
 
-/// The member's end.
+/// The member's end of a client connection.
 struct Serving {
     network: Network,
     life: super::life::Life,
@@ -207,7 +208,7 @@ impl Serving {
                     () = self.network.given_up(self.client, self.member) => None,
                 };
                 let Some((at, up)) = received else {
-                    // The client has vanished; that is noticed a little later.
+                    // The client has disconnected. The member detects that after a network delay.
                     let _ = self.network.arrive(self.client, self.member, self.network.arrival()).await;
                     break;
                 };
@@ -221,12 +222,12 @@ impl Serving {
                     }
                     Up::Request(request) => {
                         if inbox.send(*request).await.is_err() {
-                            return std::future::pending().await; // the outbox says why
+                            return std::future::pending().await; // the outbox reports the error
                         }
                     }
                 }
             }
-            closer.close(Error::new(quorate_core::error::ErrorKind::Unavailable, "the connection broke"));
+            closer.close(Error::new(quorate_core::error::ErrorKind::Unavailable, "connection reset"));
         };
         let writing = async {
             let mut last = self.first_arrival;

@@ -24,13 +24,13 @@ pub const LINK: &str = "west";
 pub const EXPORTED: &str = "linked";
 /// The linked cluster's address on the network.
 pub const NODE: Node = 200;
-/// The period of its changes and of its responses.
+/// The interval at which the linked cluster changes its exports and sends responses.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The linked cluster, as one member reaches it.
+/// One member's connection to the simulated linked cluster.
 #[derive(Clone, Debug)]
 pub struct LinkedCluster {
-    /// The network.
+    /// The simulated network.
     pub network: Network,
     /// The importing member.
     pub member: Node,
@@ -77,7 +77,7 @@ impl LinkConnector for LinkedCluster {
 impl LinkedCluster {
     async fn transmit(&self, from: Node, to: Node) -> Result<(), End> {
         let arrived = self.network.arrive(from, to, self.network.arrival()).await;
-        arrived.map_err(|_| End::Silent("the connection broke".into()))
+        arrived.map_err(|_| End::Silent("connection reset".into()))
     }
 }
 

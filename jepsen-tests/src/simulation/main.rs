@@ -1,4 +1,4 @@
-//! The `simulate` command: runs one seed here, or many in processes of their own.
+//! The `simulate` command: runs one seed in this process, or many seeds in child processes.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -17,11 +17,11 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
     let file = match trace.map(File::create).transpose() {
         Ok(file) => file.map(|file| Box::new(BufWriter::new(file)) as Box<dyn Write + Send>),
         Err(error) => {
-            eprintln!("jepsen-tests: the trace's file: {error}");
+            eprintln!("jepsen-tests: cannot create the trace file: {error}");
             return ExitCode::from(2);
         }
     };
-    // A panic in a task would go unnoticed: it is the end of the seed.
+    // tokio would swallow a panic in a task, so exit the process to fail the seed.
     let show = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         show(panic);
@@ -46,18 +46,18 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
             outcome.applies,
         );
         println!("faults: {}", outcome.faults);
-        println!("judged by {}", outcome.judged.join(", "));
+        println!("checked by {}", outcome.judged.join(", "));
         outcome.violations.iter().for_each(|violation| println!("VIOLATED {violation}"));
     }
     if outcome.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// Simulates many.
+/// Simulates many seeds, each in a child process, and prints a summary.
 pub fn many(seeds: &[u64], jobs: usize, time: Duration, twice: bool, fail_fast: bool) -> ExitCode {
     let program = match std::env::current_exe() {
         Ok(program) => program,
         Err(error) => {
-            eprintln!("jepsen-tests: this program cannot be found: {error}");
+            eprintln!("jepsen-tests: cannot find the current executable: {error}");
             return ExitCode::from(2);
         }
     };

@@ -2,24 +2,25 @@
 //! and disks, from one seed.
 //!
 //! ```text
-//!   seed ─▶ setup, clients, faults, delays, hash maps, elections: everything that is chosen
+//!   seed ─▶ setup, clients, faults, delays, hash maps, elections: every random choice
 //!
 //!   clients ─ link ─▶ coordinator ─▶ replica ─▶ local_state ─▶ core      the server's own code
 //!                          ▲            │ frames     │ disk
 //!                          └─ network ──┘            └ files and checkpoints that crash
 //!
-//!   inspector (every apply), clients (every answer) ─▶ invariants;  history ─▶ checkers;  trace ─▶ hash
+//!   inspector (every apply), clients (every response) ─▶ invariants;  history ─▶ checkers;  trace ─▶ hash
 //! ```
 //!
-//! - [`runner`]: many seeds, each in a process of its own; [`one`]: one seed, in this process;
-//! - [`life`], [`host`], [`disk`], [`clock`]: machines; [`network`], [`socket`], [`transport`], [`link`]: connections;
+//! - [`runner`]: many seeds, each in its own process; [`one`]: one seed, in this process;
+//! - [`life`], [`host`], [`disk`], [`clock`]: hosts; [`network`], [`socket`], [`transport`], [`link`]:
+//!   connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
-//! - [`invariants`], [`verdicts`]: rules that must hold; [`trace`]: everything that happened, as one hash;
-//! - [`breaks`]: bugs on purpose, to check the simulation itself.
+//! - [`invariants`], [`verdicts`]: safety checks; [`trace`]: a hash of all events;
+//! - [`breaks`]: injected bugs, which test the simulation itself.
 //!
-//! Time is tokio's paused clock: it jumps to the next timer when nothing can run. [`simulated_entropy`] gives
-//! all random bytes of the process. HTTP/2, sled itself and threads are not simulated: the rest of this crate
-//! tests real processes.
+//! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
+//! supplies all random bytes of the process. HTTP/2, sled and threads are not simulated: the rest of this
+//! crate covers them with real processes.
 
 pub mod breaks;
 pub mod chaos;

@@ -1,9 +1,9 @@
-//! The simulated network: who can reach whom, and how long it takes.
+//! The simulated network: connectivity and latency between addresses.
 //!
-//! It behaves like TCP. Messages on one connection arrive in order, each after a delay of its own, and
-//! connections can overtake each other. A cut link, in one direction or both, holds messages back until it
-//! heals, or until the connection is given up. A connection can also break by itself, before or after the
-//! other side has acted. TCP duplicates nothing, and neither does this network.
+//! It behaves like TCP. Messages on one connection arrive in order, each with its own delay, and connections
+//! can overtake each other. A link that is cut in one or both directions holds messages back until it heals
+//! or the connection times out. A connection can also be reset at random, before or after the receiver has
+//! acted. As with TCP, messages are never duplicated.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,29 +19,28 @@ use super::life::{Life, Node};
 use super::socket::Connections;
 use super::trace::Trace;
 
-/// How long a connection waits for an answer from beyond a cut before it is given up: keep-alives
-/// every 2 s, which may take 2 s.
+/// How long a connection survives on a cut link. This models keep-alives every 2 s with a 2 s timeout.
 const GIVEN_UP: Duration = Duration::from_secs(4);
 
-/// The connection broke; whether the message arrived is not known.
+/// The connection was reset. The message may or may not have arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Broken;
 
-/// How the network is now.
+/// The current latency and reset rate of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct Weather {
-    /// Most messages take up to this long.
+    /// The maximum delay of a normal message.
     pub delay_max: Duration,
-    /// One in `slow_one_in` takes up to this long.
+    /// The maximum delay of a slow message.
     pub slow_max: Duration,
-    /// See `slow_max`.
+    /// One message in this many is slow.
     pub slow_one_in: u32,
-    /// One message in this many breaks its connection; 0 is none.
+    /// One message in this many resets its connection. 0 disables resets.
     pub break_one_in: u32,
 }
 
 impl Weather {
-    /// A quiet local network.
+    /// Returns the conditions of a healthy local network.
     pub fn calm() -> Weather {
         Weather {
             delay_max: Duration::from_millis(3),
@@ -52,27 +51,27 @@ impl Weather {
     }
 }
 
-/// A process that can be reached.
+/// A member process that listens on the network.
 #[derive(Clone)]
 pub struct Reachable {
-    /// While it lives.
+    /// The incarnation that listens. The endpoint is unreachable once it has crashed.
     pub life: Life,
-    /// Answers peers.
+    /// Handles requests from peers.
     pub peers: PeerSwitch,
-    /// Answers clients, once the member serves.
+    /// Handles requests from clients. `None` until the member has started.
     pub clients: Option<Coordinator>,
-    /// Whether it speaks as release 0.1.0.
+    /// Whether the member uses the peer protocol of release 0.1.0.
     pub is_released: bool,
 }
 
-/// The network. Cheap to clone.
+/// The simulated network. Cheap to clone.
 #[derive(Clone)]
 pub struct Network {
     inner: Arc<Mutex<Inner>>,
     cuts: watch::Sender<u64>,
-    /// Carries what is under way; it belongs to no process.
+    /// Owns the tasks that deliver messages in flight, so that they survive a crash of the sender.
     wire: Life,
-    /// What happens.
+    /// The simulation's event trace.
     pub trace: Trace,
     /// The TCP connections between members.
     pub connections: Connections,
@@ -93,7 +92,7 @@ impl fmt::Debug for Network {
 }
 
 impl Network {
-    /// A network without cuts.
+    /// Creates a healthy network with no cut links.
     pub fn new(random: fastrand::Rng, trace: Trace) -> Network {
         let inner = Inner {
             random,
@@ -111,56 +110,56 @@ impl Network {
         }
     }
 
-    /// Changes delays and breaks.
+    /// Sets the latency and the reset rate.
     pub fn set_weather(&self, weather: Weather) {
         self.lock().weather = weather;
     }
 
-    /// Cuts the way from one to another; the way back stays.
+    /// Cuts the link from `from` to `to`. The reverse direction is unaffected.
     pub fn cut(&self, from: Node, to: Node) {
         self.lock().cut.insert((from, to));
         self.cuts.send_modify(|count| *count += 1);
     }
 
-    /// Heals the way from one to another.
+    /// Heals the link from `from` to `to`.
     pub fn mend(&self, from: Node, to: Node) {
         self.lock().cut.remove(&(from, to));
         self.cuts.send_modify(|count| *count += 1);
     }
 
-    /// Heals every cut.
+    /// Heals all cut links.
     pub fn heal(&self) {
         self.lock().cut.clear();
         self.cuts.send_modify(|count| *count += 1);
     }
 
-    /// Whatever goes from one to another takes this much longer; the way back does not.
+    /// Adds a fixed delay to messages from `from` to `to`. The reverse direction is unaffected.
     pub fn lengthen(&self, from: Node, to: Node, by: Duration) {
         self.lock().detours.insert((from, to), by);
     }
 
-    /// A process can be reached from now on, or again.
+    /// Registers a process at its address, replacing any earlier registration.
     pub fn listen(&self, reachable: Reachable) {
         let node = reachable.life.node();
         self.lock().reachable.insert(node, reachable);
     }
 
-    /// The process at an address, if it lives.
+    /// Returns the process at an address, unless it has crashed.
     pub fn find(&self, node: Node) -> Option<Reachable> {
         self.lock().reachable.get(&node).filter(|found| found.life.is_alive()).cloned()
     }
 
-    /// All members that were ever started.
+    /// Returns the addresses of all members that were ever started.
     pub fn members(&self) -> Vec<Node> {
         self.lock().reachable.keys().copied().collect()
     }
 
-    /// Runs something that belongs to no process.
+    /// Spawns a task that belongs to no process, so that no crash aborts it.
     pub fn carry(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.wire.spawn(task);
     }
 
-    /// When a message sent now would arrive.
+    /// Returns a random arrival time for a message sent now.
     pub fn arrival(&self) -> Instant {
         let mut inner = self.lock();
         let weather = inner.weather;
@@ -170,10 +169,10 @@ impl Network {
         Instant::now() + Duration::from_micros(micros)
     }
 
-    /// Lets a message arrive: at its time, and not through a cut.
+    /// Waits until a message is delivered: until `at`, and then until the link is not cut.
     ///
     /// # Errors
-    /// The connection broke first.
+    /// Fails if the connection is reset or times out first.
     pub async fn arrive(&self, from: Node, to: Node, at: Instant) -> Result<(), Broken> {
         let detour = self.lock().detours.get(&(from, to)).copied().unwrap_or_default();
         sleep_until(at + detour).await;
@@ -198,7 +197,7 @@ impl Network {
                         return Err(Broken);
                     }
                     if !self.is_cut(from, to) {
-                        // What was held back does not all arrive in the same instant.
+                        // Add a delay so that held-back messages do not all arrive at the same instant.
                         sleep_until(self.arrival()).await;
                         return Ok(());
                     }
@@ -208,8 +207,7 @@ impl Network {
         }
     }
 
-    /// Resolves when a connection between the two is given up: something between them has been cut
-    /// for long.
+    /// Resolves when a connection between two addresses times out because either direction stayed cut.
     pub async fn given_up(&self, one: Node, other: Node) {
         let mut cuts = self.cuts.subscribe();
         let mut since = None;

@@ -1,4 +1,4 @@
-//! Runs one seed, from an empty cluster to its verdict.
+//! Runs one seed, from an empty cluster to the final checks.
 
 use std::io::Write;
 use std::sync::Arc;
@@ -28,49 +28,50 @@ use crate::checkers::{
 };
 use crate::history::Process;
 
-/// Clients' addresses begin here.
+/// The network address of the first client.
 const CLIENTS: Node = 100;
-/// How long the cluster may take to be founded and to take its first writes.
+/// How long the cluster may take to bootstrap and to accept its first writes.
 const FOUNDED: Duration = Duration::from_secs(60);
-/// How long it may take to heal once nothing goes wrong any more.
+/// How long the cluster may take to recover after all faults are healed.
 const HEALED: Duration = Duration::from_secs(60);
 
-/// The longest pause between two operations of a quiet client.
+/// The longest pause between two operations of a mostly idle client.
 const QUIET: Duration = Duration::from_secs(20);
 
-/// How a seed ended.
+/// The result of simulating one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// The seed.
+    /// The seed that was simulated.
     pub seed: u64,
-    /// Of the trace, in hexadecimal.
+    /// The hash of the trace, in hexadecimal.
     pub hash: String,
-    /// Events in it.
+    /// The number of events in the trace.
     pub events: u64,
-    /// Simulated milliseconds.
+    /// The simulated duration in milliseconds.
     pub simulated_ms: u64,
-    /// Log entries applied, all members together.
+    /// The number of applied log entries, summed over all members.
     pub applies: u64,
-    /// Disk operations, all members together.
+    /// The number of disk operations, summed over all members.
     pub disk_operations: u64,
-    /// Operations of clients.
+    /// The number of client operations.
     pub operations: u64,
-    /// What was inflicted.
+    /// The faults that were injected.
     pub faults: Faults,
-    /// Which checkers found something to judge.
+    /// The checkers that found the history valid.
+    #[serde(rename = "judged")]
     pub judged: Vec<String>,
-    /// What was wrong.
+    /// The violations found. Empty if the seed passed.
     pub violations: Vec<String>,
-    /// The trace's last lines, if something was wrong.
+    /// The last lines of the trace. Empty if the seed passed.
     pub last: Vec<String>,
 }
 
 /// Runs one seed in this process, which must not have run another: see [`simulated_entropy`].
 ///
 /// # Panics
-/// If the process' randomness cannot be seeded: then no seed would mean anything.
+/// Panics if the process's random source cannot be seeded, because the run would not be reproducible.
 pub fn run(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + Send>>) -> Outcome {
-    assert!(simulated_entropy::is_in_force(), "this process' randomness does not follow a seed");
+    assert!(simulated_entropy::is_in_force(), "the random source of this process cannot be seeded");
     simulated_entropy::seed(seed);
     let simulating = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -126,7 +127,7 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
             match finding.verdict {
                 Verdict::Valid { .. } => judged.push(finding.checker),
                 Verdict::Unknown { reason } => {
-                    verdicts.violated(&finding.checker, format_args!("cannot judge: {reason}"));
+                    verdicts.violated(&finding.checker, format_args!("inconclusive: {reason}"));
                 }
                 Verdict::Invalid { anomalies } => {
                     for anomaly in anomalies {
@@ -162,13 +163,13 @@ fn draw_setup(random: &mut fastrand::Rng) -> Setup {
             segment_bytes: 1 << random.u32(12..17),
             growth_bytes: 1 << random.u32(11..14),
         },
-        // From a disk that is hardly noticed to one that is slower than the network.
+        // The range covers negligible disk latency up to a disk that is slower than the network.
         disk_slowest: Duration::from_micros(1 << random.u32(6..16)),
         is_mixed: random.u32(..4) == 0,
     }
 }
 
-/// Clients and what they do.
+/// The simulated clients and their workers.
 struct Traffic {
     nodes: Vec<Node>,
     clients: JoinSet<()>,
@@ -195,7 +196,7 @@ impl Traffic {
         };
         let pause_max = Duration::from_millis(random.u64(20..400));
         let count = random.u64(3..=5);
-        // It hardly ever asks for anything: heartbeats are all that its session lives by.
+        // One client is mostly idle, so that only heartbeats keep its session alive.
         let quiet = random.u64(..count);
         for client in 0..=count {
             let node = CLIENTS + client;
@@ -217,7 +218,7 @@ impl Traffic {
                 pause_max: if client == quiet { QUIET } else { pause_max },
             };
             if client == count {
-                // Prepares the tree and judges at the end.
+                // The last client creates the initial nodes and performs the final reads.
                 traffic.judges.push(slot(first_process, asker, random.fork()));
                 continue;
             }
@@ -229,7 +230,8 @@ impl Traffic {
     }
 }
 
-/// The whole story: founded, worked on under faults, mended, judged.
+/// Runs the whole scenario: bootstraps the cluster, runs the workload under faults, heals the faults and
+/// checks recovery.
 async fn tell(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
@@ -239,14 +241,14 @@ async fn tell(
 ) {
     let verdicts = &shared.verdicts;
     chaos.start_all_soon(Duration::from_secs(3));
-    let judge = traffic.judges.pop().expect("the last client judges");
+    let judge = traffic.judges.pop().expect("the last client is the verifier");
     {
         let founded = prepare(&judge.asker);
         tokio::select! {
             biased;
             () = founded => {}
             () = chaos.run(FOUNDED, false) => {
-                verdicts.violated("founding", "no write went through");
+                verdicts.violated("bootstrap", "the initial writes timed out");
                 return;
             }
         }
@@ -272,7 +274,7 @@ async fn tell(
     chaos.mend();
     let version_when_healed = current_version(&shared.network);
     traffic.stop.send_replace(true);
-    let stuck = "an operation is not answered although nothing goes wrong any more";
+    let stuck = "an operation is still pending after all faults were healed";
     if !within(chaos, async { while working.join_next().await.is_some() {} }).await {
         verdicts.violated("healing", stuck);
         return;
@@ -286,8 +288,7 @@ async fn tell(
         while traffic.clients.join_next().await.is_some() {}
     });
     if !finished.await {
-        verdicts
-            .violated("healing", "a client does not come to its end although nothing goes wrong any more");
+        verdicts.violated("healing", "a client did not finish after all faults were healed");
         return;
     }
     let deadline = Instant::now() + HEALED;
@@ -304,7 +305,7 @@ async fn tell(
                 "healing",
                 format_args!(
                     "the members do not converge: {applied:?}, lost disk replaced: {replaced}, \
-                     between two sets of members: {between}"
+                     in joint consensus: {between}"
                 ),
             );
             return;
@@ -329,7 +330,7 @@ async fn tell(
         if !host.digest_is_true() {
             verdicts.violated(
                 "agreement",
-                format_args!("the records of member {} give another digest", host.node),
+                format_args!("the recomputed digest of member {} differs from its stored digest", host.node),
             );
         }
         let agreed = host.with_rooms(|rooms| rooms.replica.agreed_members().0).unwrap_or_default();
@@ -338,7 +339,7 @@ async fn tell(
             verdicts.violated(
                 "members",
                 format_args!(
-                    "{} is one for member {}, though its replacement was done",
+                    "replaced member {} is still in the membership of member {}",
                     member.id, host.node
                 ),
             );
@@ -346,7 +347,8 @@ async fn tell(
     }
 }
 
-/// Whether a write goes through every single member: clients would go round one that is stuck.
+/// Returns true if a write succeeds through every member. The workload alone would miss a stuck member,
+/// because clients fail over.
 async fn each_member_serves(chaos: &mut Chaos, verdicts: &Verdicts) -> bool {
     let deadline = Instant::now() + HEALED;
     for index in 0..chaos.hosts.len() {
@@ -358,21 +360,21 @@ async fn each_member_serves(chaos: &mut Chaos, verdicts: &Verdicts) -> bool {
             match chaos.hosts[index].with_rooms(|rooms| rooms.backend.coordinator.clone()) {
                 Some(coordinator) => break coordinator,
                 None if Instant::now() >= deadline => {
-                    verdicts.violated("healing", format_args!("member {node} does not open"));
+                    verdicts.violated("healing", format_args!("member {node} did not finish starting"));
                     return false;
                 }
                 None => chaos.run(Duration::from_millis(100), false).await,
             }
         };
         if !within(chaos, probe(coordinator)).await {
-            verdicts.violated("healing", format_args!("no write goes through member {node}"));
+            verdicts.violated("healing", format_args!("a write through member {node} timed out"));
             return false;
         }
     }
     true
 }
 
-/// Runs something to its end, while the cluster goes on, for as long as healing may take.
+/// Runs `work` while the cluster runs without new faults. Returns false if it exceeds the recovery timeout.
 async fn within(chaos: &mut Chaos, work: impl Future<Output = ()>) -> bool {
     tokio::select! {
         biased;

@@ -15,19 +15,19 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::one::Outcome;
 
-/// How long a seed may take on the machine's clock.
+/// The wall-clock time limit for one seed.
 const HANGS_AFTER: Duration = Duration::from_secs(180);
-/// Pause between looks at a child.
+/// The interval for polling a child process.
 const LOOK: Duration = Duration::from_millis(2);
 
-/// What to run.
+/// A set of seeds and the options for running them.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// The program that simulates one seed: this one.
+    /// The executable that simulates one seed, usually the current one.
     pub program: PathBuf,
-    /// Which seeds.
+    /// The seeds to simulate.
     pub seeds: Vec<u64>,
-    /// Processes at once.
+    /// The number of concurrent processes.
     pub jobs: usize,
     /// Simulated time with faults, per seed.
     pub time: Duration,
@@ -35,40 +35,40 @@ pub struct Batch {
     pub twice: bool,
     /// Stop at the first failing seed.
     pub fail_fast: bool,
-    /// With a program that was built broken: the bug to choose.
+    /// The injected bug to enable. Requires a program built with injected bugs.
     pub bug: Option<&'static str>,
 }
 
 /// A seed that failed.
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Which.
+    /// The seed that reproduces the failure.
     pub seed: u64,
-    /// What was wrong.
+    /// The violations found, or the reason why the process failed.
     pub violations: Vec<String>,
-    /// Whether an invariant or a checker found it, and the process did not just end.
+    /// True if an invariant or a checker reported the failure, false if the process crashed or hung.
     pub is_judged: bool,
-    /// The trace's last lines.
+    /// The last lines of the trace.
     pub last: Vec<String>,
 }
 
-/// What all seeds together gave.
+/// The results of a batch.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
     /// Outcomes, in seed order.
     pub outcomes: Vec<Outcome>,
     /// Failures, in seed order.
     pub failures: Vec<Failure>,
-    /// Wall time.
+    /// The wall-clock duration of the batch.
     pub wall: Duration,
 }
 
 /// Parses `0..1000`, `7` or `1,2,3`.
 ///
 /// # Errors
-/// Says what would do.
+/// Returns a message that lists the accepted forms.
 pub fn parse_seeds(text: &str) -> Result<Vec<u64>, String> {
-    let bad = || format!("{text:?}: name seeds as 0..1000, 7, or 1,2,3");
+    let bad = || format!("invalid seeds {text:?}: use the form 0..1000, 7, or 1,2,3");
     if let Some((from, to)) = text.split_once("..") {
         let range: Range<u64> = from.parse().map_err(|_| bad())?..to.parse().map_err(|_| bad())?;
         return if range.is_empty() { Err(bad()) } else { Ok(range.collect()) };
@@ -122,13 +122,13 @@ pub fn run(batch: &Batch) -> Summary {
 }
 
 impl Summary {
-    /// Simulated time of all seeds that passed.
+    /// Returns the total simulated time of the seeds that passed.
     pub fn simulated(&self) -> Duration {
         Duration::from_millis(self.outcomes.iter().map(|outcome| outcome.simulated_ms).sum())
     }
 }
 
-/// Runs one seed, twice if so wanted.
+/// Runs one seed. If the batch sets `twice`, runs it again and compares the traces.
 fn judge(batch: &Batch, seed: u64) -> Result<Outcome, Failure> {
     let failed = |violations, last| Failure { seed, violations, is_judged: true, last };
     let ended = |why| Failure { seed, violations: vec![why], is_judged: false, last: Vec::new() };
@@ -140,7 +140,7 @@ fn judge(batch: &Batch, seed: u64) -> Result<Outcome, Failure> {
         let again = child(batch, seed).map_err(ended)?;
         if again.hash != outcome.hash {
             let what = format!(
-                "determinism: the trace's hash is {} ({} events) and then {} ({} events)",
+                "determinism: the trace hash was {} ({} events) in the first run and {} ({} events) in the second",
                 outcome.hash, outcome.events, again.hash, again.events
             );
             return Err(failed(vec![what], Vec::new()));
@@ -190,19 +190,19 @@ fn drain(pipe: Option<impl Read + Send + 'static>) -> std::thread::JoinHandle<St
     std::thread::spawn(move || {
         let mut text = String::new();
         if let Some(mut pipe) = pipe {
-            // What was read before an error is still worth showing.
+            // Keep the partial output if reading fails.
             let _ = pipe.read_to_string(&mut text);
         }
         text
     })
 }
 
-/// What a person wants to know of a batch.
+/// Prints the totals of a batch, and the command that reproduces each failure.
 pub fn show(batch: &Batch, summary: &Summary) {
     let simulated = summary.simulated().as_secs_f64();
     let sum = |of: fn(&Outcome) -> u64| summary.outcomes.iter().map(of).sum::<u64>();
     println!(
-        "{} seeds passed, {} failed; {:.2} simulated hours in {:.0} s: {:.0} simulated seconds a second",
+        "{} seeds passed, {} failed; {:.2} simulated hours in {:.0} s: {:.0} simulated seconds per second",
         summary.outcomes.len(),
         summary.failures.len(),
         simulated / 3600.0,
@@ -210,7 +210,7 @@ pub fn show(batch: &Batch, summary: &Summary) {
         simulated / summary.wall.as_secs_f64().max(0.001),
     );
     println!(
-        "{} operations of clients, {} log entries applied, {} disk operations",
+        "{} client operations, {} log entries applied, {} disk operations",
         sum(|outcome| outcome.operations),
         sum(|outcome| outcome.applies),
         sum(|outcome| outcome.disk_operations),
@@ -227,18 +227,18 @@ pub fn show(batch: &Batch, summary: &Summary) {
     }
     println!("faults: {faults}");
     let judged: Vec<String> = judged.iter().map(|(checker, seeds)| format!("{checker} {seeds}")).collect();
-    println!("checkers that had something to judge, in so many seeds: {}", judged.join(", "));
+    println!("seeds validated per checker: {}", judged.join(", "));
     if batch.twice {
         println!("each seed that passed gave the same trace in two processes");
     }
     for failure in &summary.failures {
         println!("\nseed {}:", failure.seed);
         failure.violations.iter().take(5).for_each(|violation| println!("  {violation}"));
-        println!("  repeat it: {}", repeat(batch, failure.seed));
+        println!("  to reproduce: {}", repeat(batch, failure.seed));
     }
 }
 
-/// The command that repeats a seed.
+/// Returns the command that reproduces a seed.
 pub fn repeat(batch: &Batch, seed: u64) -> String {
     format!(
         "cargo run -p jepsen-tests --release -- simulate --seed {seed} --time {}ms",

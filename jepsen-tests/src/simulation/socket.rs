@@ -1,8 +1,8 @@
 //! TCP connections between members over the simulated network. The server's own frame transport runs on them.
 //!
-//! Each direction delivers its bytes in order, in segments with their own delays. A connection ends when either side
-//! closes it or crashes, or when the network breaks it. A *dropped* connection delivers nothing any more, not even its
-//! end, as when a firewall loses its state.
+//! Each direction delivers its bytes in order, in segments with individual delays. A connection ends when
+//! either side closes it or crashes, or when the network resets it. A *dropped* connection delivers nothing
+//! any more, not even EOF, as when a firewall loses its state.
 
 use std::fmt;
 use std::io;
@@ -22,13 +22,13 @@ use super::life::{Life, Node};
 use super::network::{Network, Reachable};
 use super::transport::node_at;
 
-/// The largest segment. Larger frames arrive in parts.
+/// The maximum segment size. Larger frames arrive in several segments.
 const SEGMENT_BYTES: usize = 8 << 10;
-/// The segments in flight in one direction. Beyond this the sender blocks.
+/// The maximum number of segments in flight in one direction. Beyond this the sender blocks.
 const WINDOW_SEGMENTS: usize = 64;
 /// An empty SETTINGS frame, which an HTTP/2 server sends first.
 const HTTP2_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// The opening of a connection for calls (docs/formats.md).
+/// The preamble of a connection that carries unary calls (docs/formats.md).
 const CALLS: &[u8] = b"quoratec";
 
 /// All open connections. Cheap to clone.
@@ -39,13 +39,14 @@ pub struct Connections(Arc<Mutex<Vec<Weak<Connection>>>>);
 struct Connection {
     from: Node,
     to: Node,
-    /// The first segment, which says what the connection carries.
+    /// The first segment, which identifies the kind of connection.
     opening: OnceLock<Vec<u8>>,
     is_dropped: AtomicBool,
 }
 
 impl Connections {
-    /// Silently drops one connection for good, and describes it. It prefers the streams, which are few and long-lived.
+    /// Silently drops one connection permanently and returns its description. Prefers stream connections,
+    /// which are few and long-lived.
     pub fn drop_one(&self, random: &mut fastrand::Rng) -> Option<String> {
         let streams_only = random.u32(..4) > 0;
         let is_candidate = |connection: &Arc<Connection>| {
@@ -75,9 +76,9 @@ impl Connections {
 /// Opens the connections of one process.
 #[derive(Clone)]
 pub struct Sockets {
-    /// The network.
+    /// The simulated network.
     pub network: Network,
-    /// The process.
+    /// The process that opens the connections.
     pub life: Life,
 }
 

@@ -1,4 +1,4 @@
-//! The trace of a simulation: everything that happened, in order, as one hash.
+//! The trace of a simulation: a hash of all events, in order.
 //!
 //! Two runs are the same if and only if their hashes are equal. The last lines are kept in memory, to show
 //! when a seed fails.
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Lines kept for a failing seed.
+/// The number of most recent lines kept for the failure report.
 const KEPT: usize = 60;
 
 /// Collects a simulation's events. Cheap to clone.
@@ -35,18 +35,18 @@ impl fmt::Debug for Trace {
 }
 
 impl Trace {
-    /// A trace that begins now; every line also goes to `file`, if there is one.
+    /// Starts a trace. Every line is also written to `file`, if given.
     pub fn begin(file: Option<Box<dyn Write + Send>>) -> Trace {
         let inner = Inner { hasher: Xxh3::new(), events: 0, kept: VecDeque::new(), file };
         Trace { inner: Arc::new(Mutex::new(inner)), started: Instant::now() }
     }
 
-    /// Simulated microseconds since the beginning.
+    /// Returns the simulated microseconds since the trace started.
     pub fn now_us(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
     }
 
-    /// Something happened.
+    /// Records an event with the current simulated time.
     pub fn note(&self, what: fmt::Arguments<'_>) {
         let line = format!("{:>10} {what}", self.now_us());
         let mut inner = self.lock();
@@ -54,7 +54,7 @@ impl Trace {
         inner.hasher.update(b"\n");
         inner.events += 1;
         if let Some(file) = &mut inner.file {
-            writeln!(file, "{line}").expect("the trace's file can be written");
+            writeln!(file, "{line}").expect("the trace file is writable");
         }
         if inner.kept.len() == KEPT {
             inner.kept.pop_front();
@@ -62,13 +62,13 @@ impl Trace {
         inner.kept.push_back(line);
     }
 
-    /// The hash of all events so far, and how many there were.
+    /// Returns the hash and the number of all events so far.
     pub fn hash(&self) -> (u128, u64) {
         let inner = self.lock();
         (inner.hasher.digest128(), inner.events)
     }
 
-    /// The last events.
+    /// Returns the most recent events.
     pub fn last(&self) -> Vec<String> {
         self.lock().kept.iter().cloned().collect()
     }

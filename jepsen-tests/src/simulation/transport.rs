@@ -1,8 +1,8 @@
 //! A model of the gRPC peer transport, which is used with members of release 0.1.0. It carries the production messages.
 //! Other members use [`super::socket`].
 //!
-//! A call whose caller has given up still arrives and takes effect. A stream keeps its order, and ends for
-//! both sides when either crashes or drops it, or when the network breaks it.
+//! A call still arrives and takes effect after its caller has timed out. A stream preserves order. It ends
+//! for both sides when either side crashes or drops it, or when the network resets it.
 
 use std::fmt;
 use std::time::Duration;
@@ -20,22 +20,22 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::life::{Life, Node};
 use super::network::Network;
 
-/// Messages of one direction of a stream that may be under way.
+/// The maximum number of messages in flight in one direction of a stream.
 const UNDER_WAY: usize = 64;
 
-/// One process' way to its peers.
+/// The peer transport of one process.
 #[derive(Clone)]
 pub struct Transport {
-    /// Through this network.
+    /// The simulated network.
     pub network: Network,
-    /// While it lives.
+    /// The process that sends. It can no longer send once it has crashed.
     pub life: Life,
-    /// Whether it speaks as release 0.1.0.
+    /// Whether the member uses the peer protocol of release 0.1.0.
     pub is_released: bool,
 }
 
-/// What release 0.1.0 says to words that came after it. It has none of them itself, so it takes everybody else for one
-/// of its kind.
+/// Returns the error with which release 0.1.0 rejects a request type that was added later. A simulated 0.1.0
+/// member also gets this error when it sends such a request, so it treats all peers as 0.1.0.
 fn not_known_to_release(request: &[u8]) -> Option<PeerError> {
     use PeerRequest::{Confirm, Greet, LinkLags, ReplaceHealthy, Sessions};
     match decode::<PeerRequest>(request) {
@@ -52,7 +52,7 @@ impl fmt::Debug for Transport {
     }
 }
 
-/// The address of a member's peer port.
+/// Returns the address of a member's peer port.
 pub fn address(node: Node) -> String {
     format!("{node}:7401")
 }
@@ -66,12 +66,12 @@ fn unreachable(why: &str) -> PeerError {
     PeerError::Unreachable(why.to_owned())
 }
 
-/// One direction of a stream, under way.
+/// An item in flight in one direction of a stream.
 enum Parcel {
     Message(Instant, Bytes),
-    /// The sender has no more to say.
+    /// The sender closed the stream.
     End(Instant),
-    /// The other side answers with an error, which ends the stream.
+    /// The sender returned an error, which ends the stream.
     Failed(Instant, PeerError),
 }
 
@@ -95,7 +95,7 @@ impl PeerTransport for Transport {
         Box::pin(async move {
             match timeout(patience, answered).await {
                 Ok(Ok(answer)) => answer,
-                Ok(Err(_)) => Err(unreachable("the connection broke")),
+                Ok(Err(_)) => Err(unreachable("connection reset")),
                 Err(_) => Err(PeerError::Timeout(patience)),
             }
         })
@@ -111,7 +111,7 @@ impl PeerTransport for Transport {
     }
 }
 
-/// A call from end to end; it goes on if the caller gives up.
+/// Delivers a request and its response. The call continues even if the caller times out.
 async fn call(
     network: Network,
     from: Node,
@@ -145,7 +145,7 @@ async fn call(
         let way = network.clone();
         network.carry(async move {
             if way.arrive(to, from, back).await.is_ok() {
-                way.trace.note(format_args!("{to}>{from} answer {}", show(&result)));
+                way.trace.note(format_args!("{to}>{from} response {}", show(&result)));
                 let _ = answer.send(result);
             }
         });
@@ -170,7 +170,7 @@ async fn open_stream(
     if !life.is_alive() {
         return Err(unreachable("this process has crashed"));
     }
-    let broken = |_| unreachable("the connection broke");
+    let broken = |_| unreachable("connection reset");
     network.arrive(from, to, network.arrival()).await.map_err(broken)?;
     let Some(target) = network.find(to) else {
         network.arrive(to, from, network.arrival()).await.map_err(broken)?;
@@ -185,12 +185,12 @@ async fn open_stream(
     let sender = TaskGuard::spawn("stream's sender", sending);
     let incoming = receive(network.clone(), from, to, requested, None);
     let output = handler.stream(kind, incoming);
-    // The answering process sends its answers, for as long as it lives.
+    // The target process sends the responses until it crashes.
     target.life.spawn(send(network.clone(), target.life.clone(), output, answers));
     Ok(receive(network, to, from, answered, Some(sender)))
 }
 
-/// Sends one direction's messages until there are no more, or nobody receives.
+/// Sends the messages of one direction until the stream ends or the receiver is dropped.
 async fn send(network: Network, life: Life, mut messages: Inbound, parcels: mpsc::Sender<Parcel>) {
     let mut last = Instant::now();
     loop {
@@ -214,8 +214,8 @@ async fn send(network: Network, life: Life, mut messages: Inbound, parcels: mpsc
     }
 }
 
-/// Receives one direction's messages, in order, each at its time. `guard` ends the other direction
-/// with this one.
+/// Receives the messages of one direction in order, each at its arrival time. Dropping the returned stream
+/// drops `guard`, which ends the opposite direction.
 fn receive(
     network: Network,
     from: Node,
@@ -232,13 +232,13 @@ fn receive(
             () = network.given_up(from, to) => None,
         };
         let Some(parcel) = parcel else {
-            return Some((Err(unreachable("the connection broke")), None));
+            return Some((Err(unreachable("connection reset")), None));
         };
         let at = match &parcel {
             Parcel::Message(at, _) | Parcel::End(at) | Parcel::Failed(at, _) => *at,
         };
         if network.arrive(from, to, at).await.is_err() {
-            return Some((Err(unreachable("the connection broke")), None));
+            return Some((Err(unreachable("connection reset")), None));
         }
         match parcel {
             Parcel::Message(_, bytes) => {

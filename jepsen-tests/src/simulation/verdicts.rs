@@ -1,4 +1,4 @@
-//! The anomalies found, and the simulation's own history of operations.
+//! Collects the invariant violations and the operation history of a simulation.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::trace::Trace;
 use crate::history::{Entry, History, Kind, Operation, Process};
 
-/// Violations kept; the first is the one to look at.
+/// The maximum number of violations kept. The first one is usually the cause.
 const KEPT: usize = 20;
 
 /// Collects violations. Cheap to clone.
@@ -26,12 +26,12 @@ impl fmt::Debug for Verdicts {
 }
 
 impl Verdicts {
-    /// Nothing is wrong yet.
+    /// Creates an empty collection.
     pub fn new(trace: Trace) -> Verdicts {
         Verdicts { found: Arc::default(), count: watch::Sender::new(0), trace }
     }
 
-    /// An invariant does not hold.
+    /// Records a violation of an invariant.
     pub fn violated(&self, invariant: &str, what: impl fmt::Display) {
         let line = format!("{invariant}: {what}");
         self.trace.note(format_args!("VIOLATION {line}"));
@@ -42,7 +42,7 @@ impl Verdicts {
         self.count.send_replace(found.len());
     }
 
-    /// Notes what a check says, if it says anything.
+    /// Records a violation if `outcome` is an error.
     pub fn check(&self, invariant: &str, outcome: Result<(), String>) {
         if let Err(what) = outcome {
             self.violated(invariant, what);
@@ -51,17 +51,17 @@ impl Verdicts {
 
     /// Resolves at the first violation.
     pub async fn any(&self) {
-        // The sender lives as long as this.
+        // `self` owns the sender, so the channel cannot close.
         let _ = self.count.subscribe().wait_for(|count| *count > 0).await;
     }
 
-    /// All that was found.
+    /// Returns the violations recorded so far.
     pub fn found(&self) -> Vec<String> {
         lock(&self.found).clone()
     }
 }
 
-/// Writes the history of operations down. Cheap to clone.
+/// Records the history of client operations. Cheap to clone.
 #[derive(Clone)]
 pub struct Diary {
     history: Arc<Mutex<History>>,
@@ -69,12 +69,12 @@ pub struct Diary {
 }
 
 impl Diary {
-    /// An empty one.
+    /// Creates a recorder with an empty history.
     pub fn new(trace: Trace) -> Diary {
         Diary { history: Arc::default(), trace }
     }
 
-    /// Notes an entry.
+    /// Appends an entry to the history and to the trace.
     pub fn note(
         &self,
         process: Process,
@@ -88,7 +88,7 @@ impl Diary {
         lock(&self.history).entries.push(Entry { time_us, process, kind, operation, zxid, error });
     }
 
-    /// What was noted.
+    /// Returns a copy of the history so far.
     pub fn history(&self) -> History {
         lock(&self.history).clone()
     }

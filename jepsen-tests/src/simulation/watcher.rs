@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::verdicts::Diary;
 use crate::history::{Kind, Operation, Process};
 
-/// The top of what is watched.
+/// The root of the watched subtree.
 pub const WATCHED: &str = "/watched";
 
 /// One client's watch.
@@ -16,18 +16,18 @@ pub struct Watcher {
     process: Process,
     diary: Diary,
     since: Option<Position>,
-    /// Set once all changes are made: the last one's transaction.
+    /// The zxid of the last change, set once the workload has finished.
     last_change: watch::Receiver<Option<u64>>,
     has_heard_all: bool,
 }
 
 impl Watcher {
-    /// A watch that is not left yet. It ends once it has heard everything up to `last_change`.
+    /// Creates an unregistered watch. It is finished once it has received all events up to `last_change`.
     pub fn new(process: Process, diary: Diary, last_change: watch::Receiver<Option<u64>>) -> Watcher {
         Watcher { process, diary, since: None, last_change, has_heard_all: false }
     }
 
-    /// What leaves it on a new connection.
+    /// Returns the request that registers the watch on a new connection.
     pub fn request(&mut self, seen: Zxid) -> ReadRequest {
         if self.since.is_none() {
             self.begin(seen);
@@ -47,13 +47,13 @@ impl Watcher {
         self.diary.note(self.process, Kind::Ok, operation, None, None);
     }
 
-    /// It missed something and goes on from here.
+    /// Records a watch gap and resumes after `zxid`.
     pub fn gap(&mut self, zxid: Zxid) {
         self.since = Some(Position::after(zxid));
         self.diary.note(self.process, Kind::Ok, Operation::Gap, Some(zxid.0), None);
     }
 
-    /// It heard of a change.
+    /// Records a watch event in the history.
     pub fn event(&mut self, event: &WatchEvent) {
         let body = &event.body;
         self.since = Some(body.position);
@@ -65,7 +65,7 @@ impl Watcher {
             Value::Kept(Some(data)) => std::str::from_utf8(data).ok().and_then(|text| text.parse().ok()),
             _ => None,
         };
-        // What cannot be read shows as a change that nobody made.
+        // An unparsable event is recorded as a change that no client made, so that the checker reports it.
         let operation = Operation::Event {
             node: node.unwrap_or(u32::MAX),
             number: number.unwrap_or(u64::MAX),
@@ -74,7 +74,7 @@ impl Watcher {
         self.diary.note(self.process, Kind::Ok, operation, Some(body.position.zxid.0), None);
     }
 
-    /// Every event up to here has been delivered.
+    /// Records that all events up to `through` have been delivered.
     pub fn delivered(&mut self, through: Position) {
         self.since = self.since.max(Some(through));
         let last = *self.last_change.borrow();
@@ -84,7 +84,7 @@ impl Watcher {
         }
     }
 
-    /// Whether it has heard of every change there will be.
+    /// Returns true if the watch has received the events for all changes of the workload.
     pub fn has_heard_all(&self) -> bool {
         self.has_heard_all
     }

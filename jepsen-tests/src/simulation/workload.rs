@@ -1,7 +1,8 @@
-//! What simulated clients do: the operations of all workloads, mixed, on one tree.
+//! The simulated workload: a mix of the operations of all workloads, on one tree.
 //!
-//! Each slot does one operation at a time and notes it in the simulation's history. The checkers of the real
-//! runs judge it at the end. A client has several slots on one session, so its requests are pipelined.
+//! Each worker runs one operation at a time and records it in the history. The same checkers as in real runs
+//! verify the history at the end. A client runs several workers on one session, so its requests are
+//! pipelined.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,39 +25,39 @@ use super::verdicts::{Diary, Verdicts};
 use super::watcher::WATCHED;
 use crate::history::{Kind, Operation, Process};
 
-/// Registers.
+/// The number of register nodes.
 pub const REGISTERS: u32 = 4;
-/// Watched nodes.
+/// The number of watched nodes.
 const WATCHED_NODES: u32 = 3;
 const LOCK: &str = "/lock";
 const RESOURCE: &str = "/resource";
-/// Written through each member in turn, to see that each serves.
+/// The node that is written through each member to check that the member is serving.
 const PROBE: &str = "/probe";
 const SEQUENCE: &str = "/sequence";
 const SET: &str = "/set";
 const EPHEMERALS: &str = "/ephemerals";
 const PAIR: [&str; 2] = ["/pair-a", "/pair-b"];
 
-/// One operation at a time of one session.
+/// A worker that runs one operation at a time on a client's session.
 #[derive(Clone)]
 pub struct Slot {
-    /// In the history.
+    /// The worker's process id in the history.
     pub process: Process,
-    /// Its session.
+    /// The client whose session the worker uses.
     pub asker: Asker,
-    /// Chooses.
+    /// The source of the worker's random choices.
     pub random: fastrand::Rng,
-    /// The history.
+    /// Records the worker's operations.
     pub diary: Diary,
-    /// Where wrong answers go.
+    /// Collects unexpected responses as violations.
     pub verdicts: Verdicts,
-    /// True once the slot must finish.
+    /// Becomes true when the worker must stop.
     pub stop: watch::Receiver<bool>,
-    /// The last change of a watched node.
+    /// The zxid of the last change to a watched node.
     pub last_change: Arc<AtomicU64>,
-    /// The session's registers as last seen: what compare-and-sets go by.
+    /// The last seen version of each register, which compare-and-set uses as the expected version.
     pub seen: Arc<Mutex<[i32; REGISTERS as usize]>>,
-    /// Pause between operations, at most.
+    /// The maximum pause between operations.
     pub pause_max: Duration,
 }
 
@@ -71,7 +72,7 @@ impl From<Lost> for Ended {
     fn from(lost: Lost) -> Ended {
         match lost {
             Lost::Unknown => Ended::Unknown,
-            Lost::NotDone => Ended::Fail("never done: the session was attached anew".into()),
+            Lost::NotDone => Ended::Fail("not applied: the session was resumed with a new epoch".into()),
         }
     }
 }
@@ -98,12 +99,12 @@ fn number(data: Option<&Bytes>) -> Option<u64> {
     std::str::from_utf8(data?).ok()?.parse().ok()
 }
 
-/// The number at the end of a sequential node's name.
+/// Parses the sequence number at the end of a sequential node's name.
 fn number_of(name: &str) -> Option<u64> {
     name.get(name.len().checked_sub(10)?..)?.parse().ok()
 }
 
-/// Makes the nodes that all slots work on; repeats what is not known to be done.
+/// Creates the nodes that the workers use, retrying each write until it gets a reply.
 pub async fn prepare(asker: &Asker) {
     let mut nodes: Vec<(String, &str)> = vec![
         (SEQUENCE.into(), ""),
@@ -154,7 +155,7 @@ fn register(key: u32) -> String {
 }
 
 impl Slot {
-    /// Works until told to stop.
+    /// Runs random operations until `stop` is set.
     pub async fn run(mut self) {
         while !*self.stop.borrow() {
             let pause = self.random.u64(..=self.pause_max.as_micros() as u64);
@@ -179,7 +180,7 @@ impl Slot {
         }
     }
 
-    /// What a judge asks when all is over.
+    /// Performs the final reads that the checkers need.
     pub async fn read_all(&mut self) {
         while !self.read_sequence().await {}
         while !self.read_set().await {}
@@ -188,7 +189,7 @@ impl Slot {
         }
     }
 
-    /// One write of each kind that checkers judge, to see that they go through.
+    /// Performs one write of each checked kind, to verify that writes succeed after recovery.
     pub async fn touch(&mut self) {
         self.write_register().await;
         self.sequence().await;
@@ -199,7 +200,7 @@ impl Slot {
         }
     }
 
-    /// Deletes contenders whose owners have forgotten them, because a delete was not answered.
+    /// Deletes lock contender nodes that were left behind because a delete got no response.
     async fn clear_lock(&mut self) {
         let Ok(reply) = self.asker.read(list(LOCK, false), Consistency::Linearizable).await else { return };
         if let Ok(ReadResult::Children { children, .. }) = reply.result {
@@ -222,7 +223,8 @@ impl Slot {
         }
     }
 
-    /// Judges a write's answer: its result, or how else it ended.
+    /// Returns a write's result and zxid, or how it failed. An error that is not in `expected` is a
+    /// violation.
     fn written(
         &self,
         answer: Result<WriteReply, Lost>,
@@ -233,7 +235,7 @@ impl Slot {
             Ok(result) => Ok((result, reply.zxid.0)),
             Err(error) => {
                 if !expected.contains(&error.kind) {
-                    self.verdicts.violated("refusal", format_args!("a write that must succeed: {error}"));
+                    self.verdicts.violated("unexpected error", format_args!("a write failed: {error}"));
                 }
                 Err(Ended::Fail(error.to_string()))
             }
@@ -246,7 +248,7 @@ impl Slot {
             Ok(result) => Ok((result, reply.zxid.0)),
             Err(error) => {
                 if !error.kind.is_retryable() {
-                    self.verdicts.violated("refusal", format_args!("a read that must succeed: {error}"));
+                    self.verdicts.violated("unexpected error", format_args!("a read failed: {error}"));
                 }
                 Err(Ended::Fail(error.to_string()))
             }
@@ -260,7 +262,7 @@ impl Slot {
 
     async fn read_key(&mut self, key: u32, consistency: Consistency) {
         let asked = Operation::Read { key, value: None };
-        // A session's read may be old: the linearizability of registers is not about it.
+        // A session-consistent read may be stale, so it is left out of the linearizability history.
         let is_judged = consistency == Consistency::Linearizable;
         if is_judged {
             self.begin(asked.clone());
@@ -384,7 +386,7 @@ impl Slot {
         is_read
     }
 
-    /// Sets two nodes in one transaction, or reads both in one step: they are always equal.
+    /// Writes two nodes in one transaction, or reads both atomically and checks that they are equal.
     async fn pair(&mut self) {
         if self.random.bool() {
             let tag = self.tag().to_string();
@@ -396,7 +398,7 @@ impl Slot {
             let mut operations = Vec::from(both);
             let fails = self.random.u32(..4) == 0;
             if fails {
-                // The first node is set, and must be as it was.
+                // The failing check must roll back the write to the first node.
                 operations[1] = MultiOperation::Check { path: PAIR[1].into(), version: i32::MAX };
             }
             let answer = self.asker.write(Command::Multi(operations)).await;
@@ -413,8 +415,10 @@ impl Slot {
             && (one, a.mzxid.max(Zxid(0))) != (other, b.mzxid.max(Zxid(0)))
             && (a.version, b.version) != (0, 0)
         {
-            self.verdicts
-                .violated("transaction", format_args!("half of one is seen at zxid {zxid}: {a:?} {b:?}"));
+            self.verdicts.violated(
+                "transaction",
+                format_args!("a partial transaction is visible at zxid {zxid}: {a:?} {b:?}"),
+            );
         }
     }
 
@@ -444,8 +448,8 @@ impl Slot {
         self.end(asked, ended);
     }
 
-    /// Queues for the lock; if it is granted at once, acts under it and gives it up, now and then too late.
-    /// Tells whether it was.
+    /// Tries to acquire the lock. If it is granted immediately, performs guarded writes and releases it, and
+    /// sometimes reuses the stale token afterwards. Returns true if the lock was acquired.
     async fn lock(&mut self) -> bool {
         let asked = Operation::Acquire { token: None };
         self.begin(asked.clone());
@@ -470,7 +474,7 @@ impl Slot {
             _ => false,
         };
         if !is_held {
-            self.end(asked, Ended::Fail("somebody else holds it".into()));
+            self.end(asked, Ended::Fail("another client holds the lock".into()));
             let answer = self.asker.write(Command::Delete { path, version: -1 }).await;
             drop(self.written(answer, &[ErrorKind::NoNode]));
             return false;

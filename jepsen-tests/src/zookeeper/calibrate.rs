@@ -1,6 +1,6 @@
-//! Calibration: checks that the harness can find faults. A real ZooKeeper serves reads from the connected
-//! member, so they can be stale, and its lock recipe has no token that a resource could check. The checkers
-//! must find both.
+//! Calibration: checks that the harness can detect anomalies. A real ZooKeeper serves reads from the
+//! connected server, so they can be stale, and its lock recipe has no fencing token. The checkers must report
+//! both.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -21,27 +21,27 @@ const LOCK: &str = "/lock";
 const RESOURCE: &str = "/resource";
 const WORKERS: u32 = 6;
 
-/// What was found.
+/// The verdicts of a calibration run.
 #[derive(Debug)]
 pub struct Calibration {
-    /// Of registers, read where the client is connected.
+    /// The verdict on registers that are read from the connected server without a sync.
     pub stale_reads: Verdict,
-    /// Of a lock whose holders show no token.
+    /// The verdict on a lock without fencing tokens.
     pub unfenced_lock: Verdict,
 }
 
 impl Calibration {
-    /// Whether both were found wrong.
+    /// Returns true if the checkers reported both anomalies.
     pub fn is_passed(&self) -> bool {
         let is_found = |verdict: &Verdict| matches!(verdict, Verdict::Invalid { .. });
         is_found(&self.stale_reads) && is_found(&self.unfenced_lock)
     }
 }
 
-/// Runs both on an ensemble of its own, each for so long; histories are kept in `folder`.
+/// Runs both workloads on a new ensemble, each for `length`, and writes the histories to `folder`.
 ///
 /// # Errors
-/// [`RunError`]: there is no ZooKeeper, or it does not serve.
+/// Fails if ZooKeeper is not installed or does not become ready.
 pub async fn run(length: Duration, folder: &Path) -> Result<Calibration, RunError> {
     std::fs::create_dir_all(folder)?;
     let ensemble = Ensemble::start().await?;
@@ -53,7 +53,7 @@ pub async fn run(length: Duration, folder: &Path) -> Result<Calibration, RunErro
     })
 }
 
-/// A workload while a follower now and then stands still.
+/// Runs a workload while periodically pausing a follower. Returns the history.
 async fn work(
     ensemble: &Ensemble,
     length: Duration,
@@ -96,7 +96,7 @@ async fn work(
     Ok(recorder.finish()?)
 }
 
-/// ZooKeeper's lock recipe, and a resource that believes whoever writes to it.
+/// ZooKeeper's lock recipe, protecting a resource that accepts writes without checking a fencing token.
 struct UnfencedLock;
 
 impl Workload for UnfencedLock {
@@ -105,7 +105,7 @@ impl Workload for UnfencedLock {
     }
 
     fn about(&self) -> &'static str {
-        "a lock without tokens"
+        "a lock without fencing tokens"
     }
 
     fn prepare(&self, arena: Arena) -> futures_util::future::LocalBoxFuture<'_, quorate::Result<()>> {
@@ -129,7 +129,7 @@ impl Workload for UnfencedLock {
                 while !arena.stop.get() && !hold(&arena, &session, process, &mut random).await {
                     arena.pace(&mut random).await;
                 }
-                // A session that is over already needs no end.
+                // Closing fails harmlessly if the session has already ended.
                 let _ = session.close().await;
             }
         })
@@ -144,8 +144,8 @@ impl Workload for UnfencedLock {
     }
 }
 
-/// Takes the lock, writes, gives it up, and now and then writes once more: as a holder does that was
-/// suspended in between. Returns whether the session is of no more use.
+/// Acquires the lock, writes and releases it. Sometimes writes again afterwards, like a holder that was
+/// paused. Returns true if the session is no longer usable.
 async fn hold(arena: &Arena, session: &Session, process: Process, random: &mut fastrand::Rng) -> bool {
     let noted = arena
         .note(process, Operation::Acquire { token: None }, acquire(arena, session), |(_, token)| {
@@ -163,7 +163,7 @@ async fn hold(arena: &Arena, session: &Session, process: Process, random: &mut f
     ended
 }
 
-/// The recipe: a sequential ephemeral, and waiting until it is the first.
+/// Runs the lock recipe: creates an ephemeral sequential node and waits until it has the lowest number.
 async fn acquire(arena: &Arena, session: &Session) -> quorate::Result<(String, u64)> {
     let mode = CreateMode::EphemeralSequential;
     let made = session.create(&format!("{LOCK}/lock-"), String::new(), mode).await?;

@@ -12,10 +12,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::workloads::door::{Change, Made, Seen};
 
-/// How long one member may take to accept a session before the next is tried.
+/// How long one member may take to accept a session before the client tries the next.
 const ATTEMPT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
-/// A reply larger than this is none.
+/// A reply of this many bytes or more is treated as invalid.
 const REPLY_MAX: i32 = 16 << 20;
 
 const CREATE: i32 = 1;
@@ -27,10 +27,10 @@ const SYNC: i32 = 9;
 const CHECK: i32 = 13;
 const MULTI: i32 = 14;
 const CLOSE: i32 = -11;
-/// The xid of a watch's event.
+/// The reserved xid of watch events.
 const EVENT: i32 = -1;
 
-/// A session. Cheap to clone; requests take turns.
+/// A ZooKeeper session that sends one request at a time. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Client {
     connection: Arc<Mutex<Connection>>,
@@ -38,19 +38,20 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Connection {
-    /// Gone after the first failure: what was under way is unknown, what follows was never sent.
+    /// `None` after the first failure. The failed request has an unknown outcome, and later requests are
+    /// never sent.
     stream: Option<TcpStream>,
     xid: i32,
-    /// How many watch events have arrived.
+    /// The number of watch events received.
     events: u64,
 }
 
 impl Client {
-    /// Opens a session with any of these members, each in turn from a random one on.
+    /// Opens a session, trying the endpoints round-robin from a random start until `patience` has elapsed.
     pub async fn connect(endpoints: &[String], session: Duration, patience: Duration) -> Result<Client> {
         let started = Instant::now();
         let first = fastrand::usize(..endpoints.len().max(1));
-        let mut last = "no member is named".to_owned();
+        let mut last = "no endpoints were given".to_owned();
         for endpoint in endpoints.iter().cycle().skip(first) {
             match timeout(ATTEMPT, greet(endpoint, session)).await {
                 Ok(Ok(stream)) => {
@@ -58,7 +59,7 @@ impl Client {
                     return Ok(Client { connection: Arc::new(Mutex::new(connection)) });
                 }
                 Ok(Err(error)) => last = format!("{endpoint}: {error}"),
-                Err(_) => last = format!("{endpoint}: no answer in {ATTEMPT:?}"),
+                Err(_) => last = format!("{endpoint}: no response within {ATTEMPT:?}"),
             }
             if started.elapsed() > patience {
                 break;
@@ -68,7 +69,7 @@ impl Client {
         Err(Error::Connect(last))
     }
 
-    /// Reads a node as the member has it.
+    /// Reads a node from the connected member's local state, which may be stale.
     pub async fn get(&self, path: &str) -> Result<Seen> {
         self.get_data(path, false).await
     }
@@ -91,13 +92,13 @@ impl Client {
         Ok(Seen { data, version: Stat::read(&mut reply)?.version, zxid })
     }
 
-    /// Sets a node.
+    /// Sets a node's data if its version matches. Version -1 matches any version.
     pub async fn set(&self, path: &str, data: String, version: i32) -> Result<Made> {
         let (zxid, mut reply) = self.ask(SET, set_body(path, &data, version)).await?;
         Ok(Made { path: path.into(), version: Stat::read(&mut reply)?.version, zxid })
     }
 
-    /// Creates a node that everybody may do everything with.
+    /// Creates a node with an open ACL.
     pub async fn create(&self, path: &str, data: String, mode: CreateMode) -> Result<Made> {
         let flags = match mode {
             CreateMode::Persistent => 0,
@@ -118,7 +119,7 @@ impl Client {
         Ok(Made { path, version: 0, zxid })
     }
 
-    /// Deletes a node, whatever its version.
+    /// Deletes a node at any version.
     pub async fn delete(&self, path: &str) -> Result<()> {
         let mut body = text(path);
         body.put_i32(-1);
@@ -136,12 +137,12 @@ impl Client {
         Ok((names.collect::<Result<_>>()?, zxid))
     }
 
-    /// Waits until the member has applied what was committed before.
+    /// Waits until the connected member has applied everything committed before this call.
     pub async fn sync(&self, path: &str) -> Result<()> {
         self.ask(SYNC, text(path)).await.map(drop)
     }
 
-    /// All changes or none.
+    /// Applies all changes atomically and returns the transaction's zxid.
     pub async fn multi(&self, changes: Vec<Change>) -> Result<u64> {
         let mut body = BytesMut::new();
         for change in &changes {
@@ -162,7 +163,7 @@ impl Client {
         body.put_u8(1);
         body.put_i32(-1);
         let (zxid, mut reply) = self.ask(MULTI, body).await?;
-        // A transaction that failed says so in its first result, the others follow suit.
+        // If the transaction failed, every result is an error record.
         while reply.remaining() >= 9 {
             let kind = reply.get_i32();
             let is_done = reply.get_u8() != 0;
@@ -176,7 +177,7 @@ impl Client {
                 _ => {
                     let inner = integer(&mut reply)?;
                     let code = if inner != 0 { inner } else { code };
-                    // 0 and −2 are those before and behind the one that failed.
+                    // Code 0 marks operations before the failed one, and −2 those after it.
                     if code != 0 && code != -2 {
                         return Err(refused(code, zxid));
                     }
@@ -186,14 +187,15 @@ impl Client {
         Ok(zxid)
     }
 
-    /// Ends the session.
+    /// Closes the session.
     pub async fn close(self) -> Result<()> {
         self.ask(CLOSE, BytesMut::new()).await.map(drop)
     }
 
     async fn ask(&self, kind: i32, body: BytesMut) -> Result<(u64, Bytes)> {
         let mut connection = self.connection.lock().await;
-        // Taken out until the answer is whole: whoever gives up waiting leaves no half-read stream.
+        // Take the stream until the response is complete, so that a cancelled call cannot leave a half-read
+        // stream behind.
         let Some(mut stream) = connection.stream.take() else { return Err(Error::SessionExpired) };
         connection.xid += 1;
         let xid = connection.xid;
@@ -259,7 +261,7 @@ async fn frame(stream: &mut TcpStream) -> std::io::Result<Bytes> {
     Ok(bytes.into())
 }
 
-/// What the workloads read of a Stat.
+/// The fields of a Stat that the workloads need.
 struct Stat {
     version: i32,
 }
@@ -267,7 +269,7 @@ struct Stat {
 impl Stat {
     fn read(reply: &mut Bytes) -> Result<Stat> {
         if reply.remaining() < 68 {
-            return Err(Error::Protocol("a Stat that is cut short".into()));
+            return Err(Error::Protocol("truncated Stat".into()));
         }
         reply.advance(32);
         let version = reply.get_i32();
@@ -282,7 +284,7 @@ fn refused(code: i32, zxid: u64) -> Error {
         -103 => ErrorKind::BadVersion,
         -110 => ErrorKind::NodeExists,
         -112 => return Error::SessionExpired,
-        // Lost connections of the member itself: it may have passed the request on.
+        // ConnectionLoss, MarshallingError or OperationTimeout: the member may have forwarded the request.
         -4 | -5 | -7 => return Error::OutcomeUnknown,
         other => return Error::Protocol(format!("error {other}")),
     };
@@ -309,7 +311,7 @@ fn set_body(path: &str, data: &str, version: i32) -> BytesMut {
 
 fn integer(reply: &mut Bytes) -> Result<i32> {
     if reply.remaining() < 4 {
-        return Err(Error::Protocol("a reply that is cut short".into()));
+        return Err(Error::Protocol("truncated reply".into()));
     }
     Ok(reply.get_i32())
 }
@@ -317,7 +319,7 @@ fn integer(reply: &mut Bytes) -> Result<i32> {
 fn buffer(reply: &mut Bytes) -> Result<Bytes> {
     let length = integer(reply)?.max(0) as usize;
     if reply.remaining() < length {
-        return Err(Error::Protocol("a reply that is cut short".into()));
+        return Err(Error::Protocol("truncated reply".into()));
     }
     Ok(reply.split_to(length))
 }
@@ -333,7 +335,7 @@ mod tests {
     use crate::history::Recorder;
     use crate::workloads::{Arena, Door, Workload, counter, register, set};
 
-    /// A member that has nothing but what is asked for, and remembers what that was.
+    /// Runs a mock server that returns canned replies and records the opcode of each request.
     async fn serve(listener: TcpListener, asked: Rc<RefCell<Vec<i32>>>) -> std::io::Result<()> {
         loop {
             let (mut stream, _) = listener.accept().await?;
@@ -368,7 +370,7 @@ mod tests {
         }
     }
 
-    /// What a workload asks at its end.
+    /// Returns the opcodes that a workload sends in its final phase.
     fn asked_by(workload: impl Workload) -> Result<Vec<i32>, Box<dyn std::error::Error>> {
         let recorder = Recorder::start(None)?;
         let asked = Rc::new(RefCell::new(Vec::new()));

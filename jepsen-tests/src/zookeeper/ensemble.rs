@@ -1,4 +1,4 @@
-//! Starts a real ZooKeeper ensemble: three of Debian's servers.
+//! Starts a real ZooKeeper ensemble of three servers from Debian's package.
 
 use std::fs::File;
 use std::path::Path;
@@ -14,28 +14,30 @@ use crate::cluster::{ClusterError, Guard, PortBlock};
 
 const JAVA: &str = "/usr/bin/java";
 const CLASSES: &str = "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar";
-/// How long the servers may take to serve.
+/// How long the servers may take to become ready.
 const PATIENCE: Duration = Duration::from_secs(60);
 const SERVERS: u16 = 3;
 
-/// Three servers; dropping it ends them.
+/// Three ZooKeeper servers, which are killed on drop.
 #[derive(Debug)]
 pub struct Ensemble {
     servers: Vec<(String, Child)>,
-    // In this order: the processes first, then the guard that ends them otherwise, then their files.
+    // Drop order matters: first the processes, then the guard that would otherwise kill them, then their
+    // files.
     _guard: Guard,
     _ports: PortBlock,
     _folder: TempDir,
 }
 
 impl Ensemble {
-    /// Starts them and waits until all serve.
+    /// Starts the servers and waits until they have elected a leader.
     ///
     /// # Errors
-    /// [`ClusterError`]; no ZooKeeper here is [`ClusterError::Impossible`].
+    /// Returns [`ClusterError::Impossible`] if ZooKeeper is not installed, and another [`ClusterError`] if it
+    /// fails to start.
     pub async fn start() -> Result<Ensemble, ClusterError> {
         if !Path::new(JAVA).exists() || !Path::new("/usr/share/java/zookeeper.jar").exists() {
-            let what = "no ZooKeeper: apt-get install zookeeper default-jre-headless";
+            let what = "ZooKeeper is not installed: run `apt-get install zookeeper default-jre-headless`";
             return Err(ClusterError::Impossible(what.into()));
         }
         let folder = tempfile::tempdir()
@@ -60,7 +62,7 @@ impl Ensemble {
         let started = Instant::now();
         while ensemble.followers().await.len() + 1 < ensemble.servers.len() {
             if started.elapsed() > PATIENCE {
-                let (what, detail) = ("ZooKeeper serves".into(), String::new());
+                let (what, detail) = ("ZooKeeper is ready".into(), String::new());
                 return Err(ClusterError::TooLate { what, patience: PATIENCE, detail });
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
@@ -68,12 +70,12 @@ impl Ensemble {
         Ok(ensemble)
     }
 
-    /// All servers' client addresses.
+    /// Returns the client addresses of all servers.
     pub fn endpoints(&self) -> Vec<String> {
         self.servers.iter().map(|(endpoint, _)| endpoint.clone()).collect()
     }
 
-    /// Which servers follow.
+    /// Returns the indexes of the servers that are followers.
     pub async fn followers(&self) -> Vec<usize> {
         let mut followers = Vec::new();
         for (index, (endpoint, _)) in self.servers.iter().enumerate() {
@@ -84,10 +86,10 @@ impl Ensemble {
         followers
     }
 
-    /// Stops a server where it stands, or lets it go on.
+    /// Pauses a server with SIGSTOP, or resumes it with SIGCONT.
     ///
     /// # Errors
-    /// [`ClusterError::Signal`].
+    /// Returns [`ClusterError::Signal`] if the signal cannot be sent.
     pub fn pause(&self, index: usize, stands_still: bool) -> Result<(), ClusterError> {
         let signal = if stands_still { Signal::STOP } else { Signal::CONT };
         let pid = Pid::from_child(&self.servers[index].1);

@@ -1,5 +1,6 @@
-//! Real faults, and what tells the operator: `quorate cluster check` names each, and the alert in deploy/monitoring for it
-//! fires and ends. The alerts need a `prometheus` in the PATH; without one they are left out, and that is said.
+//! Injects real faults and checks that the operator learns of them: `quorate cluster check` reports each
+//! fault, and its alert in deploy/monitoring fires and resolves. The alert checks need `prometheus` in the
+//! PATH. Without it they are skipped with a message.
 
 use std::fs::File;
 use std::io::Write;
@@ -18,13 +19,14 @@ use quorate_core::znode::CreateMode;
 use quorate_storage::checkpoint::{CheckpointError, SledCheckpoints, load_state, store_state};
 use tokio::time::{Instant, sleep};
 
-/// A fault is noticed, and its end too, within this.
+/// The timeout for detecting a fault, and for detecting its end.
 const PATIENCE: Duration = Duration::from_secs(60);
 const MIB: u64 = 1 << 20;
-/// What a member of these clusters keeps free.
+/// The disk space that members of these clusters keep free.
 const RESERVE_MIB: u64 = 16;
 
-/// A Prometheus that watches a cluster by our rules, with all their times made short.
+/// A Prometheus process that monitors a cluster with the shipped alerting rules, with all durations
+/// shortened.
 struct Watch {
     process: Child,
     address: String,
@@ -33,7 +35,7 @@ struct Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -68,17 +70,17 @@ impl Watch {
         match command.stdout(Stdio::null()).stderr(log).spawn() {
             Ok(process) => Ok(Some(Watch { process, address, _ports: ports })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                println!("no prometheus in the PATH: the alerts are left out");
+                println!("skipping the alert checks: prometheus is not in the PATH");
                 Ok(None)
             }
             Err(error) => Err(error.into()),
         }
     }
 
-    /// Whether an alert fires now.
+    /// Returns true if the alert is firing.
     async fn fires(&self, alert: &str) -> bool {
         let Ok((200, answer)) = http_get(&self.address, "/api/v1/alerts").await else { return false };
-        // Each alert begins with its labels, and has its state behind them.
+        // In the JSON response, each alert starts with its labels, followed by its state.
         answer.split("\"labels\"").any(|one| one.contains(alert) && one.contains("\"state\":\"firing\""))
     }
 
@@ -91,7 +93,7 @@ impl Watch {
     }
 }
 
-/// Waits until `cluster check` says this of a member, and that something is wrong.
+/// Waits until `cluster check` exits with 1 and its output contains `what`.
 async fn wait_until_named(cluster: &Cluster, what: &str) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
@@ -100,7 +102,7 @@ async fn wait_until_named(cluster: &Cluster, what: &str) -> Result<(), Failure> 
         if said.contains(what) && output.status.code() == Some(1) {
             return Ok(());
         }
-        assert!(began.elapsed() < PATIENCE, "no word of {what:?}: {said}");
+        assert!(began.elapsed() < PATIENCE, "cluster check did not report {what:?}: {said}");
         sleep(Duration::from_millis(200)).await;
     }
 }
@@ -119,7 +121,8 @@ async fn wait_until_healthy(cluster: &Cluster) -> Result<(), Failure> {
     }
 }
 
-/// A certificate for all members' doors that is valid for so many days, in the place of the last one.
+/// Issues a certificate for the members' client listeners that is valid for `days` days, replacing the
+/// previous one.
 fn certify(quorate: &Path, folder: &Path, days: &str) -> Result<[PathBuf; 2], Failure> {
     let run = |arguments: &[&str]| -> Result<(), Failure> {
         let output = Command::new(quorate).arg("tls").args(arguments).arg("--dir").arg(folder).output()?;
@@ -139,7 +142,7 @@ fn certify(quorate: &Path, folder: &Path, days: &str) -> Result<[PathBuf; 2], Fa
     Ok(places)
 }
 
-/// Leaves less than twice the reserve on a member's disk.
+/// Fills a member's disk until less than twice the reserve is free. Returns the path of the filler file.
 fn fill(folder: &Path) -> Result<PathBuf, Failure> {
     let ballast = folder.join("ballast");
     let disk = rustix::fs::statvfs(folder).map_err(std::io::Error::from)?;
@@ -154,7 +157,7 @@ fn fill(folder: &Path) -> Result<PathBuf, Failure> {
 #[test]
 fn each_fault_is_named_and_raises_its_alert_until_it_is_over() -> Result<(), Failure> {
     if let Err(why) = namespaces::are_possible() {
-        eprintln!("not run: no namespaces here ({why})");
+        eprintln!("skipped: namespaces are unavailable ({why})");
         return Ok(());
     }
     run_local(async {
@@ -191,7 +194,7 @@ fn each_fault_is_named_and_raises_its_alert_until_it_is_over() -> Result<(), Fai
         wait_until_healthy(&cluster).await?;
 
         let leader = cluster.leader().await?;
-        let alone = cluster.ids().into_iter().find(|id| *id != leader).expect("three members");
+        let alone = cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         for other in cluster.ids().into_iter().filter(|id| *id != alone) {
             cluster.network()?.set(alone, other, Weather::cut());
             cluster.network()?.set(other, alone, Weather::cut());
@@ -218,18 +221,19 @@ async fn wait_until_checkpointed(http: &str) {
         shown.lines().find_map(|line| line.strip_prefix(METRIC)).map(str::to_owned)
     };
     let (began, first) = (Instant::now(), time().await);
-    // Before the first checkpoint it is the time of the start.
+    // Before the first checkpoint, the metric holds the member's start time.
     while time().await == first {
-        assert!(began.elapsed() < PATIENCE, "{http} has made no checkpoint");
+        assert!(began.elapsed() < PATIENCE, "{http} did not write a checkpoint");
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Gives a stopped member's checkpoint a node that no other member has, as a broken disk or a fault of ours might.
+/// Adds a node that no other member has to a stopped member's checkpoint, simulating disk corruption or a
+/// bug.
 fn falsify(data_dir: &Path) -> Result<(), CheckpointError> {
     let place = data_dir.join("checkpoint");
     let store = SledCheckpoints::open(&place)?;
-    let (mut state, mut meta) = load_state(&store, &place, 0)?.expect("it has made a checkpoint");
+    let (mut state, mut meta) = load_state(&store, &place, 0)?.expect("the member has written a checkpoint");
     let create =
         Create { path: "/false".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
     let change =
@@ -246,22 +250,24 @@ fn a_member_with_other_data_is_stopped_and_raises_its_alert() -> Result<(), Fail
         let mut cluster = Cluster::start(Options::members(3).flag("--checkpoint-seconds", 1)).await?;
         let watch = Watch::start(&cluster, folder.path())?;
         let leader = cluster.leader().await?;
-        let follower = cluster.ids().into_iter().find(|id| *id != leader).expect("three members");
+        let follower =
+            cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         wait_until_checkpointed(&cluster.member(follower).http).await;
         cluster.kill(follower)?;
-        falsify(&cluster.member(follower).data_dir).expect("the store takes it");
+        falsify(&cluster.member(follower).data_dir).expect("the checkpoint is writable");
         cluster.launch(follower)?;
         let differs = format!("member {follower} holds other data than the majority");
         wait_until_named(&cluster, &differs).await?;
-        // A member that has compared before Prometheus knew it compares again.
+        // Repeat the digest comparison, in case Prometheus had not yet scraped the member before the first
+        // one.
         let began = Instant::now();
         while let Some(watch) = &watch
             && !watch.fires("QuorateMembersDiffer").await
         {
-            assert!(began.elapsed() < PATIENCE, "no alert tells of it");
+            assert!(began.elapsed() < PATIENCE, "the QuorateMembersDiffer alert did not fire");
             wait_until_named(&cluster, &differs).await?;
         }
-        // The leader stops it within a minute.
+        // The leader would stop the diverged member within a minute. Kill it now instead.
         cluster.kill(follower)?;
         if let Some(watch) = &watch {
             watch.wait_until("QuorateMembersDiffer", false).await;

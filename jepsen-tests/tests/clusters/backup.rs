@@ -1,5 +1,6 @@
-//! A backup made under load, while its maker and leaders are killed: every moment that was looked at can be restored, and is what
-//! the cluster had then. And what is refused, with nothing overwritten.
+//! Continuous backup under load, while the backup process and the leader are killed. Every sampled point in
+//! time must be restorable and match the cluster's state at that point. Invalid backups and restores must
+//! fail without overwriting anything.
 
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -14,10 +15,10 @@ use tokio::time::{Instant, sleep};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const MOMENTS: u64 = 10;
-/// Writes between two moments.
+/// The number of writes between two sampled restore points.
 const WRITES: u64 = 100;
 
-/// `quorate backup run`, killed at the end.
+/// A `quorate backup run` process, which is killed on drop.
 struct Archiver(Child);
 
 impl Archiver {
@@ -32,7 +33,7 @@ impl Archiver {
 
 impl Drop for Archiver {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
@@ -46,7 +47,7 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-/// A moment that a member was in: the last transaction, and the digest of all content.
+/// A point in the cluster's history: the last zxid and the state digest.
 struct Moment {
     zxid: u64,
     digest: String,
@@ -66,12 +67,12 @@ async fn moment(cluster: &Cluster) -> Result<Moment, Failure> {
         if let ([(zxid, digest)], true) = (&seen[..], cluster.running().len() > 1) {
             return Ok(Moment { zxid: *zxid, digest: digest.clone() });
         }
-        assert!(began.elapsed() < PATIENCE, "the members do not come to rest: {seen:?}");
+        assert!(began.elapsed() < PATIENCE, "the members did not converge: {seen:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// From there on every moment counts.
+/// Waits for the backup's first snapshot. Every later point in time must be restorable.
 async fn wait_for_snapshot(place: &Path) {
     let began = Instant::now();
     let is_there = || {
@@ -79,7 +80,7 @@ async fn wait_for_snapshot(place: &Path) {
         files.any(|file| file.path().extension().is_some_and(|end| end == "qsnap"))
     };
     while !is_there() {
-        assert!(began.elapsed() < PATIENCE, "no snapshot");
+        assert!(began.elapsed() < PATIENCE, "the backup did not write a snapshot");
         sleep(Duration::from_millis(20)).await;
     }
 }
@@ -94,7 +95,7 @@ async fn restored(place: &str, at: &str, file: &Path) -> Result<serde_json::Valu
             std::fs::remove_file(&file)?;
             return Ok(serde_json::from_slice(&shown.stdout).unwrap_or_else(|_| panic!("{}", said(&shown))));
         }
-        // The last changes may be on their way.
+        // The latest changes may not have reached the backup yet.
         assert!(said(&output).contains("does not reach"), "{}", said(&output));
         assert!(began.elapsed() < PATIENCE, "{}", said(&output));
         sleep(Duration::from_millis(100)).await;
@@ -117,7 +118,8 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
                 let (path, data) = (format!("/app/{}", number % 7), format!("{round} {number}"));
                 let client = client.clone();
                 async move {
-                    // One of the two is refused, which is a transaction as well.
+                    // The create may be rejected because the node exists. A rejected write also consumes a
+                    // zxid.
                     let _ = client.create(&path, data.clone()).await;
                     let _ = client.set(&path, data).await;
                 }
@@ -148,7 +150,7 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
             );
         }
 
-        // Two at once, and another cluster's: one line each, and nothing is written.
+        // A second concurrent backup to the same location must fail without writing anything.
         let endpoints = cluster.endpoints().join(",");
         let second = quorate(&["--endpoints", &endpoints, "backup", "run", "--once", "--to", &place])?;
         assert!(second.status.code() == Some(4) && said(&second).contains("writes to"), "{}", said(&second));
@@ -157,7 +159,7 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
         assert!(verified.status.success() && said(&verified).starts_with("whole"), "{}", said(&verified));
         assert!(!said(&verified).contains("gaps"), "{}", said(&verified));
 
-        // One subtree goes back, in the cluster that runs.
+        // Restore one subtree into the running cluster.
         let before = moments[5].zxid.to_string();
         client.set("/app/3", "spoilt").await?;
         let back = ["backup", "restore", "--from", &place, "--at", &before, "--subtree", "/app"];
@@ -208,17 +210,19 @@ fn what_cannot_be_restored_is_said_in_a_line_and_nothing_is_overwritten() -> Res
         let output = quorate(&["--endpoints", &elsewhere, "backup", "run", "--once", "--to", &place])?;
         assert!(output.status.code() == Some(4) && said(&output).contains("of cluster"), "{}", said(&output));
 
-        // A new cluster out of it, whose first member starts.
+        // Restore the data directory of a new cluster's first member.
         let output = restore(&["--data-dir", &new, "--", "--member-id", "1"])?;
         assert!(output.status.success() && said(&output).contains("Restored"), "{}", said(&output));
 
-        let mut files: Vec<_> =
-            std::fs::read_dir(&place)?.map(|file| file.expect("readable").path()).collect();
+        let mut files: Vec<_> = std::fs::read_dir(&place)?
+            .map(|file| file.expect("the backup directory is readable").path())
+            .collect();
         files.sort();
         let entries: Vec<_> =
             files.iter().filter(|file| file.extension().is_some_and(|end| end == "qlog")).collect();
-        // The first run's may lie before the first snapshot, where nobody needs them. The second run's are needed.
-        let [.., needed, _] = entries[..] else { panic!("two runs have stored entries: {files:?}") };
+        // The first run's log entries may precede the first snapshot and so be unneeded. The second run's
+        // entries are needed.
+        let [.., needed, _] = entries[..] else { panic!("expected log files from two runs: {files:?}") };
         let mut bytes = std::fs::read(needed)?;
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
@@ -251,10 +255,10 @@ fn a_backup_that_comes_too_late_for_the_log_begins_with_a_new_snapshot() -> Resu
         let (stored, began) = (look().await?.applied_index, Instant::now());
         while look().await?.purged_index <= stored {
             client.set("/large", vec![b'x'; 500_000]).await?;
-            assert!(began.elapsed() < PATIENCE, "the log is not purged");
+            assert!(began.elapsed() < PATIENCE, "the log was not purged");
         }
         let late = client.create("/late", "").await?.stat.czxid;
-        // As a job does that runs every night.
+        // Run the backup again after the log was purged, as a nightly job would.
         back_up().await?;
         back_up().await?;
         restored(&place, &late.0.to_string(), &folder.path().join("restored")).await?;

@@ -1,4 +1,4 @@
-//! No input of a client stops a member, and the member frees the memory afterwards.
+//! No client input crashes a member, and the member frees the memory afterwards.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, bad_input};

@@ -18,10 +18,10 @@ use tokio::time::sleep;
 
 /// The longest that a test waits for a condition.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Ignores SIGTERM in a process below the command, and writes that process's id.
+/// A shell command whose child process ignores SIGTERM and writes its process id to the file `pid`.
 const STUBBORN: &str = "sh -c 'trap \"\" TERM; echo $$ >pid; while :; do sleep 1; done' & wait";
 
-/// A `quorate` process in a directory of its own. Dropping it kills it.
+/// A `quorate` process with its own working directory. It is killed on drop.
 struct Cli {
     child: Child,
     directory: TempDir,
@@ -55,7 +55,7 @@ impl Cli {
         while !self.read(file).contains(text) {
             assert!(
                 started.elapsed() < TIMEOUT,
-                "no {text:?}: {}{}",
+                "the command did not print {text:?}: {}{}",
                 self.read("stdout"),
                 self.read("stderr")
             );
@@ -64,17 +64,18 @@ impl Cli {
     }
 
     async fn exit(&mut self) -> ExitStatus {
-        until("the command exits", async || self.child.try_wait().expect("it is our child")).await
+        until("the command exits", async || self.child.try_wait().expect("the child process can be polled"))
+            .await
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("it is our child");
+        kill_process(Pid::from_child(&self.child), signal).expect("the child process can be signalled");
     }
 }
 
 impl Drop for Cli {
     fn drop(&mut self) {
-        // It may have exited.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -108,7 +109,7 @@ async fn instance(client: &Client, id: &str) -> Option<Entry> {
 }
 
 fn json(cli: &Cli) -> serde_json::Value {
-    serde_json::from_str(&cli.read("stdout")).expect("one JSON document")
+    serde_json::from_str(&cli.read("stdout")).expect("stdout is one JSON document")
 }
 
 #[test]
@@ -154,10 +155,11 @@ fn long_running_commands_survive_an_outage_that_outlasts_their_timeouts() -> Res
         }
         backup.prints("stdout", "snapshot").await;
         run(&endpoints, "service maintenance web a-1").await?;
-        let before = instance(&connect(&endpoints).await?, "a-1").await.expect("registered");
+        let before = instance(&connect(&endpoints).await?, "a-1").await.expect("the instance is registered");
 
         cluster.kill(1)?;
-        // Commands that give up when their timeout expires measure the outage.
+        // The first command times out during the outage, which sets the outage's length. The second one
+        // outlasts it.
         let mut refused = Cli::start(&endpoints, "--timeout 5s get /")?;
         let mut waiting = Cli::start(&endpoints, "--timeout 60s create /a back")?;
         assert_eq!(refused.exit().await.code(), Some(5));
@@ -172,7 +174,8 @@ fn long_running_commands_survive_an_outage_that_outlasts_their_timeouts() -> Res
         watch.prints("stdout", "back").await;
         config.prints("stdout", "green").await;
         register.prints("stderr", "registered again").await;
-        let after = instance(&connect(&endpoints).await?, "a-1").await.expect("registered again");
+        let after =
+            instance(&connect(&endpoints).await?, "a-1").await.expect("the instance is registered again");
         assert_ne!(after.owner, before.owner);
         assert_eq!(after.instance.mode, Mode::Maintenance);
         Ok(())
@@ -192,7 +195,7 @@ fn a_paused_registration_returns_unless_it_was_deregistered_or_its_id_is_taken()
             cli.prints("stdout", "registered").await;
         }
         let [expired, removed, taken, running] = &all;
-        let removed_session = instance(&client, "removed").await.expect("registered").owner;
+        let removed_session = instance(&client, "removed").await.expect("the instance is registered").owner;
         for cli in [expired, removed, taken] {
             cli.signal(Signal::STOP);
         }
@@ -200,7 +203,7 @@ fn a_paused_registration_returns_unless_it_was_deregistered_or_its_id_is_taken()
         assert!(client.registry().deregister("web", "removed").await?);
         assert!(client.registry().deregister("web", "running").await?);
         for id in ["expired", "taken"] {
-            until("it expires", async || instance(&client, id).await.is_none().then_some(())).await;
+            until("the instance expires", async || instance(&client, id).await.is_none().then_some(())).await;
         }
         let is_over = async || {
             let sessions = client.sessions().await.ok()?;
@@ -209,19 +212,25 @@ fn a_paused_registration_returns_unless_it_was_deregistered_or_its_id_is_taken()
         until("the session of the removed instance expires", is_over).await;
         let mut other = Cli::start(&endpoints, "service register web taken --port 81")?;
         other.prints("stdout", "registered").await;
-        let others = instance(&client, "taken").await.expect("registered").registered;
+        let others = instance(&client, "taken").await.expect("the instance is registered").registered;
         for cli in [expired, removed, taken] {
             cli.signal(Signal::CONT);
         }
 
         expired.prints("stderr", "registered again").await;
-        assert_eq!(instance(&client, "expired").await.expect("back").instance.mode, Mode::Maintenance);
+        assert_eq!(
+            instance(&client, "expired").await.expect("the instance is registered again").instance.mode,
+            Mode::Maintenance
+        );
         for (cli, id) in [(removed, "removed"), (running, "running")] {
             cli.prints("stderr", "was deregistered").await;
             assert!(instance(&client, id).await.is_none(), "{id}");
         }
         taken.prints("stderr", "another process").await;
-        assert_eq!(instance(&client, "taken").await.expect("it stays").registered, others);
+        assert_eq!(
+            instance(&client, "taken").await.expect("the other process stays registered").registered,
+            others
+        );
         other.signal(Signal::INT);
         assert_eq!(other.exit().await.code(), Some(130));
         taken.prints("stderr", "registered again").await;
@@ -238,7 +247,7 @@ fn a_registration_with_a_forbidden_check_is_rejected() -> Result<(), Failure> {
         assert_eq!(forbidden.exit().await.code(), Some(2), "{}", forbidden.read("stderr"));
         // The cluster's own client port is the target of the allowed check.
         let endpoints = cluster.endpoints();
-        let (_, port) = endpoints[0].rsplit_once(':').expect("HOST:PORT");
+        let (_, port) = endpoints[0].rsplit_once(':').expect("the endpoint is HOST:PORT");
         let allowed = Cli::start(&endpoints, &format!("service register web a-1 --port {port} --check tcp"))?;
         allowed.prints("stdout", "registered").await;
         Ok(())
@@ -258,14 +267,20 @@ fn a_command_ends_before_its_lock_passes_on_when_quorate_is_killed_or_stopped() 
             let line = format!("{command} --session-timeout 4s -- sh -c");
             let holder = Cli::start_with(&endpoints, &line, &[STUBBORN])?;
             holder.prints("pid", "\n").await;
-            // The next holder fails if that process exists and is no zombie.
+            // The next holder's command fails if the previous holder's child process still exists and is not
+            // a zombie.
             let check = format!("! grep -s '^State:.[^Z]' /proc/{}/status", holder.read("pid").trim());
             let next = Cli::start_with(&endpoints, &line, &[&check])?;
             holder.signal(signal);
             pairs.push((holder, next));
         }
         for (_, next) in &mut pairs {
-            assert!(next.exit().await.success(), "both ran: {}{}", next.read("stdout"), next.read("stderr"));
+            assert!(
+                next.exit().await.success(),
+                "both commands ran at the same time: {}{}",
+                next.read("stdout"),
+                next.read("stderr")
+            );
         }
         let (stopped, _) = &mut pairs[1];
         stopped.signal(Signal::CONT);
@@ -326,7 +341,7 @@ fn snapshots_and_backups_leave_a_cut_off_member_or_report_the_age() -> Result<()
     })
 }
 
-/// Copies about 100 KB a second.
+/// Copies a stream at about 100 KB per second.
 async fn throttle(mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> std::io::Result<()> {
     let mut buffer = [0; 5000];
     loop {

@@ -7,7 +7,7 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode, Error};
 
-/// Of the sessions here.
+/// The session timeout in this test.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 async fn holder(cluster: &Cluster) -> quorate::Result<Client> {
@@ -29,7 +29,10 @@ fn a_close_waits_for_members_that_stand_still_and_is_unknown_if_they_do_not_come
         tokio::time::sleep(TIMEOUT / 2).await;
         cluster.ids().into_iter().try_for_each(|id| cluster.resume(id))?;
         closing.await?;
-        assert!(witness.exists("/held").await?.is_none(), "gone with the answer");
+        assert!(
+            witness.exists("/held").await?.is_none(),
+            "the ephemeral node is deleted before close returns"
+        );
 
         let client = holder(&cluster).await?;
         cluster.ids().into_iter().try_for_each(|id| cluster.pause(id))?;

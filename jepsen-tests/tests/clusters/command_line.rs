@@ -1,5 +1,5 @@
-//! The command line as scripts use it: files however they were saved, output that somebody else reads, and what a killed
-//! process has left behind.
+//! The CLI as scripts use it: input files in various encodings, machine-readable output, and restarts after a
+//! kill.
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
@@ -12,11 +12,11 @@ use quorate::Client;
 
 use crate::relay::relay;
 
-/// The longest that a test waits for anything.
+/// The timeout for every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// A program that saves a text.
+/// Encodes a text as a particular editor would save it.
 type Save = fn(&str) -> Vec<u8>;
-/// What one transaction deletes at most.
+/// The maximum number of nodes that one transaction deletes.
 const WHOLE_MAX: usize = 100_000;
 
 fn command(cluster: &Cluster, arguments: &[&str]) -> Result<Command, Failure> {
@@ -28,7 +28,7 @@ fn command(cluster: &Cluster, arguments: &[&str]) -> Result<Command, Failure> {
 fn quorate(cluster: &Cluster, arguments: &[&str], input: &[u8]) -> Result<Output, Failure> {
     let mut command = command(cluster, arguments)?;
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-    // What it does not read is no matter: it may refuse before that.
+    // Ignore write errors: the command may exit before it has read its input.
     let _ = child.stdin.take().map(|mut stdin| stdin.write_all(input));
     Ok(child.wait_with_output()?)
 }
@@ -64,7 +64,8 @@ fn bytes_and_files_pass_unchanged() -> Result<(), Failure> {
         let empty = quorate(&cluster, &["txn", "-"], b"# nothing\n")?;
         assert_eq!(empty.status.code(), Some(2), "{}", String::from_utf8_lossy(&empty.stderr));
         let wrong = quorate(&cluster, &["-o", "json", "get"], b"")?;
-        let said: serde_json::Value = serde_json::from_slice(&wrong.stderr).expect("JSON, whatever is wrong");
+        let said: serde_json::Value =
+            serde_json::from_slice(&wrong.stderr).expect("usage errors are printed as JSON");
         assert_eq!(said["error"]["kind"], "usage");
         Ok(())
     })
@@ -105,7 +106,7 @@ fn a_killed_instance_that_starts_again_waits_for_its_own_remains() -> Result<(),
                 let service = client.registry().service("orders").await?;
                 match service.entry("a").map(|entry| entry.registered.0).filter(|zxid| *zxid > than) {
                     Some(zxid) => return Ok::<u64, Failure>(zxid),
-                    None => assert!(started.elapsed() < PATIENCE, "it is not registered"),
+                    None => assert!(started.elapsed() < PATIENCE, "the instance was not registered"),
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -1,5 +1,5 @@
-//! Ordinary habits of operators that must not lose acknowledged writes: an old copy of a disk, a backup restored
-//! beside old members, machines with other addresses.
+//! Common operator actions must not lose acknowledged writes: starting from an old copy of a disk, restoring
+//! a backup next to old members, and moving members to new addresses.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Copies a directory with all that is in it.
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     std::fs::create_dir_all(to)?;
     for entry in std::fs::read_dir(from)? {
@@ -28,7 +28,7 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Waits until a member has counted so many starts, and the cluster knows it.
+/// Waits until a member's boot counter has reached `starts` and the cluster has recorded it.
 async fn wait_counted(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Failure> {
     let file = cluster.member(id).data_dir.join("starts");
     let counted = async {
@@ -36,8 +36,8 @@ async fn wait_counted(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Fai
             sleep(LOOK).await;
         }
     };
-    timeout(PATIENCE, counted).await.expect("the start is counted on the disk");
-    // The member has proposed the count at once; what it proposes later comes behind it.
+    timeout(PATIENCE, counted).await.expect("the boot counter is written to disk");
+    // The member proposes its boot counter immediately, so this write commits after it.
     let client = Client::builder().endpoints([cluster.member(id).client.clone()]).connect().await?;
     client.set("/paid", "nothing").await?;
     client.close().await?;
@@ -48,9 +48,9 @@ async fn wait_counted(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Fai
 async fn expect_refusal(cluster: &mut Cluster, id: u64, words: &[&str]) -> Result<(), Failure> {
     let status = cluster.reap(id, PATIENCE).await?;
     let said = cluster.member(id).log_tail(12);
-    assert!(!status.success(), "member {id} ended with {status}");
+    assert!(!status.success(), "member {id} should have failed, but exited with {status}");
     for word in words {
-        assert!(said.contains(word), "member {id} does not say {word:?}:\n{said}");
+        assert!(said.contains(word), "member {id} did not log {word:?}:\n{said}");
     }
     Ok(())
 }
@@ -64,21 +64,21 @@ fn an_older_copy_of_a_disk_has_no_vote() -> Result<(), Failure> {
         wait_counted(&cluster, 3, 1).await?;
         cluster.terminate(3, PATIENCE).await?;
         let (disk, kept) = (cluster.member(3).data_dir.clone(), cluster.folder().join("copy"));
-        copy(&disk, &kept).expect("copied");
+        copy(&disk, &kept).expect("the data directory can be copied");
         cluster.restart(3).await?;
         wait_counted(&cluster, 3, 2).await?;
 
-        // Only members 1 and 3 have what comes now; member 2 knows of the second start.
+        // Only members 1 and 3 store the next write. Member 2 has already recorded member 3's second boot.
         cluster.terminate(2, PATIENCE).await?;
         client.set("/paid", "5").await?;
         cluster.terminate(3, PATIENCE).await?;
         cluster.terminate(1, PATIENCE).await?;
         cluster.wipe(3)?;
-        copy(&kept, &disk).expect("put back");
+        copy(&kept, &disk).expect("the copy can be restored");
         cluster.launch(2)?;
         cluster.launch(3)?;
         expect_refusal(&mut cluster, 3, &["older copy", "start 2", "quorate cluster replace"]).await?;
-        // Refused once, refused for good: also where nobody knows better.
+        // The rejection is persistent: the member also fails to start when no peer is running.
         cluster.kill(2)?;
         cluster.launch(3)?;
         expect_refusal(&mut cluster, 3, &["older copy"]).await?;
@@ -104,7 +104,7 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         }
         cluster.wipe(1)?;
         let folder = cluster.member(1).data_dir.display().to_string();
-        // Without addresses: what counts is what the member says when it serves.
+        // Restore without addresses. The member publishes its own once it is running.
         let restore = ["snapshot", "restore", "--data-dir", &folder, &backup, "--", "--member-id", "1"];
         let restored = cluster.quorate(&restore).await?;
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
@@ -113,7 +113,11 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         alone.set("/a", "new").await?;
         alone.close().await?;
         let status = admin::status(&cluster.member(1).client).await.map_err(Failure::Broken)?;
-        assert_eq!(status.members[0].peer_address, cluster.member(1).peer, "it tells where it is");
+        assert_eq!(
+            status.members[0].peer_address,
+            cluster.member(1).peer,
+            "the member publishes its peer address"
+        );
         for id in [2, 3] {
             cluster.launch(id)?;
             expect_refusal(&mut cluster, id, &["restored from a backup", &status.cluster_id]).await?;
@@ -132,20 +136,23 @@ fn what_one_member_has_left_becomes_a_new_cluster() -> Result<(), Failure> {
             client.set("/paid", number.to_string()).await?;
         }
         client.create("/mine", "").mode(CreateMode::Ephemeral).await?;
-        // The third has all that was acknowledged, and then is the only one that is left.
+        // Wait until member 3 has all acknowledged writes. It will be the only survivor.
         cluster.wait_digests_agree(PATIENCE).await?;
         for id in 1..=3 {
             cluster.kill(id)?;
         }
         let left = cluster.member(3).data_dir.display().to_string();
         let moved = cluster.folder().join("left").display().to_string();
-        std::fs::rename(&left, &moved).expect("moved");
+        std::fs::rename(&left, &moved).expect("the data directory can be moved");
         cluster.wipe(1)?;
         let new = cluster.member(1).data_dir.display().to_string();
         let recover = |further: &[&str]| {
-            let program = Binaries::find().expect("built").quorated;
-            let output =
-                Command::new(program).args(["recover", "--from"]).args(further).output().expect("it runs");
+            let program = Binaries::find().expect("the binaries are built").quorated;
+            let output = Command::new(program)
+                .args(["recover", "--from"])
+                .args(further)
+                .output()
+                .expect("quorated can be started");
             let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
             (output.status.success(), said)
         };
@@ -165,9 +172,9 @@ fn what_one_member_has_left_becomes_a_new_cluster() -> Result<(), Failure> {
         cluster.restart(1).await?;
         let alone = Client::builder().endpoints([cluster.member(1).client.clone()]).connect().await?;
         assert_eq!(alone.get("/paid").await?.data.as_deref(), Some(&b"199"[..]));
-        assert!(alone.exists("/mine").await?.is_none(), "its session has ended with the cluster");
+        assert!(alone.exists("/mine").await?.is_none(), "recovery ends the sessions of the old cluster");
         alone.close().await?;
-        // One of the old members is found after all.
+        // A member of the old cluster reappears and must be rejected.
         cluster.launch(2)?;
         expect_refusal(&mut cluster, 2, &["restored from a backup"]).await?;
         Ok(())
@@ -192,7 +199,7 @@ fn members_that_all_come_back_elsewhere_find_each_other() -> Result<(), Failure>
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         assert_eq!(client.get("/a").await?.data.as_deref(), Some(&b"kept"[..]));
 
-        // One alone: the others learn of it from the member itself.
+        // Move a single member. It announces its new address to the others.
         cluster.terminate(3, PATIENCE).await?;
         cluster.relocate(&[3]);
         cluster.restart(3).await?;
@@ -205,7 +212,7 @@ fn members_that_all_come_back_elsewhere_find_each_other() -> Result<(), Failure>
                 sleep(LOOK).await;
             }
         };
-        timeout(PATIENCE, told).await.expect("the membership has its new address")?;
+        timeout(PATIENCE, told).await.expect("the membership contains the new address of member 3")?;
         client.set("/a", "again").await?;
         client.close().await?;
         cluster.wait_digests_agree(PATIENCE).await?;

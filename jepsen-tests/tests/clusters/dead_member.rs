@@ -1,4 +1,4 @@
-//! The leader tries to reach a dead member now and then, not in a loop.
+//! The leader backs off between attempts to reach a dead member, instead of retrying in a busy loop.
 
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::run::RunError;
@@ -12,17 +12,18 @@ fn a_dead_member_is_not_tried_without_a_pause() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let leader = cluster.leader().await?;
-        let dead = cluster.ids().into_iter().find(|id| *id != leader).expect("three members");
+        let dead = cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         cluster.kill(dead)?;
         let endpoint = cluster.member(leader).client.clone();
-        let client = Client::builder().endpoints([endpoint]).connect().await.expect("connected");
-        client.create("/n", "").await.expect("created");
+        let client = Client::builder().endpoints([endpoint]).connect().await.expect("the client connects");
+        client.create("/n", "").await.expect("the create succeeds");
         for _ in 0..WRITES {
-            client.set("/n", "").await.expect("written");
+            client.set("/n", "").await.expect("the write succeeds");
         }
-        let log = std::fs::read_to_string(&cluster.member(leader).log).expect("a log");
+        let log =
+            std::fs::read_to_string(&cluster.member(leader).log).expect("the leader's log file is readable");
         let tries = log.lines().filter(|line| line.contains("sending error to RaftCore")).count();
-        assert!(tries <= WRITES, "{tries} tries in the time of {WRITES} writes");
+        assert!(tries <= WRITES, "{tries} replication attempts during {WRITES} writes");
         Ok(())
     })
 }

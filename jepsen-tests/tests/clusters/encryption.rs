@@ -1,4 +1,4 @@
-//! From plain text to TLS and back under load, with an authority that is replaced on the way.
+//! Switches a cluster from plaintext to TLS and back under load, and rotates the CA in between.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, encryption};

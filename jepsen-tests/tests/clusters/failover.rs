@@ -1,4 +1,4 @@
-//! Killing the leader under load loses no write, repeats none, and writes resume.
+//! Killing the leader under load neither loses nor duplicates a write, and writes resume.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, failover};

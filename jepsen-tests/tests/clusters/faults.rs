@@ -1,4 +1,4 @@
-//! Short runs under faults of the network, the disk and the log files, judged like long ones.
+//! Short runs with network, disk and log file faults. They use the same checkers as long runs.
 
 use jepsen_tests::cluster::network::namespaces;
 use jepsen_tests::run::{Plan, RunError, run};
@@ -28,7 +28,7 @@ fn lists_stay_strictly_serializable_while_leaders_are_isolated() -> Result<(), R
     match namespaces::are_possible() {
         Ok(()) => is_valid("append", "isolate-leader"),
         Err(why) => {
-            eprintln!("not run: no namespaces here ({why})");
+            eprintln!("skipped: namespaces are unavailable ({why})");
             Ok(())
         }
     }

@@ -1,4 +1,5 @@
-//! Decisions of a former leader or an old disk do not take effect, and no membership change stops the cluster.
+//! Fencing: a deposed leader or a member on an old disk copy has no effect, and no membership change stalls
+//! the cluster.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -46,13 +47,13 @@ async fn run(cluster: &Cluster, command: &str) -> String {
     String::from_utf8_lossy(&stdout).into_owned()
 }
 
-/// Returns the leader of three members, and the two followers.
+/// Returns the leader and the two followers of a three-member cluster.
 async fn roles(cluster: &Cluster) -> Result<(u64, [u64; 2]), Failure> {
     let leader = cluster.leader().await?;
     Ok((leader, [leader % 3 + 1, (leader + 1) % 3 + 1]))
 }
 
-/// Commits a write through one member, and with it everything that the member has queued before.
+/// Commits a write through one member, which also flushes everything that the member queued earlier.
 async fn write_through(cluster: &Cluster, id: u64) {
     let mut znodes = ZnodesClient::new(channel(cluster, id).await);
     let mode = v1::CreateMode::PersistentSequential.into();
@@ -97,7 +98,7 @@ fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), 
 
         east.resume(old)?;
         write_through(&east, old).await;
-        assert_eq!(instances(&east, old).await.len(), 3, "the import went back");
+        assert_eq!(instances(&east, old).await.len(), 3, "a stale import replaced the newer one");
         Ok(())
     })
 }
@@ -163,8 +164,8 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
     Ok(copy)
 }
 
-/// Stops a member and copies its directory, with the starts file that it had before its first start was counted. That
-/// state lasts only milliseconds.
+/// Stops a member and copies its data directory, with the `starts` (boot counter) file as it was before the
+/// first boot was recorded. In a real run, that state lasts only milliseconds.
 fn copy_with_starts(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
     let copy = cluster.folder().join(starts);
     cluster.kill(id)?;
@@ -174,13 +175,13 @@ fn copy_with_starts(cluster: &mut Cluster, id: u64, starts: &str) -> Result<Path
     Ok(copy)
 }
 
-/// Waits until all members have applied the record of this member's first start.
+/// Waits until all members have applied the record of this member's first boot.
 async fn wait_first_start(cluster: &Cluster, id: u64) -> Result<(), Failure> {
-    // A link can be created only at cluster version 2, which records starts.
+    // Creating a link requires cluster version 2, which is also the version that records boots.
     run(cluster, "link create unused --endpoints 127.0.0.1:1 --as east --replace").await;
     let file = cluster.member(id).data_dir.join("starts");
     let is_counted = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("latest 1 "));
-    wait_until("the start is counted", async || is_counted()).await;
+    wait_until("the boot counter is written", async || is_counted()).await;
     // The member checks every 20 ms whether it can propose the record.
     for _ in 0..3 {
         write_through(cluster, id).await;
@@ -190,7 +191,7 @@ async fn wait_first_start(cluster: &Cluster, id: u64) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts a member on a copy, and expects it to exit with `message`.
+/// Starts a member on a copy of its data directory, and expects it to exit with `message`.
 async fn expect_rejected(cluster: &mut Cluster, id: u64, copy: &Path, message: &str) -> Result<(), Failure> {
     cluster.kill(id)?;
     cluster.wipe(id)?;
@@ -265,7 +266,11 @@ fn a_change_that_depends_on_a_member_that_just_died_is_rejected() -> Result<(), 
         };
         for id in [healthy, leader] {
             let removal = timeout(TIMEOUT, api.remove_member(v1::RemoveMemberRequest { id })).await;
-            expect(removal.expect("the cluster has stopped").map(drop), ErrorKind::NewConfigNoQuorum, dead);
+            expect(
+                removal.expect("the removal returns before the timeout").map(drop),
+                ErrorKind::NewConfigNoQuorum,
+                dead,
+            );
         }
         expect(api.promote(v1::PromoteRequest { id: 4 }).await.map(drop), ErrorKind::NewConfigNoQuorum, 4);
         let transfer = api.transfer_leader(v1::TransferLeaderRequest { to: Some(dead) }).await;
@@ -286,7 +291,7 @@ fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change
     run_local(async {
         let cluster = Cluster::start(Options::members(3)).await?;
         run(&cluster, "create /limited").await;
-        // The leader counts, so a new one accepts writes that the old one has rejected.
+        // The leader tracks quota usage, so a new leader accepts writes that the old one rejected.
         run(&cluster, "quota set /limited --writes 50").await;
         let is_done = Cell::new(false);
         let write = async |writer: u64| {
@@ -320,7 +325,7 @@ fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change
             write_through(&cluster, id).await;
         }
         let rejected = rejected.concat();
-        assert!(!rejected.is_empty(), "the quota has rejected nothing");
+        assert!(!rejected.is_empty(), "the quota rejected no writes");
         let listing = run(&cluster, "ls /limited").await;
         let executed: Vec<&str> =
             listing.lines().filter(|name| rejected.iter().any(|other| other == name)).collect();

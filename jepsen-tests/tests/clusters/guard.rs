@@ -7,9 +7,9 @@ use jepsen_tests::cluster::Binaries;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The processes whose parent this is and that serve.
+/// Returns the ids of the `serve` processes that are children of `parent`.
 fn members_of(parent: u32) -> Vec<u32> {
-    let processes = std::fs::read_dir("/proc").expect("Linux").flatten();
+    let processes = std::fs::read_dir("/proc").expect("/proc is readable").flatten();
     let ids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     ids.filter(|id| {
         let read = |file| std::fs::read_to_string(format!("/proc/{id}/{file}")).unwrap_or_default();
@@ -19,7 +19,7 @@ fn members_of(parent: u32) -> Vec<u32> {
     .collect()
 }
 
-/// Whether a process lives and serves; its number may have passed to another.
+/// Returns true if the process exists and runs `serve`. Checking the command line guards against PID reuse.
 fn serves(id: &u32) -> bool {
     let words = std::fs::read_to_string(format!("/proc/{id}/cmdline")).unwrap_or_default();
     words.split('\0').any(|word| word == "serve")
@@ -28,27 +28,27 @@ fn serves(id: &u32) -> bool {
 fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < PATIENCE, "not in {PATIENCE:?}: {what}");
+        assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
 fn members_end_with_a_harness_that_was_killed() {
-    // Built here, if at all: a build would take longer than our patience.
-    Binaries::find().expect("the programs");
+    // Build the binaries first if necessary, because a build would exceed the timeout below.
+    Binaries::find().expect("the binaries are built");
     let mut harness = Command::new(env!("CARGO_BIN_EXE_jepsen-tests"))
         .args(["scenario", "failover", "--times", "1000"])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .expect("starts");
+        .expect("the harness starts");
     let mut members = Vec::new();
-    wait_for("three members run", || {
+    wait_for("three members are running", || {
         members = members_of(harness.id());
         members.len() == 3
     });
-    harness.kill().expect("SIGKILL");
-    harness.wait().expect("ends");
-    wait_for("the members have ended", || !members.iter().any(serves));
+    harness.kill().expect("the harness can be killed");
+    harness.wait().expect("the harness exits");
+    wait_for("the members have exited", || !members.iter().any(serves));
 }

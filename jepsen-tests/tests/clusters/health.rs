@@ -1,4 +1,4 @@
-//! `cluster check`, metrics and probes report what is true during a fault.
+//! `cluster check`, metrics and probes report the cluster's actual state during a fault.
 
 use std::process::Command;
 use std::time::Duration;
@@ -41,7 +41,7 @@ async fn wait_until_healthy(endpoints: &str) -> Result<(), Failure> {
     wait_for_check(endpoints, 0, |_| true).await
 }
 
-/// Waits until the check fails with this cause, and reports no other member.
+/// Waits until `cluster check` fails with `cause` for `member`, and reports no problem on any other member.
 async fn wait_until_named(endpoints: &str, member: u64, cause: &str) -> Result<(), Failure> {
     wait_for_check(endpoints, 1, |findings| {
         let mut problems = findings.iter().filter(|finding| finding["severity"] != "note");
@@ -54,7 +54,8 @@ async fn wait_until_named(endpoints: &str, member: u64, cause: &str) -> Result<(
 async fn wait_for_metric(cluster: &Cluster, member: u64, expected: &str) {
     let began = Instant::now();
     loop {
-        let (_, metrics) = http_get(&cluster.member(member).http, "/metrics").await.expect("metrics");
+        let (_, metrics) =
+            http_get(&cluster.member(member).http, "/metrics").await.expect("the member serves /metrics");
         if metrics.lines().any(|line| line == expected) {
             return;
         }

@@ -1,5 +1,5 @@
-//! One member is held up, and the others go on: a leader freezes without closing its connections, or a follower's
-//! answers come late.
+//! One member stalls while the others continue: a leader freezes without closing its connections, or a
+//! follower's responses are delayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// A connection is given up after 4 s, an answer after 2 s; an election takes less than one.
+/// Longer than an election (under 1 s), but shorter than the request timeout (2 s) and the connection timeout
+/// (4 s).
 const SOON: Duration = Duration::from_millis(1_500);
 
 struct Cluster {
@@ -62,14 +63,14 @@ impl Cluster {
     }
 
     fn follower(&self) -> (Coordinator, Replica) {
-        let follower = self.hosts.iter().find(|host| !host.leads()).expect("one of three leads");
+        let follower = self.hosts.iter().find(|host| !host.leads()).expect("the cluster has a follower");
         let rooms = follower.with_rooms(|rooms| (rooms.backend.coordinator.clone(), rooms.replica.clone()));
-        rooms.expect("it is open")
+        rooms.expect("the member has started")
     }
 
-    /// Nothing reaches the leader any more, nor comes from it; no connection breaks.
+    /// Cuts all links to and from the leader without resetting any connection. Returns the leader's id.
     fn freeze_leader(&self) -> MemberId {
-        let leader = self.hosts.iter().find(|host| host.leads()).expect("one of three leads").node;
+        let leader = self.hosts.iter().find(|host| host.leads()).expect("the cluster has a leader").node;
         for other in self.hosts.iter().map(|host| host.node).filter(|node| *node != leader) {
             self.network.cut(leader, other);
             self.network.cut(other, leader);
@@ -77,7 +78,7 @@ impl Cluster {
         MemberId(leader)
     }
 
-    /// Writes through a follower, each safe to be proposed again.
+    /// Spawns a create through `coordinator`. Its request id makes it safe to propose again.
     fn write(&self, writes: &mut JoinSet<()>, coordinator: &Coordinator, number: u128) {
         let (coordinator, issued) = (coordinator.clone(), self.clock.wall_clock());
         let request = RequestId { issued, nonce: number.to_be_bytes() };
@@ -89,7 +90,7 @@ impl Cluster {
         };
         writes.spawn(async move {
             let written = coordinator.write(Vec::new(), Operation::Create(create), Some(request)).await;
-            written.expect("it is proposed until it is answered").result.expect("nobody else creates it");
+            written.expect("the write is retried until it commits").result.expect("the path is unique");
         });
     }
 }
@@ -103,11 +104,11 @@ async fn reads_and_heartbeats_at_a_follower_wait_no_longer_than_the_election() {
     let asked = Instant::now();
     let read = replica.read_barrier();
     let touch = async {
-        replica.touch(Vec::new()).await.expect_err("the frozen leader says nothing");
+        replica.touch(Vec::new()).await.expect_err("the frozen leader does not respond");
         asked.elapsed()
     };
     let (read, touched_after) = tokio::join!(read, touch);
-    read.expect("another leader");
+    read.expect("the read completes under the new leader");
     assert!(touched_after < SOON, "{touched_after:?}");
     assert!(asked.elapsed() < SOON, "{:?}", asked.elapsed());
 }
@@ -116,10 +117,11 @@ async fn reads_and_heartbeats_at_a_follower_wait_no_longer_than_the_election() {
 async fn a_leader_without_a_quorum_gives_up_its_own_heartbeats() {
     let cluster = Cluster::start().await;
     let MemberId(frozen) = cluster.freeze_leader();
-    let leader = cluster.hosts.iter().find(|host| host.node == frozen).expect("one of three");
-    let replica = leader.with_rooms(|rooms| rooms.replica.clone()).expect("it is open");
+    let leader =
+        cluster.hosts.iter().find(|host| host.node == frozen).expect("the frozen leader is one of the hosts");
+    let replica = leader.with_rooms(|rooms| rooms.replica.clone()).expect("the member has started");
     let touched = timeout(Duration::from_secs(3), replica.touch(Vec::new())).await;
-    touched.expect("they do not wait for ever").expect_err("nobody confirms that it leads");
+    touched.expect("the heartbeat returns before the timeout").expect_err("no quorum confirms the leader");
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,29 +134,30 @@ async fn a_full_way_to_a_frozen_leader_delays_no_writes_to_the_next_one() {
     for number in 0..120 {
         cluster.write(&mut writes, &coordinator, number);
         for _ in 0..20 {
-            tokio::task::yield_now().await; // each goes in a message of its own
+            tokio::task::yield_now().await; // forward each write in a separate message
         }
     }
     let mut leadership = replica.leadership();
     let next = leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != frozen));
-    timeout(SOON, next).await.expect("an election").expect("the member lives");
+    timeout(SOON, next).await.expect("a new leader is elected").expect("the member is running");
     let all = async {
         while let Some(written) = writes.join_next().await {
             written.expect("no write fails")
         }
     };
-    timeout(Duration::from_millis(500), all).await.expect("all writes go to the new leader at once");
+    timeout(Duration::from_millis(500), all).await.expect("all writes reach the new leader promptly");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_lags_for_good_does_not_keep_the_others_logs() {
     let cluster = Cluster::start().await;
     let leads = |host: &&Host| host.leads();
-    let leader = cluster.hosts.iter().find(leads).expect("one of three leads");
-    let late = cluster.hosts.iter().find(|host| !host.leads()).expect("two of three follow");
+    let leader = cluster.hosts.iter().find(leads).expect("the cluster has a leader");
+    let late = cluster.hosts.iter().find(|host| !host.leads()).expect("the cluster has a follower");
     let rooms = leader.with_rooms(|rooms| (rooms.backend.coordinator.clone(), rooms.replica.clone()));
-    let (coordinator, replica) = rooms.expect("it is open");
-    // It has what is sent to it at once. The leader hears of that several checkpoints later.
+    let (coordinator, replica) = rooms.expect("the member has started");
+    // The follower receives entries promptly, but its acknowledgements reach the leader several checkpoints
+    // later.
     cluster.network.lengthen(late.node, leader.node, Duration::from_millis(1_800));
     let mut writes = JoinSet::new();
     for number in 0..2_000 {
@@ -162,6 +165,6 @@ async fn a_follower_that_lags_for_good_does_not_keep_the_others_logs() {
         sleep(Duration::from_millis(5)).await;
     }
     let (purged, committed) = (replica.own_status().purged_index, replica.committed_index());
-    assert!(committed > 1_500, "the writes went on: {committed}");
+    assert!(committed > 1_500, "writes stalled at index {committed}");
     assert!(purged > committed / 4, "purged up to {purged} of {committed}");
 }

@@ -1,4 +1,4 @@
-//! `quorate import` and `export` through the ZooKeeper door of another cluster.
+//! `quorate import` and `export` through the ZooKeeper frontend of another cluster.
 
 use std::process::{Command, Output};
 

@@ -1,4 +1,4 @@
-//! A lagging member installs a snapshot under its clients: no reply or event is lost.
+//! A lagging member installs a snapshot while clients are connected. No reply or event is lost.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, lagging_member};

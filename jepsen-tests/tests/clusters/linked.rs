@@ -1,4 +1,4 @@
-//! Linked clusters, as far from each other as continents.
+//! Linked clusters with intercontinental latency between them.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, linked};

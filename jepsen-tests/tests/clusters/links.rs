@@ -1,5 +1,5 @@
-//! Two clusters, one of which has a link to the other: what is wrong with a link is said with a remedy, TLS works, configuration is
-//! mirrored, clocks may differ, and a restored cluster is followed as it is.
+//! One cluster imports from another over a link. Link errors include a remedy, TLS works, configuration is
+//! mirrored, clock skew is tolerated, and the importer follows a cluster that was restored to an older state.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -13,10 +13,10 @@ use tokio::time::sleep;
 
 use crate::relay::relay;
 
-/// The longest that a test waits for anything.
+/// The timeout for every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a command answers as JSON.
+/// Runs a CLI command and returns its JSON output, or its JSON error if it fails.
 async fn ask(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
     let words: Vec<&str> = ["-o", "json"].into_iter().chain(arguments.split(' ')).collect();
     let output = cluster.quorate(&words).await?;
@@ -25,7 +25,7 @@ async fn ask(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
         .map_err(|error| Failure::Broken(format!("{arguments}: {error}: {}", String::from_utf8_lossy(&said))))
 }
 
-/// Asks until the answer is right.
+/// Repeats a CLI command until its output satisfies the predicate.
 async fn wait(
     cluster: &Cluster,
     arguments: &str,
@@ -44,7 +44,7 @@ async fn wait(
     }
 }
 
-/// The ids of a service's instances.
+/// Returns the ids of a service's instances.
 fn ids(service: &Value) -> Vec<&str> {
     let instances = service["instances"].as_array().into_iter().flatten();
     instances.filter_map(|instance| instance["id"].as_str()).collect()
@@ -73,7 +73,7 @@ fn a_wrong_link_says_what_to_do() -> Result<(), Failure> {
             assert!(link["problem"].as_str().is_some_and(|problem| problem.contains(said)), "{link}");
             ask(&east, &format!("link remove {name}")).await?;
         }
-        // A service that no node can hold keeps no other from being imported.
+        // A service that is too large for a node must not block the import of other services.
         for number in 0..80 {
             let large = "x".repeat(16_000);
             let register = format!(
@@ -99,7 +99,7 @@ fn a_wrong_link_says_what_to_do() -> Result<(), Failure> {
             let refused = ask(&east, &command).await?;
             assert!(refused["error"]["message"].as_str().is_some_and(|why| why.contains(said)), "{refused}");
         }
-        // Another cluster at the same address is not taken for the one that was linked.
+        // A different cluster at the same address must not be mistaken for the linked one.
         let third = Cluster::start(Options::members(1)).await?;
         ask(&third, "service export orders --to east").await?;
         register(&third, "stranger").await?;
@@ -134,8 +134,8 @@ fn clocks_that_differ_are_told_and_change_nothing() -> Result<(), Failure> {
         let link = ask(&east, "link show west").await?;
         assert_eq!((&link["state"], &link["stale_services"]), (&"connected".into(), &0.into()), "{link}");
 
-        // The lag goes by this cluster's own clock.
-        let lag = link["lag_ms"].as_u64().expect("the leader says it");
+        // The lag is measured with the importing cluster's clock.
+        let lag = link["lag_ms"].as_u64().expect("the leader reports the lag");
         west.kill(1)?;
         wait(&east, "link show west", |link| link["lag_ms"].as_u64() > Some(lag + 3_000)).await?;
         Ok(())
@@ -170,7 +170,7 @@ fn over_tls_a_cluster_imports_what_its_certificate_may_see() -> Result<(), Failu
         let there = &west.member(1).client;
         ask(&east, &format!("link create west --endpoints https://{there} --as east --tls-ca {ca}")).await?;
         wait(&east, "service show orders", |service| ids(service) == ["open.west"]).await?;
-        // Whoever signs the certificates there is not believed.
+        // With a CA that did not sign the remote certificates, the link must fail.
         let (_, foreign) = Authority::create("foreign", 1).map_err(broken)?;
         let foreign = write("foreign.pem", foreign.certificate)?;
         let replace =
@@ -222,7 +222,7 @@ fn a_restored_cluster_is_followed_as_it_is() -> Result<(), Failure> {
         assert_eq!(history.await?[2]["data"], "3s");
         assert_eq!(ask(&east, "link show west").await?["problem"], Value::Null);
 
-        // What was mirrored stays, and is this cluster's from now on.
+        // After the link is removed, the mirrored configuration remains and becomes writable.
         ask(&east, "link remove west").await?;
         wait(&east, "service show orders", |service| ids(service).is_empty()).await?;
         assert_eq!(ask(&east, "config put orders.timeout 9s").await?["revision"], 4);

@@ -1,6 +1,8 @@
-//! Short forms of the long faults. Each hits the leader, then a follower, and is checked while it lasts.
+//! Short versions of the long-running faults. Each hits the leader, then a follower, and is checked while it
+//! is active.
 //!
-//! The bounds are generous: the cluster must react before the fault is healed, however long that takes here.
+//! The time bounds are generous: the cluster only has to react before the fault is healed, even on a slow
+//! machine.
 
 use jepsen_tests::run::{LongFaults, Plan, RunError, run};
 use jepsen_tests::run_local;

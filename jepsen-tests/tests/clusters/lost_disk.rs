@@ -1,4 +1,4 @@
-//! A member with a deleted data directory is refused and replaced, and its old id never votes.
+//! A member with a deleted data directory fails to start and is replaced, and its old id never votes again.
 
 use std::time::Duration;
 
@@ -21,23 +21,25 @@ fn a_lost_disk_is_refused_and_replaced() -> Result<(), Failure> {
 fn a_learner_whose_disk_is_lost_begins_anew() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        let client = Client::builder().endpoints(cluster.endpoints()).connect().await.expect("connected");
-        client.create("/n", "").await.expect("created");
+        let client =
+            Client::builder().endpoints(cluster.endpoints()).connect().await.expect("the client connects");
+        client.create("/n", "").await.expect("the create succeeds");
         let learner = cluster.add_slot(4, true)?;
         let (peer, its_client) = (learner.peer.clone(), learner.client.clone());
         cluster.launch(4)?;
         let add = ["cluster", "add", "4", "--peer", &peer, "--client", &its_client];
-        assert!(cluster.quorate(&add).await?.status.success(), "added");
+        assert!(cluster.quorate(&add).await?.status.success(), "the learner is added");
         cluster.wait_ready(4).await?;
-        client.set("/n", "1").await.expect("set");
+        client.set("/n", "1").await.expect("the write succeeds");
         cluster.wait_digests_agree(PATIENCE).await?;
-        // Under its id, for it has never voted. The leader knows what it had of the log.
+        // A learner has never voted, so it may rejoin under the same id. The leader still remembers its old
+        // log position.
         cluster.kill(4)?;
         cluster.wipe(4)?;
         cluster.restart(4).await?;
         let promoted = cluster.quorate(&["cluster", "promote", "4"]).await?;
         assert!(promoted.status.success(), "{}", String::from_utf8_lossy(&promoted.stderr));
-        client.set("/n", "2").await.expect("set");
+        client.set("/n", "2").await.expect("the write succeeds");
         cluster.wait_digests_agree(PATIENCE).await?;
         Ok(())
     })

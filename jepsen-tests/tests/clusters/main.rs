@@ -1,6 +1,6 @@
-//! Clusters of real processes: under faults, under load, in the hands of their operators.
+//! Tests of clusters of real processes under faults, load and operator actions.
 //!
-//! One program for all these tests: each further one would link the generic code again.
+//! All these tests share one binary, because each additional binary would link the generic code again.
 
 mod alarms;
 mod backup;

@@ -1,4 +1,4 @@
-//! Many services with many followers, and a rolling restart that no follower notices.
+//! Many services with many subscribers, and a rolling restart that no subscriber notices.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;

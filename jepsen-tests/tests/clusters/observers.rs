@@ -1,4 +1,4 @@
-//! A member without a vote serves clients like any other, and no quorum depends on it.
+//! An observer serves clients like any other member, but does not count towards the quorum.
 
 use std::time::Duration;
 
@@ -14,40 +14,50 @@ const PATIENCE: Duration = Duration::from_secs(60);
 fn an_observer_serves_clients_and_neither_leads_nor_counts() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        let voters = Client::builder().endpoints(cluster.endpoints()).connect().await.expect("connected");
+        let voters =
+            Client::builder().endpoints(cluster.endpoints()).connect().await.expect("the client connects");
         let observer = cluster.add_slot(4, true)?;
         let (peer, address) = (observer.peer.clone(), observer.client.clone());
         cluster.launch(4)?;
         let add = ["cluster", "add", "4", "--peer", &peer, "--client", &address];
-        assert!(cluster.quorate(&add).await?.status.success(), "added");
+        assert!(cluster.quorate(&add).await?.status.success(), "the observer is added");
         cluster.wait_ready(4).await?;
 
-        let there = Client::builder().endpoints([address.clone()]).connect().await.expect("connected");
-        there.create("/n", "1").await.expect("created");
-        there.create("/here", "").mode(CreateMode::Ephemeral).await.expect("created");
-        let (_, change) = there.get("/n").and_watch().await.expect("read");
-        voters.set("/n", "2").await.expect("set");
-        assert_eq!(change.await.expect("told").kind, EventKind::NodeDataChanged);
-        assert_eq!(there.get("/n").await.expect("read").data.as_deref(), Some(&b"2"[..]));
+        let there = Client::builder()
+            .endpoints([address.clone()])
+            .connect()
+            .await
+            .expect("the client connects to the observer");
+        there.create("/n", "1").await.expect("the create succeeds");
+        there.create("/here", "").mode(CreateMode::Ephemeral).await.expect("the create succeeds");
+        let (_, change) = there.get("/n").and_watch().await.expect("the read succeeds");
+        voters.set("/n", "2").await.expect("the write succeeds");
+        assert_eq!(change.await.expect("the watch fires").kind, EventKind::NodeDataChanged);
+        assert_eq!(there.get("/n").await.expect("the read succeeds").data.as_deref(), Some(&b"2"[..]));
 
-        let leader = async || admin::status(&address).await.expect("a status").leader_id;
-        let first = leader().await.expect("a leader");
+        let leader =
+            async || admin::status(&address).await.expect("the observer reports its status").leader_id;
+        let first = leader().await.expect("the cluster has a leader");
         cluster.kill(first)?;
-        there.set("/n", "3").await.expect("set once there is another leader");
-        let second = leader().await.expect("a leader");
-        assert!(second != first && second != 4, "member {second} leads");
+        there.set("/n", "3").await.expect("the write succeeds after the election");
+        let second = leader().await.expect("the cluster has a leader");
+        assert!(second != first && second != 4, "unexpected leader: member {second}");
         cluster.kill(second)?;
         let alone = timeout(Duration::from_secs(3), there.set("/n", "4")).await;
-        assert!(alone.is_err(), "one of three voters and an observer are no quorum: {alone:?}");
+        assert!(alone.is_err(), "one of three voters and an observer must not form a quorum: {alone:?}");
         cluster.restart(first).await?;
         cluster.restart(second).await?;
-        there.set("/n", "5").await.expect("set");
+        there.set("/n", "5").await.expect("the write succeeds");
         cluster.wait_digests_agree(PATIENCE).await?;
 
-        there.close().await.expect("closed");
+        there.close().await.expect("the session closes");
         cluster.take_out(4).await?;
-        assert_eq!(voters.exists("/here").await.expect("read"), None, "it went with its session");
-        voters.set("/n", "6").await.expect("set");
+        assert_eq!(
+            voters.exists("/here").await.expect("the read succeeds"),
+            None,
+            "the ephemeral node outlived its session"
+        );
+        voters.set("/n", "6").await.expect("the write succeeds");
         Ok(())
     })
 }

@@ -1,5 +1,6 @@
-//! Services on a cluster of real processes: instances live as long as their owners, survive restarts of the
-//! members, and are checked by the leader. A balanced channel stops calling an instance that was killed.
+//! Service discovery on a cluster of real processes. Instances live as long as their sessions, survive member
+//! restarts and are health-checked by the leader. A load-balanced channel stops calling an instance that was
+//! killed.
 
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -16,9 +17,9 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Within this everything that is waited for has come about, on a busy machine too.
+/// The timeout for every wait in these tests. It allows for a busy machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Tells a process of this test binary to be a service, and where.
+/// Environment variable that makes this test binary run a gRPC service at the given address.
 const SERVE_AT: &str = "QUORATE_TEST_SERVE_AT";
 
 fn run(test: impl Future<Output = ()>) {
@@ -26,33 +27,33 @@ fn run(test: impl Future<Output = ()>) {
         test.await;
         Ok::<(), std::io::Error>(())
     });
-    ran.expect("a runtime");
+    ran.expect("the runtime starts");
 }
 
 async fn cluster() -> Cluster {
-    let mut cluster = Cluster::start(Options::members(3)).await.expect("a cluster");
-    cluster.wait_all_ready().await.expect("ready");
+    let mut cluster = Cluster::start(Options::members(3)).await.expect("the cluster starts");
+    cluster.wait_all_ready().await.expect("all members become ready");
     cluster
 }
 
 async fn client(cluster: &Cluster) -> Client {
     let builder = Client::builder().endpoints(cluster.endpoints()).session_timeout(Duration::from_secs(20));
-    builder.connect().await.expect("connected")
+    builder.connect().await.expect("the client connects")
 }
 
 fn ids(follower: &ServiceFollower) -> Vec<String> {
     follower.current().entries().iter().map(|entry| entry.instance.id.clone()).collect()
 }
 
-/// Waits until a followed service is as wanted.
+/// Waits until a followed service satisfies the predicate.
 async fn until(follower: &mut ServiceFollower, what: &str, wanted: impl Fn(&ServiceFollower) -> bool) {
     let waiting = async {
         while !wanted(follower) {
-            follower.changed().await.expect("the session lives");
+            follower.changed().await.expect("the session is alive");
         }
     };
     let waited = timeout(PATIENCE, waiting).await;
-    assert!(waited.is_ok(), "{what}: still {:?}", follower.current().entries());
+    assert!(waited.is_ok(), "timed out waiting until {what}: {:?}", follower.current().entries());
 }
 
 #[test]
@@ -64,35 +65,39 @@ fn instances_outlive_a_rolling_restart_and_go_with_their_owner() {
         let mut registrations = Vec::new();
         for number in 0..20u16 {
             let instance = Instance::new(format!("i-{number}"), "10.0.0.1", 8000 + number);
-            registrations.push(owner.registry().register("orders", instance).await.expect("registered"));
+            registrations
+                .push(owner.registry().register("orders", instance).await.expect("the instance registers"));
         }
-        let mut follower = reader.registry().follow("orders").await.expect("followed");
+        let mut follower = reader.registry().follow("orders").await.expect("the subscription starts");
         assert_eq!(follower.current().entries().len(), 20);
         let owned: Vec<String> = (0..100)
-            .map(|key| follower.locate(format!("key-{key}")).expect("owned").instance.id.clone())
+            .map(|key| {
+                follower.locate(format!("key-{key}")).expect("the key has an owner").instance.id.clone()
+            })
             .collect();
         for id in cluster.ids() {
-            cluster.terminate(id, PATIENCE).await.expect("stopped");
-            cluster.restart(id).await.expect("restarted");
-            cluster.wait_ready(id).await.expect("ready");
-            // None lost, none invented: neither as the tree has it nor as the follower saw it.
-            let now = reader.registry().service("orders").await.expect("read");
+            cluster.terminate(id, PATIENCE).await.expect("the member stops");
+            cluster.restart(id).await.expect("the member restarts");
+            cluster.wait_ready(id).await.expect("the member becomes ready");
+            // No instance was lost or added, either in the tree or in the subscriber's view.
+            let now = reader.registry().service("orders").await.expect("the service can be read");
             assert_eq!(now.entries().len(), 20, "after the restart of {id}");
             assert_eq!(follower.current().entries().len(), 20);
             for (key, owner) in owned.iter().enumerate() {
-                let located = follower.locate(format!("key-{key}")).expect("owned");
+                let located = follower.locate(format!("key-{key}")).expect("the key has an owner");
                 assert_eq!(located.instance.id, *owner);
             }
         }
-        // A duplicate is refused, a higher generation replaces.
+        // A duplicate id is rejected, but a higher generation replaces the instance.
         let refused = reader.registry().register("orders", Instance::new("i-0", "10.0.0.2", 1)).await;
-        assert_eq!(refused.expect_err("a duplicate").kind(), ErrorKind::NodeExists);
+        assert_eq!(refused.expect_err("a duplicate id is rejected").kind(), ErrorKind::NodeExists);
         let newer = Instance { generation: 1, ..Instance::new("i-0", "10.0.0.2", 1) };
-        let newer = reader.registry().register("orders", newer).await.expect("replaced");
-        owner.close().await.expect("closed");
+        let newer =
+            reader.registry().register("orders", newer).await.expect("a higher generation is accepted");
+        owner.close().await.expect("the session closes");
         until(&mut follower, "only the replacement is left", |follower| ids(follower) == ["i-0"]).await;
-        newer.deregister().await.expect("left");
-        until(&mut follower, "nobody is left", |follower| ids(follower).is_empty()).await;
+        newer.deregister().await.expect("the instance deregisters");
+        until(&mut follower, "no instance is left", |follower| ids(follower).is_empty()).await;
     });
 }
 
@@ -104,21 +109,23 @@ fn a_draining_instance_is_removed_when_its_window_ends_also_by_a_new_leader() {
         let registry = client.registry();
         for id in ["a", "b"] {
             let instance = Instance::new(id, format!("{id}.example"), 80);
-            registry.register_lasting("orders", instance).await.expect("registered");
+            registry.register_lasting("orders", instance).await.expect("the instance registers");
         }
-        let mut follower = registry.follow("orders").await.expect("followed");
+        let mut follower = registry.follow("orders").await.expect("the subscription starts");
         let key = (0..)
             .map(|key: u32| key.to_string())
             .find(|key| follower.locate(key).is_some_and(|owner| owner.instance.id == "a"));
-        let key = key.expect("a owns something");
+        let key = key.expect("instance a owns a key");
         assert!(follower.may_own("a", &key) && !follower.may_own("b", &key));
-        registry.set_mode("orders", "a", Mode::Draining { window_ms: 1500 }).await.expect("drains");
-        until(&mut follower, "a drains", |follower| follower.locate(&key).expect("owned").instance.id == "b")
-            .await;
-        assert!(!follower.may_own("b", &key), "a must let go first");
-        let leader = cluster.leader().await.expect("a leader");
-        cluster.kill(leader).expect("killed");
-        until(&mut follower, "a is removed", |follower| ids(follower) == ["b"]).await;
+        registry.set_mode("orders", "a", Mode::Draining { window_ms: 1500 }).await.expect("the mode is set");
+        until(&mut follower, "instance a is draining", |follower| {
+            follower.locate(&key).expect("the key has an owner").instance.id == "b"
+        })
+        .await;
+        assert!(!follower.may_own("b", &key), "instance a must release the key first");
+        let leader = cluster.leader().await.expect("the cluster has a leader");
+        cluster.kill(leader).expect("the leader can be killed");
+        until(&mut follower, "instance a is removed", |follower| ids(follower) == ["b"]).await;
         assert!(follower.may_own("b", &key));
     });
 }
@@ -129,68 +136,79 @@ fn the_leader_checks_health_and_writes_only_what_changes() {
         let cluster = cluster().await;
         let client = client(&cluster).await;
         let registry = client.registry();
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("bound");
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let address = listener.local_addr().expect("the listener is bound");
         let checked = |kind| Check { interval_ms: 100, timeout_ms: 1000, ..Check::new(kind) };
         let instance = Instance {
             check: Some(checked(CheckKind::Grpc { service: String::new() })),
             ..Instance::new("a", "127.0.0.1", address.port())
         };
-        registry.register_lasting("orders", instance).await.expect("registered");
-        let mut follower = registry.follow("orders").await.expect("followed");
+        registry.register_lasting("orders", instance).await.expect("the instance registers");
+        let mut follower = registry.follow("orders").await.expect("the subscription starts");
         let health = |follower: &ServiceFollower| follower.current().entries()[0].instance.health;
-        assert_eq!(health(&follower), Health::Critical, "not before it has passed");
+        assert_eq!(
+            health(&follower),
+            Health::Critical,
+            "an instance is critical until its first check passes"
+        );
         let (reporter, service) = tonic_health::server::health_reporter();
         let incoming = TcpListenerStream::new(listener);
         let serving = tokio::spawn(
             tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming),
         );
-        until(&mut follower, "it passes", |follower| health(follower) == Health::Passing).await;
+        until(&mut follower, "the check passes", |follower| health(follower) == Health::Passing).await;
         let passing_since = follower.current().version();
         reporter.set_service_status("", tonic_health::ServingStatus::NotServing).await;
-        until(&mut follower, "it falls", |follower| health(follower) == Health::Critical).await;
+        until(&mut follower, "the check fails", |follower| health(follower) == Health::Critical).await;
         let entry = follower.current().entries()[0].clone();
         assert_eq!(entry.instance.reason, "NOT_SERVING");
-        // Many checks have been made; two of them have changed anything.
+        // Many checks have run, but only the two health transitions were written.
         assert_eq!(entry.version, 2);
         assert!(entry.changed > passing_since);
         reporter.set_service_status("", tonic_health::ServingStatus::Serving).await;
-        until(&mut follower, "it rises", |follower| health(follower) == Health::Passing).await;
+        until(&mut follower, "the check passes again", |follower| health(follower) == Health::Passing).await;
         serving.abort();
-        until(&mut follower, "nobody answers", |follower| health(follower) == Health::Critical).await;
+        until(&mut follower, "the stopped server is critical", |follower| {
+            health(follower) == Health::Critical
+        })
+        .await;
     });
 }
 
-/// Not a test: what the processes of the test below do.
+/// Not a test: the entry point of the service processes that the test below spawns.
 #[test]
-#[ignore = "a service for another test"]
+#[ignore = "helper process for another test"]
 fn serve_until_killed() {
     let Ok(address) = std::env::var(SERVE_AT) else { return };
     run(async move {
         let (_reporter, service) = tonic_health::server::health_reporter();
-        let address = address.parse().expect("an address");
-        tonic::transport::Server::builder().add_service(service).serve(address).await.expect("serves");
+        let address = address.parse().expect("the address is valid");
+        tonic::transport::Server::builder()
+            .add_service(service)
+            .serve(address)
+            .await
+            .expect("the server runs");
     });
 }
 
-/// A service's process; killed when dropped.
+/// A service process, which is killed on drop.
 struct Process(Child);
 
 impl Process {
     fn start(address: &str) -> Process {
-        let child = Command::new(std::env::current_exe().expect("this test"))
+        let child = Command::new(std::env::current_exe().expect("the test binary has a path"))
             .args(["--exact", "registry::serve_until_killed", "--ignored"])
             .env(SERVE_AT, address)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn();
-        Process(child.expect("started"))
+        Process(child.expect("the service process starts"))
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL and waits for it to exit.
     fn kill(&mut self) {
-        self.0.kill().expect("killed");
-        self.0.wait().expect("reaped");
+        self.0.kill().expect("the process can be killed");
+        self.0.wait().expect("the process exits");
     }
 }
 
@@ -207,23 +225,23 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
     run(async {
         let cluster = cluster().await;
         let client = client(&cluster).await;
-        let ports = PortBlock::take().expect("free ports");
+        let ports = PortBlock::take().expect("a block of ports is free");
         let mut processes = Vec::new();
         for number in 0..3 {
             let port = ports.first() + number;
             processes.push(Process::start(&format!("127.0.0.1:{port}")));
             let instance = Instance::new(format!("p-{number}"), "127.0.0.1", port);
-            client.registry().register_lasting("health", instance).await.expect("registered");
+            client.registry().register_lasting("health", instance).await.expect("the instance registers");
         }
-        let channel = balance::channel(&client, "health").await.expect("a channel");
+        let channel = balance::channel(&client, "health").await.expect("the channel is created");
         let waiting = async {
             while channel.selection().candidates().count() < 3 {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, waiting).await.expect("all three are connected");
+        timeout(PATIENCE, waiting).await.expect("all three instances are connected");
 
-        // Eight callers; how many calls failed before and after the kill was noticed.
+        // Run eight callers, and count the failed calls before and after the killed instance is ejected.
         let (sent, failed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
         let callers: Vec<_> = (0..8)
             .map(|_| {
@@ -245,7 +263,7 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            timeout(PATIENCE, waiting).await.expect("calls are answered");
+            timeout(PATIENCE, waiting).await.expect("the calls complete");
         };
         calls(3000).await;
         assert_eq!(failed.load(Ordering::Relaxed), 0);
@@ -255,16 +273,16 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, waiting).await.expect("the killed one is put aside");
+        timeout(PATIENCE, waiting).await.expect("the killed instance is ejected");
         calls(16).await;
         let at_ejection = failed.load(Ordering::Relaxed);
         calls(5000).await;
         let later = failed.load(Ordering::Relaxed) - at_ejection;
         println!(
-            "{at_ejection} calls failed by the kill of 1 of 3 under 8 callers; {later} of 5000 afterwards"
+            "{at_ejection} calls failed when 1 of 3 instances was killed under 8 callers; {later} of 5000 afterwards"
         );
         assert_eq!(later, 0);
-        // At most what was under way to it.
+        // Only the calls in flight to the killed instance may fail, at most one per caller.
         assert!(at_ejection <= 8, "{at_ejection}");
         for caller in callers {
             caller.abort();

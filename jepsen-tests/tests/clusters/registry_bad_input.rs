@@ -1,5 +1,5 @@
-//! Bad registrations get typed errors, an instance that changes too often is slowed down, and other instances
-//! are not affected.
+//! Invalid registrations get typed errors, a flapping instance is throttled, and other instances are not
+//! affected.
 
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ fn request(service: &str, instance: Instance) -> RegisterRequest {
 
 async fn refusal(client: &RegistryClient<Channel>, request: RegisterRequest) -> (ErrorKind, String) {
     let answer = client.clone().max_encoding_message_size(64 << 20).register(request).await;
-    let error = error_from_status(&answer.expect_err("a bad registration"));
+    let error = error_from_status(&answer.expect_err("an invalid registration is rejected"));
     (error.kind, error.detail)
 }
 
@@ -44,7 +44,7 @@ fn bad_registrations_are_refused_and_flapping_is_damped_and_others_notice_nothin
         let follower = client.registry().follow(CALM).await?;
         let calm_version = follower.current().version();
 
-        door.clone().register(request(WILD, instance("a"))).await.expect("a good one");
+        door.clone().register(request(WILD, instance("a"))).await.expect("a valid registration is accepted");
         let mut second = request(WILD, instance("a"));
         second.ttl_ms = 4000;
         assert_eq!(refusal(&door, second).await.0, ErrorKind::NodeExists);
@@ -77,17 +77,22 @@ fn bad_registrations_are_refused_and_flapping_is_damped_and_others_notice_nothin
         let changes = report_all_the_time(&client, &door).await?;
         let throttled = come_and_go(&door).await;
         println!("{changes}; registered {throttled} times before it was throttled");
-        assert_eq!(follower.current().version(), calm_version, "who follows another service hears nothing");
+        assert_eq!(
+            follower.current().version(),
+            calm_version,
+            "subscribers of other services get no updates"
+        );
         calm.update(|instance| instance.weight = 2).await?;
         assert!(cluster.panics().is_empty());
         Ok(())
     })
 }
 
-/// One that says a hundred times a second that it is well, or is not, and at last that it is not: what comes
-/// of it.
+/// Reports alternating health 100 times per second, ending with critical, and checks that the writes are
+/// rate-limited. Returns a summary.
 async fn report_all_the_time(client: &Client, door: &RegistryClient<Channel>) -> Result<String, Failure> {
-    let before = client.registry().service(WILD).await?.entry("a").expect("registered").version;
+    let before =
+        client.registry().service(WILD).await?.entry("a").expect("the instance is registered").version;
     let started = Instant::now();
     let mut reports = 0;
     while started.elapsed() < Duration::from_secs(3) {
@@ -103,11 +108,11 @@ async fn report_all_the_time(client: &Client, door: &RegistryClient<Channel>) ->
     let deadline = Instant::now() + Duration::from_secs(20);
     let after = loop {
         let service = client.registry().service(WILD).await?;
-        let entry = service.entry("a").expect("registered");
+        let entry = service.entry("a").expect("the instance is registered");
         if entry.instance.health == Health::Critical {
             break entry.version;
         }
-        assert!(Instant::now() < deadline, "the last report counts");
+        assert!(Instant::now() < deadline, "the last report was not applied");
         tokio::time::sleep(Duration::from_millis(50)).await;
     };
     let took = started.elapsed();
@@ -120,10 +125,10 @@ async fn report(door: &RegistryClient<Channel>, health: proto::Health) {
     let report =
         InstanceReport { instance_id: "a".into(), health: Some(health.into()), ..InstanceReport::default() };
     let request = ReportRequest { service: WILD.into(), reports: vec![report], ..ReportRequest::default() };
-    door.clone().report(request).await.expect("taken in");
+    door.clone().report(request).await.expect("the report is accepted");
 }
 
-/// One that comes and goes all the time: how often, before it is refused.
+/// Registers and deregisters an instance until it is throttled. Returns the number of successful rounds.
 async fn come_and_go(door: &RegistryClient<Channel>) -> u32 {
     for times in 0..400 {
         let refused: Status = match door.clone().register(request(WILD, instance("c"))).await {
@@ -131,7 +136,7 @@ async fn come_and_go(door: &RegistryClient<Channel>) -> u32 {
             Ok(_) => {
                 let service = WILD.into();
                 let gone = DeregisterRequest { service, instance_id: "c".into(), ..Default::default() };
-                door.clone().deregister(gone).await.expect("removed");
+                door.clone().deregister(gone).await.expect("the instance deregisters");
                 continue;
             }
         };
@@ -139,5 +144,5 @@ async fn come_and_go(door: &RegistryClient<Channel>) -> u32 {
         assert_eq!(error.kind, ErrorKind::Throttled, "{refused}");
         return times;
     }
-    panic!("it comes and goes as it likes");
+    panic!("repeated registration was never throttled");
 }

@@ -1,4 +1,4 @@
-//! A way to a member that can be slow.
+//! A TCP proxy in front of a member that can delay responses.
 
 use std::time::Duration;
 
@@ -7,7 +7,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-/// Passes connections on, and what comes back only after so long. Ends when it is aborted.
+/// Forwards connections to `target`, and delays the start of each response stream by `held`. Runs until
+/// aborted.
 pub fn relay(listener: TcpListener, target: String, held: Duration) -> JoinHandle<()> {
     spawn_local(async move {
         while let Ok((caller, _)) = listener.accept().await {

@@ -1,5 +1,5 @@
-//! From each release to this build under load, back, and to the new rules: nothing is lost. Without the released
-//! programs there is nothing to upgrade from, and the tests say so.
+//! Upgrades each release to this build under load, rolls back and raises the cluster version, without losing
+//! data. The tests are skipped with a message if the released binaries are not available.
 
 use jepsen_tests::cluster::{Release, Released};
 use jepsen_tests::run::{Plan, RunError, run};

@@ -1,4 +1,4 @@
-//! A short run through the whole harness, and what a seed decides.
+//! A short end-to-end run of the harness, and the determinism of fault schedules.
 
 use std::time::Duration;
 
@@ -27,12 +27,13 @@ fn a_short_run_under_kills_is_judged_valid_and_kept() -> Result<(), RunError> {
     assert!(outcome.is_valid(), "{outcome:#?}");
     assert_eq!(load(&folder)?, outcome);
     let history = History::read(&folder.join(HISTORY_FILE))?;
-    assert!(!history.faults().is_empty(), "the seed inflicts nothing in this time");
+    assert!(!history.faults().is_empty(), "the seed injects no fault within the run");
     let page = std::fs::read_to_string(folder.join("report.html"))?;
     assert!(page.contains("register under kill-leader") && page.contains("<polyline"), "{page}");
-    assert!(page.contains("--seed 2"), "the page does not say how to repeat the run");
+    assert!(page.contains("--seed 2"), "the report lacks the command to reproduce the run");
 
-    let again = run_local(run(&plan, &folder)).expect_err("a used folder is refused");
+    let again =
+        run_local(run(&plan, &folder)).expect_err("an output directory that was already used is rejected");
     assert!(matches!(again, RunError::Used(_)), "{again}");
     Ok(())
 }
@@ -50,7 +51,8 @@ fn an_unknown_name_is_refused_by_name() {
         door: Door::Grpc,
         long: Default::default(),
     };
-    let error = run_local(run(&plan, std::path::Path::new("nowhere"))).expect_err("no such workload");
+    let error =
+        run_local(run(&plan, std::path::Path::new("nowhere"))).expect_err("an unknown workload is rejected");
     assert!(error.to_string().contains("regster"), "{error}");
 }
 

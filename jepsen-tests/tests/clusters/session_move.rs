@@ -1,4 +1,4 @@
-//! A session outlives the member that it was opened through.
+//! A session survives the crash of the member that it was opened on.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, session_move};

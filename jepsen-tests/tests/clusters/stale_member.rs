@@ -13,7 +13,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status, Streaming};
 
-/// The longest that a test waits for anything. Faults last longer.
+/// The timeout for every wait in these tests. Faults last longer than this.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) async fn eventually(what: &str, holds: impl AsyncFn() -> bool) {
@@ -50,7 +50,7 @@ async fn end_of<M>(mut stream: Streaming<M>) -> Status {
     let end = async {
         loop {
             if let Err(status) =
-                stream.message().await.map(|message| message.expect("no end without a status"))
+                stream.message().await.map(|message| message.expect("the stream ends with an error status"))
             {
                 return status;
             }
@@ -67,7 +67,7 @@ impl ZooKeeper {
         let mut client = ZooKeeper(TcpStream::connect(address).await.expect("the port is open"));
         let request =
             [&[0; 12][..], &timeout_ms.to_be_bytes(), &[0; 8], &16_u32.to_be_bytes(), &[0; 16]].concat();
-        client.call(&request).await.expect("a session");
+        client.call(&request).await.expect("the session opens");
         client
     }
 
@@ -89,7 +89,7 @@ fn a_cut_off_leader_ends_its_streams_and_keeps_only_session_reads() -> Result<()
         let mut cluster = Cluster::start(Options::members(3).hurtable().zookeeper()).await?;
         let leader = cluster.leader().await?;
         let mut client = znodes(&cluster, leader).await;
-        let stream = watch(&mut client).await.expect("a watch");
+        let stream = watch(&mut client).await.expect("the watch is registered");
         let mut zookeeper = ZooKeeper::connect(&cluster.member(leader).zookeeper, 40_000).await;
         cluster.cut_off(leader)?;
 
@@ -114,7 +114,7 @@ fn a_cut_off_leader_ends_its_streams_and_keeps_only_session_reads() -> Result<()
 
         cluster.heal()?;
         eventually("the member serves again", async || is_ready(&cluster, leader).await).await;
-        watch(&mut znodes(&cluster, leader).await).await.expect("a watch");
+        watch(&mut znodes(&cluster, leader).await).await.expect("the watch is registered");
         Ok(())
     })
 }
@@ -135,7 +135,10 @@ fn zookeeper_responses_are_withheld_before_the_member_is_stale() -> Result<(), F
             }
         };
         timeout(TIMEOUT, reading).await.expect("the connection is closed");
-        assert!(is_ready(&cluster, follower).await, "the session's own rule closed the connection");
+        assert!(
+            is_ready(&cluster, follower).await,
+            "the connection is closed before the member becomes stale"
+        );
         Ok(())
     })
 }
@@ -146,7 +149,7 @@ fn an_election_disconnects_no_client_but_a_removal_does() -> Result<(), Failure>
         let mut cluster = Cluster::start(Options::members(4).zookeeper()).await?;
         let old = cluster.leader().await?;
         let member = old % 4 + 1;
-        let mut stream = watch(&mut znodes(&cluster, member).await).await.expect("a watch");
+        let mut stream = watch(&mut znodes(&cluster, member).await).await.expect("the watch is registered");
         let mut zookeeper = ZooKeeper::connect(&cluster.member(member).zookeeper, 10_000).await;
         cluster.pause(old)?;
         assert!(zookeeper.reads().await);
@@ -155,7 +158,9 @@ fn an_election_disconnects_no_client_but_a_removal_does() -> Result<(), Failure>
         assert!(cluster.quorate(&["create", "/after"]).await?.status.success());
         let is_event =
             |response: v1::WatchResponse| matches!(response.news, Some(v1::watch_response::News::Event(_)));
-        while !is_event(stream.message().await.expect("the watch is open").expect("it has not ended")) {}
+        while !is_event(stream.message().await.expect("the watch is open").expect("the stream has not ended"))
+        {
+        }
         assert!(zookeeper.reads().await);
 
         cluster.remove_running(member).await?;
@@ -176,7 +181,7 @@ fn dns_marks_stale_responses_and_fails_after_the_configured_age() -> Result<(), 
         cluster.kill(1)?;
         cluster.set_flag("--dns-listen", &address);
         cluster.restart(1).await?;
-        // The response code, and the code of the extended error.
+        // Returns the DNS response code and the Extended DNS Error code, if any.
         let query = async || {
             let (socket, mut response) = (UdpSocket::bind("127.0.0.1:0").await.ok()?, [0; 1232]);
             socket.send_to(SOA_QUERY_WITH_EDNS, &address).await.ok()?;
@@ -184,13 +189,15 @@ fn dns_marks_stale_responses_and_fails_after_the_configured_age() -> Result<(), 
             let text = response[..length].windows(7).position(|bytes| bytes == b"data is");
             Some((response[3] & 0xf, text.map(|text| response[text - 1])))
         };
-        eventually("a plain response", async || query().await == Some((0, None))).await;
+        eventually("DNS responds normally", async || query().await == Some((0, None))).await;
         cluster.kill(2)?;
-        eventually("Stale Answer", async || query().await == Some((0, Some(3)))).await;
-        eventually("SERVFAIL with Not Ready", async || query().await == Some((2, Some(14)))).await;
+        eventually("DNS reports Stale Answer", async || query().await == Some((0, Some(3)))).await;
+        eventually("DNS returns SERVFAIL with Not Ready", async || query().await == Some((2, Some(14))))
+            .await;
         cluster.kill(1)?;
         cluster.launch(1)?;
-        eventually("SERVFAIL after a restart", async || query().await == Some((2, Some(14)))).await;
+        eventually("DNS returns SERVFAIL after a restart", async || query().await == Some((2, Some(14))))
+            .await;
         Ok(())
     })
 }

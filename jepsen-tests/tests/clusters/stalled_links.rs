@@ -29,7 +29,7 @@ async fn write(client: &Client, path: &str, bytes: usize) -> Result<(), Failure>
 }
 
 async fn wait_for_cause(cluster: &Cluster, member: u64, cause: &str) {
-    eventually(&format!("cluster check names member {member} and {cause}"), async || {
+    eventually(&format!("cluster check reports {cause} for member {member}"), async || {
         let output = cluster.quorate(&["--output", "json", "cluster", "check"]).await.expect("the CLI runs");
         let check: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         let mut findings = check["findings"].as_array().into_iter().flatten();
@@ -87,7 +87,7 @@ fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
         let status =
             async || admin::status(&cluster.member(members[0]).client).await.map_err(Failure::Broken);
         let before = status().await?;
-        // Two copies of 900 kB need seven seconds.
+        // Replicating 900 kB to two followers takes seven seconds at this bandwidth.
         cluster.limit_bandwidth(&members, 2_000_000)?;
         write(&client, "/large", 900_000).await?;
         write(&client, "/small", 1).await?;
@@ -96,8 +96,8 @@ fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
         let log_bytes =
             metrics.lines().find_map(|line| line.strip_prefix("quorate_log_bytes ")?.parse::<u64>().ok());
         assert!(
-            log_bytes.expect("a released metric") < 1_800_000,
-            "{log_bytes:?} bytes hold more than one copy"
+            log_bytes.expect("quorate_log_bytes is exported") < 1_800_000,
+            "the log has {log_bytes:?} bytes, so the write was appended more than once"
         );
         assert_eq!(status().await?.term, before.term, "{}", cluster.log_tails(10));
         Ok(())

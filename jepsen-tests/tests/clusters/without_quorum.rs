@@ -1,4 +1,4 @@
-//! What an operator sees who looks at a cluster whose majority has gone.
+//! The CLI output and the log of a cluster that has lost its quorum.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 
-/// The exit code for "the cluster cannot do it now".
+/// The CLI's exit code when the cluster is unavailable.
 const UNAVAILABLE: i32 = 5;
 
 #[test]
@@ -15,7 +15,7 @@ fn each_command_says_at_once_that_there_is_no_quorum() -> Result<(), Failure> {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         cluster.wait_all_ready().await?;
         let leader = cluster.leader().await?;
-        let left = cluster.ids().into_iter().find(|id| *id != leader).expect("three members");
+        let left = cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         let others: Vec<u64> = cluster.ids().into_iter().filter(|id| *id != left).collect();
         for member in &others {
             cluster.kill(*member)?;
@@ -41,10 +41,10 @@ fn each_command_says_at_once_that_there_is_no_quorum() -> Result<(), Failure> {
         let (code, said) = quorate(&["cluster", "status"])?;
         assert_eq!(code, Some(0), "{said}");
         assert!(said.contains("none: 1 of 3 voters answer"), "{said}");
-        assert!(!said.contains("leads"), "nobody leads: {said}");
-        // A state is said once, not ten times a second.
+        assert!(!said.contains("leads"), "the status must not report a leader: {said}");
+        // The loss of quorum is logged once, not on every retry.
         let log = std::fs::read_to_string(&cluster.member(left).log)?;
-        let (_, since_start) = log.split_once("member runs").expect("it has started");
+        let (_, since_start) = log.split_once("member runs").expect("the member logged its start");
         let warnings: Vec<&str> = since_start.lines().filter(|line| line.contains(" WARN ")).collect();
         assert!(matches!(warnings[..], [only] if only.contains("no quorum")), "{warnings:#?}");
         Ok(())

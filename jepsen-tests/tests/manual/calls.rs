@@ -1,12 +1,11 @@
-//! Calls of `quorate` and `quorated` in text that cannot be run here, judged by the programs
-//! themselves: with `--help` behind its arguments, a call does nothing, but a subcommand or a flag
-//! that does not exist is refused.
+//! Validates documented invocations of `quorate` and `quorated` that cannot be run here. Each is run with
+//! `--help` appended: it then does nothing, but an unknown subcommand or flag is still rejected.
 
 use std::process::Command;
 
 use jepsen_tests::cluster::Binaries;
 
-/// One call.
+/// One invocation of `quorate` or `quorated`.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Call {
     /// `quorate` or `quorated`.
@@ -15,10 +14,10 @@ pub struct Call {
 }
 
 impl Call {
-    /// What the program has against this call, if anything.
+    /// Returns the program's usage error for this invocation, if any.
     pub fn refusal(&self, binaries: &Binaries) -> Option<String> {
         let path = if self.program == "quorated" { &binaries.quorated } else { &binaries.quorate };
-        // What is behind `--` belongs to another program.
+        // Arguments after `--` belong to another program.
         let own = self.arguments.iter().take_while(|argument| *argument != "--");
         let output = Command::new(path).args(own).arg("--help").output().expect("the program runs");
         let said = String::from_utf8_lossy(&output.stderr);
@@ -28,7 +27,8 @@ impl Call {
     }
 }
 
-/// The calls in a block. If some lines begin with the prompt `$ `, the others are output.
+/// Returns the invocations in a code block. If any line starts with the prompt `$ `, the other lines are
+/// treated as output.
 pub fn of(text: &str) -> Vec<Call> {
     let joined = text.replace("\\\n", " ");
     let has_prompts = joined.lines().any(|line| line.starts_with("$ "));
@@ -39,7 +39,7 @@ pub fn of(text: &str) -> Vec<Call> {
     typed.flat_map(commands).filter_map(|words| call(&words)).collect()
 }
 
-/// The commands of a line, each as its words.
+/// Splits a shell line into commands, and each command into words.
 fn commands(line: &str) -> Vec<Vec<String>> {
     let mut commands = vec![Vec::new()];
     let mut word: Option<String> = None;
@@ -54,7 +54,7 @@ fn commands(line: &str) -> Vec<Vec<String>> {
             }
             (None, '#') if word.is_none() => break,
             (None, ' ' | '|' | '&' | ';' | '<' | '>' | '(' | ')') => {
-                commands.last_mut().expect("never empty").extend(word.take());
+                commands.last_mut().expect("the list starts with one command").extend(word.take());
                 if c != ' ' {
                     commands.push(Vec::new());
                 }
@@ -65,8 +65,8 @@ fn commands(line: &str) -> Vec<Vec<String>> {
     commands
 }
 
-/// The call in a command, which may stand behind what carries it elsewhere: `sudo -u quorate`, `ssh HOST`,
-/// `docker compose exec SERVICE`, `NAME=value`.
+/// Extracts the invocation from a command, skipping wrappers such as `sudo -u quorate`, `ssh HOST`, `docker
+/// compose exec SERVICE` and `NAME=value`.
 fn call(words: &[String]) -> Option<Call> {
     let (first, rest) = words.split_first()?;
     let without_options = |words: &[String], valued: &[&str]| {
@@ -112,7 +112,7 @@ fn calls_are_found_wherever_they_run() {
 
 #[test]
 fn what_does_not_exist_is_refused() {
-    let binaries = Binaries::find().expect("the programs");
+    let binaries = Binaries::find().expect("the binaries are built");
     let refusal = |text: &str| of(text).remove(0).refusal(&binaries);
     assert_eq!(refusal("quorate cluster promote 4"), None);
     assert_eq!(refusal("quorate lock /l --wait 1s -- run --fast"), None);

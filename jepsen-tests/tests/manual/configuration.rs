@@ -1,5 +1,5 @@
-//! docs/configuration.md and the server say the same: which keys there are, their defaults, and how wrong
-//! values are refused.
+//! Checks docs/configuration.md against the server: the keys, their defaults, and the errors for invalid
+//! values.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use quorate_server::config::{DEFAULT_FILE, Settings};
 
 use crate::page_named;
 
-/// The rows of the page's tables whose first cell is code, as cells.
+/// Returns the cells of each table row whose first cell is inline code.
 fn rows() -> Vec<Vec<String>> {
     let page = page_named("docs/configuration.md");
     let rows = page.text.lines().filter(|line| line.starts_with("| `"));
     let cells = |row: &str| row.split('|').map(|cell| cell.trim().to_owned()).collect::<Vec<_>>();
-    // What is before the first and behind the last bar is no cell.
+    // Drop the empty strings before the first and after the last `|`.
     rows.map(cells).map(|cells| cells[1..cells.len() - 1].to_vec()).collect()
 }
 
-/// The text between the cell's first backquotes.
+/// Returns the first inline code span of a cell.
 fn code(cell: &str) -> &str {
     cell.split('`').nth(1).unwrap_or_default()
 }
@@ -26,7 +26,7 @@ fn code(cell: &str) -> &str {
 fn every_key_has_a_row_with_its_default() {
     let known = Settings::augment_args(clap::Command::new("serve"));
     let known: Vec<&str> = known.get_arguments().map(|argument| argument.get_id().as_str()).collect();
-    // Key, meaning, unit, default, limit.
+    // The columns are key, meaning, unit, default and limit.
     let rows = rows();
     let documented: BTreeMap<&str, &str> =
         rows.iter().filter(|row| row.len() == 5).map(|row| (code(&row[0]), row[3].as_str())).collect();
@@ -41,15 +41,15 @@ fn every_key_has_a_row_with_its_default() {
 
 #[test]
 fn wrong_values_are_refused_as_the_page_says() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory can be created");
     let (given, default) = (folder.path().join("given.toml"), folder.path().join("default.toml"));
-    std::fs::write(&default, DEFAULT_FILE).expect("written");
+    std::fs::write(&default, DEFAULT_FILE).expect("the file is writable");
     let refused: Vec<_> = rows().into_iter().filter(|row| row.len() == 2).collect();
-    assert!(!refused.is_empty(), "the page has a table of refusals");
+    assert!(!refused.is_empty(), "the page has a table of invalid values");
     for row in refused {
-        std::fs::write(&given, code(&row[0]).replace("; ", "\n")).expect("written");
-        let settings = Settings::read(&given).expect("keys and values");
-        let settings = settings.or(Settings::read(&default).expect("the default file"));
+        std::fs::write(&given, code(&row[0]).replace("; ", "\n")).expect("the file is writable");
+        let settings = Settings::read(&given).expect("the example parses");
+        let settings = settings.or(Settings::read(&default).expect("the default file parses"));
         let error = settings.into_config().map(drop).expect_err(&row[0]);
         assert_eq!(error.to_string(), code(&row[1]), "{}", row[0]);
     }

@@ -1,11 +1,11 @@
-//! The manual keeps its word: README.md and docs/*.md are run as a reader would run them.
+//! Tests the manual: runs the commands in README.md and docs/*.md as a reader would.
 //!
-//! - [`page`] takes the fenced blocks out of a page;
-//! - [`session`] runs a page's `sh` blocks, in order, in one shell beside a cluster of its own;
-//! - [`calls`] checks the commands of `console` blocks: that `quorate` and `quorated` know them;
+//! - [`page`] extracts the fenced code blocks of a page;
+//! - [`session`] runs a page's `sh` blocks in order, in one shell, against a fresh cluster;
+//! - [`calls`] checks that `quorate` and `quorated` accept the commands in `console` blocks;
 //! - [`configuration`] compares docs/configuration.md with the server's settings.
 //!
-//! CONTRIBUTING.md tells authors what the marks of blocks mean.
+//! CONTRIBUTING.md explains the language tags of code blocks to authors.
 
 mod calls;
 mod configuration;
@@ -20,23 +20,23 @@ use page::{Page, Use};
 
 #[test]
 fn commands_in_the_manual_run() {
-    let binaries = Binaries::find().expect("the programs");
+    let binaries = Binaries::find().expect("the binaries are built");
     let pages = Mutex::new(page::all().into_iter());
-    let next = || pages.lock().expect("no thread panics with it").next();
+    let next = || pages.lock().expect("the mutex is not poisoned").next();
     let run = || -> Vec<String> {
         std::iter::from_fn(next).filter_map(|page| session::run(&page, &binaries).err()).collect()
     };
-    // One page's cluster starts while another page runs.
+    // Use two threads, so that one page's cluster starts while another page runs.
     let failures = std::thread::scope(|scope| {
         let threads = [scope.spawn(run), scope.spawn(run)];
-        threads.map(|thread| thread.join().expect("no panic")).concat()
+        threads.map(|thread| thread.join().expect("the thread does not panic")).concat()
     });
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
 
 #[test]
 fn commands_for_other_machines_exist() {
-    let binaries = Binaries::find().expect("the programs");
+    let binaries = Binaries::find().expect("the binaries are built");
     let mut unknown = Vec::new();
     for page in page::all() {
         for block in page.blocks.iter().filter(|block| block.usage() == Use::Check) {
@@ -50,7 +50,7 @@ fn commands_for_other_machines_exist() {
 #[test]
 fn figures_in_the_readme_are_those_of_the_performance_page() {
     let (readme, measured) = (page_named("README.md"), page_named("docs/performance.md"));
-    let (_, speed) = readme.text.split_once("**Speed**").expect("the README has figures");
+    let (_, speed) = readme.text.split_once("**Speed**").expect("the README has a Speed section");
     let is_row = |line: &&str| line.starts_with('|');
     let rows = speed.lines().skip_while(|line| !is_row(line)).take_while(is_row);
     let figures = rows.flat_map(|row| row.split('|').skip(2)).map(str::trim);
@@ -59,7 +59,7 @@ fn figures_in_the_readme_are_those_of_the_performance_page() {
     }
 }
 
-/// A page of this name. The tests above go through all; this is for those that know what is in one.
+/// Returns the page with the given name, for tests that depend on the contents of one page.
 fn page_named(name: &str) -> Page {
     page::all().into_iter().find(|page| page.name == name).unwrap_or_else(|| panic!("{name} is missing"))
 }

@@ -1,4 +1,4 @@
-//! A page of the manual, and its fenced blocks.
+//! Parses the pages of the manual and their fenced code blocks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,38 +6,39 @@ use std::path::{Path, PathBuf};
 /// A Markdown file.
 #[derive(Debug)]
 pub struct Page {
-    /// Its path below the repository, such as `docs/cli.md`.
+    /// The path relative to the repository root, such as `docs/cli.md`.
     pub name: String,
-    /// All of it.
+    /// The full text of the page.
     pub text: String,
-    /// Its fenced blocks, in order.
+    /// The fenced code blocks, in order.
     pub blocks: Vec<Block>,
 }
 
-/// A fenced block.
+/// A fenced code block.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
-    /// The word behind the opening fence, such as `sh`.
+    /// The language tag after the opening fence, such as `sh`.
     pub mark: String,
-    /// The line of its first line of text.
+    /// The line number of the block's first content line.
     pub line: usize,
-    /// Its lines, without the fences' indentation.
+    /// The content, with the indentation of the fences removed.
     pub text: String,
 }
 
 /// What the tests do with a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
-    /// Run it.
+    /// Run the block in a shell.
     Run,
-    /// Look whether its commands exist.
+    /// Only check that the block's commands and flags exist.
     Check,
-    /// Nothing: output, files, other languages.
+    /// Ignore the block. It holds output, a file or code in another language.
     Read,
 }
 
 impl Block {
-    /// A build takes longer than a test may, so an `sh` block with `cargo` in it is only checked.
+    /// Returns how to test this block. An `sh` block that calls `cargo` is only checked, because a build
+    /// takes too long.
     pub fn usage(&self) -> Use {
         let builds = || self.text.lines().any(|line| line.starts_with("cargo "));
         match self.mark.as_str() {
@@ -48,24 +49,24 @@ impl Block {
     }
 }
 
-/// README.md and the pages in docs/.
+/// Loads README.md and the pages in docs/.
 pub fn all() -> Vec<Page> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let docs = fs::read_dir(root.join("docs")).expect("docs/ is there");
-    let mut paths: Vec<PathBuf> = docs.map(|entry| entry.expect("readable").path()).collect();
+    let docs = fs::read_dir(root.join("docs")).expect("docs/ exists");
+    let mut paths: Vec<PathBuf> = docs.map(|entry| entry.expect("docs/ is readable").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
     paths.sort();
     paths.insert(0, root.join("README.md"));
     let read = |path: PathBuf| {
-        let name = path.strip_prefix(&root).expect("below the repository").display().to_string();
-        let text = fs::read_to_string(&path).expect("a page is text");
-        let blocks = blocks(&text).unwrap_or_else(|line| panic!("{name}:{line}: this block has no end"));
+        let name = path.strip_prefix(&root).expect("the page is in the repository").display().to_string();
+        let text = fs::read_to_string(&path).expect("the page is valid UTF-8");
+        let blocks = blocks(&text).unwrap_or_else(|line| panic!("{name}:{line}: unterminated code block"));
         Page { name, text, blocks }
     };
     paths.into_iter().map(read).collect()
 }
 
-/// The fenced blocks of a text, or the line at which one begins that does not end.
+/// Returns the fenced code blocks of a text, or the line number of an unterminated block.
 fn blocks(text: &str) -> Result<Vec<Block>, usize> {
     let mut blocks = Vec::new();
     let mut lines = text.lines().zip(1..);
@@ -92,6 +93,6 @@ fn blocks_are_found_in_lists_too() {
     let text = "a\n```sh\nls\n```\n1. b\n\n   ```console\n   $ ls \\\n       /\n   ```\n";
     let block = |mark: &str, line, text: &str| Block { mark: mark.into(), line, text: text.into() };
     let expected = [block("sh", 3, "ls\n"), block("console", 8, "$ ls \\\n    /\n")];
-    assert_eq!(blocks(text).expect("all end"), expected);
+    assert_eq!(blocks(text).expect("all blocks are terminated"), expected);
     assert_eq!(blocks("```sh\nls\n"), Err(1));
 }

@@ -1,8 +1,9 @@
-//! A reader's terminal: runs the `sh` blocks of a page, in order, in one shell, beside `quorated dev`.
+//! Simulates a reader's terminal: runs the `sh` blocks of a page in order, in one shell, against `quorated
+//! dev`.
 //!
-//! The blocks are run as they stand, but for their ports: those that the manual uses become free ones.
-//! Whatever the page starts is in one process group. It ends with the page, and with this process if
-//! that is killed: the group's guard reads from a pipe of which only we hold the other end.
+//! The blocks run unchanged, except that the manual's ports are replaced with free ones. All processes of a
+//! page share one process group. It is killed when the page ends, or when this process dies: a guard in the
+//! group waits for EOF on a pipe that only this process holds open.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -15,16 +16,17 @@ use tempfile::TempDir;
 
 use crate::page::{Page, Use};
 
-/// A page that takes longer hangs.
+/// The time limit for running one page.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// Between two looks whether the page is through.
+/// The interval for polling whether a page has finished.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// The manual's ports, and where theirs begin within a block of 128: those of `quorated dev` and of members
-/// that a page starts itself, and those of ZooKeeper's clients.
+/// The port ranges that the manual uses, each with its offset in a block of 128 free ports. The first range
+/// covers `quorated dev` and members that a page starts, the second the ZooKeeper ports.
 const PORTS: [(std::ops::Range<u16>, u16); 2] = [(7400..7520, 0), (2181..2189, 120)];
 
-/// Starts the cluster, waits for it, and runs the page beside it. $1 is the cluster's first port.
+/// A script that starts the cluster, waits until it is ready and runs the page. $1 is the cluster's first
+/// port.
 const TERMINAL: &str = r#"
 (read -r _ <&3; kill -KILL 0) &
 exec 3<&-
@@ -36,34 +38,37 @@ done
 exec bash -e -x -o pipefail ../page.sh
 "#;
 
-/// Runs a page's blocks; says where and why one failed.
+/// Runs a page's blocks. On failure, returns the block's location and the last lines of output.
 pub fn run(page: &Page, binaries: &Binaries) -> Result<(), String> {
     let blocks: Vec<_> = page.blocks.iter().filter(|block| block.usage() == Use::Run).collect();
     if blocks.is_empty() {
         return Ok(());
     }
-    let ports = PortBlock::take().expect("free ports");
-    let folder = tempfile::Builder::new().prefix("quorate-manual-").tempdir().expect("a folder");
+    let ports = PortBlock::take().expect("a block of ports is free");
+    let folder = tempfile::Builder::new()
+        .prefix("quorate-manual-")
+        .tempdir()
+        .expect("a temporary directory can be created");
     let mut script = String::new();
     for block in blocks {
         script.push_str(&format!("echo {}:{} >../at\n", page.name, block.line));
         script.push_str(&with_ports(&block.text, ports.first()));
     }
-    fs::write(folder.path().join("page.sh"), script).expect("written");
+    fs::write(folder.path().join("page.sh"), script).expect("the script is writable");
     let mut terminal = Terminal::open(folder, ports.first(), binaries);
     let ended = terminal.wait();
     if ended.is_some_and(|status| status.success()) {
         return Ok(());
     }
     let read = |name| fs::read_to_string(terminal.folder.path().join(name)).unwrap_or_default();
-    let how = ended.map_or_else(|| format!("not done in {PATIENCE:?}"), |status| status.to_string());
+    let how = ended.map_or_else(|| format!("timed out after {PATIENCE:?}"), |status| status.to_string());
     let output = read("output");
     let tail = output.lines().rev().take(15).collect::<Vec<_>>();
     let tail = tail.into_iter().rev().collect::<Vec<_>>().join("\n");
     Err(format!("{}: {how}\n{tail}", read("at").trim_end()))
 }
 
-/// The shell with everything that it has started. Dropping it ends them all.
+/// A shell and all processes that it has started. They are killed on drop.
 struct Terminal {
     shell: Child,
     folder: TempDir,
@@ -73,15 +78,15 @@ impl Terminal {
     fn open(folder: TempDir, port: u16, binaries: &Binaries) -> Terminal {
         let path = |name: &str| folder.path().join(name);
         for name in ["bin", "work"] {
-            fs::create_dir(path(name)).expect("a new folder");
+            fs::create_dir(path(name)).expect("the directory can be created");
         }
         for (program, name) in [(&binaries.quorated, "quorated"), (&binaries.quorate, "quorate")] {
-            let program = fs::canonicalize(program).expect("it is there");
-            std::os::unix::fs::symlink(program, path("bin").join(name)).expect("a new link");
+            let program = fs::canonicalize(program).expect("the binary exists");
+            std::os::unix::fs::symlink(program, path("bin").join(name)).expect("the symlink can be created");
         }
         let search = std::env::var("PATH").unwrap_or_default();
         let endpoints = [0, 10, 20].map(|offset| format!("127.0.0.1:{}", port + offset)).join(",");
-        let output = File::create(path("output")).expect("a new file");
+        let output = File::create(path("output")).expect("the output file can be created");
         let mut command = Command::new("bash");
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("QUORATE")) {
             command.env_remove(name);
@@ -92,18 +97,18 @@ impl Terminal {
             .env("QUORATE_ENDPOINTS", endpoints)
             .current_dir(path("work"))
             .stdin(Stdio::piped())
-            .stdout(output.try_clone().expect("a second handle"))
+            .stdout(output.try_clone().expect("the file handle can be cloned"))
             .stderr(output)
             .process_group(0);
         Terminal { shell: command.spawn().expect("bash runs"), folder }
     }
 
-    /// How the page ended; `None` if it did not.
+    /// Waits for the shell to exit. Returns `None` on timeout.
     fn wait(&mut self) -> Option<ExitStatus> {
         let deadline = Instant::now() + PATIENCE;
         while Instant::now() < deadline {
-            // Not `wait`: that would close the guard's pipe.
-            if let Some(status) = self.shell.try_wait().expect("our own child") {
+            // Do not use `wait`, which would close the guard's pipe.
+            if let Some(status) = self.shell.try_wait().expect("the shell can be polled") {
                 return Some(status);
             }
             std::thread::sleep(LOOK);
@@ -115,7 +120,8 @@ impl Terminal {
 impl Drop for Terminal {
     fn drop(&mut self) {
         drop(self.shell.stdin.take());
-        // The shell may have ended long ago; the cluster is gone when its port is free.
+        // The shell may have exited already. Also wait for the cluster's processes, so that their ports are
+        // free.
         let _ = self.shell.wait();
         let deadline = Instant::now() + PATIENCE;
         while is_in_use(self.folder.path()) && Instant::now() < deadline {
@@ -124,15 +130,15 @@ impl Drop for Terminal {
     }
 }
 
-/// Whether some process still works in the folder.
+/// Returns true if any process has its working directory inside `folder`.
 fn is_in_use(folder: &Path) -> bool {
-    let processes = fs::read_dir("/proc").expect("Linux").flatten();
+    let processes = fs::read_dir("/proc").expect("/proc is readable").flatten();
     processes
         .filter_map(|process| fs::read_link(process.path().join("cwd")).ok())
         .any(|place| place.starts_with(folder))
 }
 
-/// The text with the manual's ports moved to a block that begins here.
+/// Replaces the manual's ports in `text` with ports from the block that starts at `first`.
 fn with_ports(text: &str, first: u16) -> String {
     let mut moved = String::new();
     let mut rest = text;

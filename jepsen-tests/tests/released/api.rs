@@ -1,4 +1,5 @@
-//! The gRPC API by its descriptors: nothing is gone, has another number, type, label or choice, or streams otherwise.
+//! Checks the gRPC API against each release's descriptors: no element is removed, and none changes its
+//! number, type, label, oneof or streaming mode.
 
 use std::collections::BTreeMap;
 
@@ -8,12 +9,12 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, Fi
 use super::exceptions::{Break, judge};
 use super::{RELEASES, released};
 
-/// Each part of an API by its full name, with all that its users rely on.
+/// Maps the full name of each API element to the properties that clients depend on.
 type Parts = BTreeMap<String, String>;
 
 fn parts(encoded: &[u8]) -> Parts {
     let mut parts = Parts::new();
-    for file in FileDescriptorSet::decode(encoded).expect("descriptors").file {
+    for file in FileDescriptorSet::decode(encoded).expect("the descriptor set decodes").file {
         let package = file.package();
         for message in &file.message_type {
             add_message(&mut parts, package, message);
@@ -55,7 +56,7 @@ fn add_message(parts: &mut Parts, outside: &str, message: &DescriptorProto) {
 fn of_field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     let choice = field.oneof_index.and_then(|index| message.oneof_decl.get(usize::try_from(index).ok()?));
     format!(
-        "number {}, {:?} {:?} {}, choice {:?}, default {:?}, packed {:?}, JSON {}",
+        "number {}, {:?} {:?} {}, oneof {:?}, default {:?}, packed {:?}, JSON {}",
         field.number(),
         field.label(),
         field.r#type(),
@@ -74,13 +75,13 @@ fn add_enum(parts: &mut Parts, outside: &str, choice: &EnumDescriptorProto) {
     }
 }
 
-/// What was there and is gone or otherwise.
+/// Returns the elements of `old` that are missing or changed in `new`.
 fn differences(old: &Parts, new: &Parts) -> Vec<Break> {
     let differ = |(name, was): (&String, &String)| {
         let found = match new.get(name) {
             Some(is) if is == was => return None,
             Some(is) => format!("was {was}\n    is  {is}"),
-            None => "is gone".into(),
+            None => "was removed".into(),
         };
         Some(Break { name: name.clone(), found })
     };
@@ -91,8 +92,8 @@ fn differences(old: &Parts, new: &Parts) -> Vec<Break> {
 fn the_api_has_only_grown() {
     let new = parts(quorate_proto::FILE_DESCRIPTOR_SET);
     for release in RELEASES {
-        let old = parts(&std::fs::read(released(release, "api.binpb")).expect("readable"));
-        assert!(old.len() > 300, "the whole API, not {} parts", old.len());
+        let old = parts(&std::fs::read(released(release, "api.binpb")).expect("api.binpb is readable"));
+        assert!(old.len() > 300, "expected the whole API, found only {} elements", old.len());
         judge(release, "api", &differences(&old, &new));
     }
 }
@@ -100,12 +101,17 @@ fn the_api_has_only_grown() {
 #[test]
 fn whatever_breaks_a_client_is_noticed() {
     let old = parts(quorate_proto::FILE_DESCRIPTOR_SET);
-    let method = old.keys().find(|name| name.contains('/')).expect("a method").clone();
-    let field = old.iter().find(|(_, part)| part.starts_with("number 2,")).expect("a field").0.clone();
+    let method = old.keys().find(|name| name.contains('/')).expect("the API has a method").clone();
+    let field = old
+        .iter()
+        .find(|(_, part)| part.starts_with("number 2,"))
+        .expect("the API has a field with number 2")
+        .0
+        .clone();
     let mut new = old.clone();
     new.remove(&method);
     new.insert(field.clone(), old[&field].replace("number 2,", "number 3,"));
     let names: Vec<String> = differences(&old, &new).into_iter().map(|one| one.name).collect();
     assert!(names.len() == 2 && names.contains(&method) && names.contains(&field), "{names:?}");
-    assert!(differences(&new, &old).iter().all(|one| one.name == field), "what is added breaks nothing");
+    assert!(differences(&new, &old).iter().all(|one| one.name == field), "additions are compatible");
 }

@@ -1,6 +1,8 @@
-//! Commands that a release's `quorate` was given, and what it printed: asked again, they are answered the same.
+//! Replays commands that were recorded with a release's `quorate`, and checks that the output is still the
+//! same.
 //!
-//! Fields may be added. Where two runs of the release itself differed, only the type counts: `{"any":"number"}`.
+//! Fields may be added. Where two runs of the release itself differed, only the type is compared:
+//! `{"any":"number"}`.
 
 use std::collections::HashMap;
 use std::io::Write;
@@ -13,20 +15,20 @@ use serde_json::Value;
 use super::exceptions::Break;
 use super::read;
 
-/// One command, and how it ended.
+/// One recorded command with its exit code and output.
 #[derive(Debug, Deserialize)]
 struct Step {
     ask: Vec<String>,
-    /// The standard input.
+    /// The command's standard input.
     given: String,
     exit: i32,
-    /// JSON documents, one a line, or text.
+    /// The standard output: a list of JSON documents, one per line, or plain text.
     out: Value,
-    /// What it printed on the standard error, as far as that is JSON.
+    /// The standard error, if it was JSON.
     error: Option<Value>,
 }
 
-/// Runs `quorate` to its end.
+/// Runs `quorate` and waits for it to exit.
 pub fn run(quorate: &Path, endpoint: &str, arguments: &[String], given: &str) -> Output {
     let mut child = Command::new(quorate)
         .args(arguments)
@@ -39,14 +41,15 @@ pub fn run(quorate: &Path, endpoint: &str, arguments: &[String], given: &str) ->
         .stderr(Stdio::piped())
         .spawn()
         .expect("quorate starts");
-    let mut input = child.stdin.take().expect("piped");
-    // Most commands end without reading it.
+    let mut input = child.stdin.take().expect("stdin is piped");
+    // Most commands exit without reading their input.
     let _ = input.write_all(given.as_bytes());
     drop(input);
-    child.wait_with_output().expect("quorate ends")
+    child.wait_with_output().expect("quorate exits")
 }
 
-/// Asks everything again; returns what is answered otherwise. `names` are filled in for `{name}`.
+/// Replays a recording and returns the differences in the output. Each `{name}` in an argument is replaced
+/// from `names`.
 pub fn repeat(
     release: &str,
     dialogue: &str,
@@ -56,7 +59,7 @@ pub fn repeat(
 ) -> Vec<Break> {
     let mut breaks = Vec::new();
     for line in read(release, &format!("answers/{dialogue}.jsonl")).lines() {
-        let step: Step = serde_json::from_str(line).expect("a step a line");
+        let step: Step = serde_json::from_str(line).expect("each line is one JSON step");
         let fill = |word: &String| {
             names.iter().fold(word.clone(), |word, (name, value)| word.replace(&format!("{{{name}}}"), value))
         };
@@ -78,14 +81,14 @@ pub fn repeat(
     breaks
 }
 
-/// Output as a list of JSON documents, one a line, or as the text that it is.
+/// Parses output as a list of JSON documents, one per line. Returns it as a string if it is not JSON.
 fn documents(bytes: &[u8]) -> Value {
     let text = String::from_utf8_lossy(bytes);
     let parsed: Result<Vec<Value>, _> = text.lines().map(serde_json::from_str).collect();
     parsed.map_or_else(|_| Value::from(text.as_ref()), Value::from)
 }
 
-/// Everything that was said must be said still.
+/// Checks recursively that `new` still contains everything in `old`, and records each difference.
 fn compare(old: &Value, new: &Value, name: &str, breaks: &mut Vec<Break>) {
     match (old, new) {
         (Value::Object(old), new) if old.len() == 1 && old.contains_key("any") => {
@@ -123,7 +126,7 @@ fn kind(value: &Value) -> &'static str {
 fn a_field_may_come_and_none_may_go_or_change() {
     let judged = |old: &str, new: &str| {
         let mut breaks = Vec::new();
-        let parse = |text: &str| serde_json::from_str::<Value>(text).expect("JSON");
+        let parse = |text: &str| serde_json::from_str::<Value>(text).expect("the test input is JSON");
         compare(&parse(old), &parse(new), "x", &mut breaks);
         breaks.into_iter().map(|one| one.name).collect::<Vec<_>>()
     };

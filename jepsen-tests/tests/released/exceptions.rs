@@ -1,10 +1,10 @@
-//! Promises that are broken on purpose: released/exceptions.txt has a line for each, with its reason.
+//! Intentional incompatibilities. released/exceptions.txt lists each on one line, with its reason.
 
 use std::collections::BTreeSet;
 
 use super::{RELEASES, folder};
 
-/// What a promise is about; a test each.
+/// The compatibility topics. Each is covered by a test.
 const TOPICS: [&str; 10] = [
     "api",
     "commands",
@@ -18,28 +18,29 @@ const TOPICS: [&str; 10] = [
     "members",
 ];
 
-/// A broken promise: a name that stays the same from run to run, and what was found.
+/// An incompatibility with a release: a name that is stable across runs, and a description of the difference.
 #[derive(Debug)]
 pub struct Break {
     pub name: String,
     pub found: String,
 }
 
-/// The exceptions: what is broken, and why.
+/// Reads the exceptions as pairs of name and reason.
 fn exceptions() -> Vec<(String, String)> {
     let text =
-        std::fs::read_to_string(folder().join("exceptions.txt")).expect("released/exceptions.txt is there");
+        std::fs::read_to_string(folder().join("exceptions.txt")).expect("released/exceptions.txt exists");
     let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
     let split = |line: &str| {
-        let (name, reason) = line.split_once(" -- ").unwrap_or_else(|| panic!("no reason is given: {line}"));
+        let (name, reason) =
+            line.split_once(" -- ").unwrap_or_else(|| panic!("the exception has no reason: {line}"));
         (name.trim().to_owned(), reason.trim().to_owned())
     };
     lines.map(split).collect()
 }
 
-/// Fails if a promise is broken without an exception, or an exception is not needed.
+/// Panics if an incompatibility has no exception, or if an exception is unused.
 pub fn judge(release: &str, topic: &str, breaks: &[Break]) {
-    assert!(TOPICS.contains(&topic), "{topic} is no topic");
+    assert!(TOPICS.contains(&topic), "unknown topic {topic}");
     let about = format!("{release} {topic}: ");
     let excepted: BTreeSet<String> =
         exceptions().into_iter().map(|(name, _)| name).filter(|name| name.starts_with(&about)).collect();
@@ -47,18 +48,22 @@ pub fn judge(release: &str, topic: &str, breaks: &[Break]) {
     let mut wrong: Vec<String> = breaks
         .iter()
         .filter(|one| !excepted.contains(&format!("{about}{}", one.name)))
-        .map(|one| format!("broken without an exception: {about}{}\n    {}", one.name, one.found))
+        .map(|one| {
+            format!("incompatibility not listed in exceptions.txt: {about}{}\n    {}", one.name, one.found)
+        })
         .collect();
-    wrong.extend(excepted.difference(&broken).map(|name| format!("an exception that is not needed: {name}")));
-    assert!(wrong.is_empty(), "{} broken promises\n{}", wrong.len(), wrong.join("\n"));
+    wrong.extend(excepted.difference(&broken).map(|name| format!("unused exception: {name}")));
+    assert!(wrong.is_empty(), "{} compatibility errors\n{}", wrong.len(), wrong.join("\n"));
 }
 
 #[test]
 fn every_exception_is_about_something_and_has_a_reason() {
     for (name, reason) in exceptions() {
-        let (about, _) = name.split_once(": ").unwrap_or_else(|| panic!("no topic: {name}"));
-        let (release, topic) = about.split_once(' ').unwrap_or_else(|| panic!("no release: {name}"));
-        assert!(RELEASES.contains(&release) && TOPICS.contains(&topic), "nobody judges: {name}");
-        assert!(reason.split(' ').count() > 2, "{name}: say why");
+        let (about, _) =
+            name.split_once(": ").unwrap_or_else(|| panic!("the exception has no topic: {name}"));
+        let (release, topic) =
+            about.split_once(' ').unwrap_or_else(|| panic!("the exception has no release: {name}"));
+        assert!(RELEASES.contains(&release) && TOPICS.contains(&topic), "unknown release or topic: {name}");
+        assert!(reason.split(' ').count() > 2, "{name}: the reason must have at least three words");
     }
 }

@@ -1,4 +1,5 @@
-//! What people and programs see from outside: commands, flags, variables, configuration, metrics, output, exit codes.
+//! Checks the external interface against each release: commands, flags, environment variables, configuration,
+//! metrics, output and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write;
@@ -14,10 +15,11 @@ use super::dialogue::{repeat, run};
 use super::exceptions::{Break, judge};
 use super::{RELEASES, read, released};
 
-/// A folder with what each release left outside of this repository, its programs too.
+/// Environment variable that names a directory with each release's artifacts, including its binaries.
 const RELEASED: &str = "QUORATE_RELEASED";
 
-/// The options of a command by their names, and what is promised of each: variable, default, choices.
+/// Parses help text into a map from each option to its stable properties: environment variable, default and
+/// possible values.
 ///
 /// ```text
 ///   -o, --output <OUTPUT>  What to print [env: QUORATE_OUTPUT=] [default: table] [possible values: table, json]
@@ -50,7 +52,7 @@ fn options(help: &str) -> BTreeMap<String, BTreeSet<String>> {
             paragraph.split(" [").skip(1).filter_map(|rest| rest.split_once(']')).map(|(note, _)| note)
         {
             match note.split_once(": ") {
-                // The value that is set now stands behind the name.
+                // Drop the variable's current value, which follows its name.
                 Some(("env", variable)) => {
                     promised.insert(format!("env {}", variable.split('=').next().unwrap_or_default()));
                 }
@@ -70,25 +72,25 @@ fn options(help: &str) -> BTreeMap<String, BTreeSet<String>> {
 
 #[test]
 fn commands_flags_and_variables_are_all_there() {
-    let binaries = Binaries::find().expect("they are built");
+    let binaries = Binaries::find().expect("the binaries are built");
     for release in RELEASES {
         let commands: BTreeMap<String, String> =
-            serde_json::from_str(&read(release, "help.json")).expect("JSON");
+            serde_json::from_str(&read(release, "help.json")).expect("help.json is valid JSON");
         let mut breaks = Vec::new();
         for (command, old) in &commands {
             let mut words = command.split(' ');
             let program =
                 if words.next() == Some("quorated") { &binaries.quorated } else { &binaries.quorate };
-            let output = Command::new(program).args(words).arg("-h").output().expect("it runs");
+            let output = Command::new(program).args(words).arg("-h").output().expect("the program starts");
             if !output.status.success() {
-                breaks.push(Break { name: command.clone(), found: "is gone".into() });
+                breaks.push(Break { name: command.clone(), found: "was removed".into() });
                 continue;
             }
             let new = options(&String::from_utf8_lossy(&output.stdout));
             for (option, promised) in options(old) {
                 let name = format!("{command} {option}");
                 match new.get(&option) {
-                    None => breaks.push(Break { name, found: "is gone".into() }),
+                    None => breaks.push(Break { name, found: "was removed".into() }),
                     Some(new) => breaks.extend(promised.difference(new).map(|lost| Break {
                         name: format!("{name}: {lost}"),
                         found: format!("now: {new:?}"),
@@ -114,7 +116,7 @@ fn help_is_read_with_all_that_it_promises() {
     );
 }
 
-/// Keys with their defaults; of one without a default only the name.
+/// Parses a configuration file into its keys and their defaults. A key that is commented out has no default.
 fn settings(text: &str) -> BTreeMap<String, Option<String>> {
     let setting = |line: &str| {
         let (key, value) = line.trim_start_matches("# ").split_once(" = ")?;
@@ -126,15 +128,15 @@ fn settings(text: &str) -> BTreeMap<String, Option<String>> {
 
 #[test]
 fn configuration_keys_keep_their_defaults() {
-    let mut print = Command::new(Binaries::find().expect("they are built").quorated);
-    let output = print.args(["config", "--print-default"]).output().expect("it runs");
+    let mut print = Command::new(Binaries::find().expect("the binaries are built").quorated);
+    let output = print.args(["config", "--print-default"]).output().expect("quorated starts");
     let new = settings(&String::from_utf8_lossy(&output.stdout));
     for release in RELEASES {
         let old = settings(&read(release, "quorate.default.toml"));
         assert!(old.len() > 30, "{old:?}");
         let broken = old.iter().filter_map(|(key, default)| {
             let found = match new.get(key) {
-                None => "is gone".into(),
+                None => "was removed".into(),
                 Some(is) if default.is_some() && is != default => format!("was {default:?}, is {is:?}"),
                 Some(_) => return None,
             };
@@ -144,7 +146,7 @@ fn configuration_keys_keep_their_defaults() {
     }
 }
 
-/// Each metric's type and the names of its labels.
+/// Parses a metrics page into each metric's type and label names.
 fn metrics(page: &str) -> BTreeMap<String, BTreeSet<String>> {
     let mut found = BTreeMap::<String, BTreeSet<String>>::new();
     for line in page.lines() {
@@ -169,9 +171,9 @@ fn judge_metrics(release: &str, page: &str) {
     let new = metrics(page);
     let text = read(release, "metrics.txt");
     let broken = text.lines().filter_map(|line| {
-        let (name, promised) = line.split_once(' ').expect("a name and a type");
+        let (name, promised) = line.split_once(' ').expect("each line has a name and a type");
         let Some(new) = new.get(name) else {
-            return Some(Break { name: name.into(), found: "is gone".into() });
+            return Some(Break { name: name.into(), found: "was removed".into() });
         };
         let lost = promised.split(' ').any(|word| !new.contains(word));
         lost.then(|| Break { name: name.into(), found: format!("was {promised}, is {new:?}") })
@@ -179,7 +181,8 @@ fn judge_metrics(release: &str, page: &str) {
     judge(release, "metrics", &broken.collect::<Vec<_>>());
 }
 
-/// A new cluster of one that has published where it is; the release's own configuration file is one that it takes.
+/// Starts a one-member cluster with the release's default configuration file, and waits until it has
+/// published its address.
 async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
     let file = released(release, "quorate.default.toml").display().to_string();
     // The responses were recorded without a file, and the file of 0.2.0 restricts administration to roles.
@@ -192,20 +195,25 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
         if String::from_utf8_lossy(&output.stdout).contains("server.1=") {
             return Ok(cluster);
         }
-        assert!(started.elapsed() < Duration::from_secs(60), "nothing is published: {output:?}");
+        assert!(
+            started.elapsed() < Duration::from_secs(60),
+            "the member did not publish its address: {output:?}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-/// Gives a program every command that the release was given, against today's server; returns the server's metrics.
+/// Replays the release's recorded commands with the given CLI against the current server. Returns the
+/// server's metrics page.
 async fn converse(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
     let mut cluster = fresh(release, quorate).await?;
     std::fs::write(cluster.folder().join("keys"), "one\ntwo\nthree\n")?;
-    // A member that is never started: nobody else takes its ports.
+    // Reserve ports for a member that is never started, so that no other process uses them.
     let spare = cluster.add_slot(2, true)?.client.clone();
     let names = HashMap::from([("folder", cluster.folder().display().to_string()), ("spare", spare)]);
     judge(release, topic, &repeat(release, "fresh", quorate, &cluster.member(1).client, &names));
-    let (_, page) = admin::http_get(&cluster.member(1).http, "/metrics").await.expect("metrics");
+    let (_, page) =
+        admin::http_get(&cluster.member(1).http, "/metrics").await.expect("the member serves /metrics");
     Ok(page)
 }
 
@@ -237,7 +245,7 @@ fn commands_that_change_the_members_answer_as_they_did() -> Result<(), RunError>
     })
 }
 
-/// The SDK of a release is in its command line: locks, elections, registrations and watches are sessions of its.
+/// Also covers each release's SDK, which its CLI uses for locks, elections, registrations and watches.
 #[test]
 fn released_programs_work_with_todays_server() -> Result<(), RunError> {
     RELEASES.iter().try_for_each(|release| {
@@ -245,10 +253,10 @@ fn released_programs_work_with_todays_server() -> Result<(), RunError> {
         let archive =
             folder.map(|folder| folder.join("binaries-x86_64.tar.xz")).filter(|archive| archive.is_file());
         let Some(archive) = archive.filter(|_| cfg!(all(target_os = "linux", target_arch = "x86_64"))) else {
-            // Not by eprintln!, which the test's harness would keep to itself.
+            // Write to stderr directly, because the test harness captures `eprintln!`.
             writeln!(
                 std::io::stderr(),
-                "skipped: {RELEASED} names no folder with the programs of {release}"
+                "skipped: {RELEASED} does not name a directory with the binaries of {release}"
             )?;
             return Ok(());
         };

@@ -1,6 +1,8 @@
-//! What a release stored, answered and offered, today's build stores, answers and offers still.
+//! Backward compatibility: the current build still reads each release's data, and keeps its interfaces and
+//! output.
 //!
-//! jepsen-tests/released has each release's own word on it, and the exceptions; its README.md says how they are made.
+//! jepsen-tests/released holds the fixtures recorded from each release, and the exceptions. Its README.md
+//! explains how they are generated.
 
 mod api;
 mod dialogue;
@@ -10,10 +12,10 @@ mod stored;
 
 use std::path::{Path, PathBuf};
 
-/// The releases whose promises are kept.
+/// The commits of the releases that this build must stay compatible with.
 const RELEASES: [&str; 2] = ["b77a135", "1ebe57d"];
 
-/// A file that a release left.
+/// Returns the path of one of a release's fixtures.
 fn released(release: &str, file: &str) -> PathBuf {
     folder().join(release).join(file)
 }

@@ -1,4 +1,5 @@
-//! Released data directories and snapshot files: today's member starts on them, and says and does what the release did.
+//! Starts the current build on each release's data directories and snapshot files, and checks that it behaves
+//! as the release did.
 
 use std::collections::HashMap;
 use std::process::Command;
@@ -12,11 +13,11 @@ use super::exceptions::judge;
 use super::{RELEASES, released};
 
 fn succeed(command: &mut Command) {
-    let output = command.output().expect("it runs");
+    let output = command.output().expect("the command starts");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Starts a member on what `fill` puts into its data directory, and repeats what the release was asked there.
+/// Starts a member on a data directory prepared by `fill`, and replays the commands recorded for `topic`.
 fn check(topic: &str, fill: impl Fn(&str, &Cluster)) -> Result<(), RunError> {
     for release in RELEASES {
         run_local::<_, RunError>(async {
@@ -35,7 +36,7 @@ fn check(topic: &str, fill: impl Fn(&str, &Cluster)) -> Result<(), RunError> {
 
 fn unpack(release: &str, member: &str, cluster: &Cluster) {
     let data = &cluster.member(1).data_dir;
-    std::fs::create_dir_all(data).expect("a folder");
+    std::fs::create_dir_all(data).expect("the data directory can be created");
     let archive = released(release, "members.tar.gz");
     succeed(
         Command::new("tar")
@@ -60,7 +61,7 @@ fn what_a_killed_member_stored_is_there_and_goes_on() -> Result<(), RunError> {
 #[test]
 fn a_released_snapshot_restores_whole() -> Result<(), RunError> {
     check("restored", |release, cluster| {
-        let mut restore = Command::new(Binaries::find().expect("they are built").quorated);
+        let mut restore = Command::new(Binaries::find().expect("the binaries are built").quorated);
         restore.args(["restore", "--member-id", "1", "--snapshot"]).arg(released(release, "snapshot"));
         succeed(restore.arg("--data-dir").arg(&cluster.member(1).data_dir));
     })
@@ -78,7 +79,7 @@ fn no_client_makes_itself_admin_under_the_released_rules() -> Result<(), RunErro
             command.args(["--endpoints", endpoint, "role", "grant", "admin", "world:anyone"]);
             command
         };
-        let refused = grant(&cluster.member(1).client).output().expect("it runs");
+        let refused = grant(&cluster.member(1).client).output().expect("quorate starts");
         assert!(String::from_utf8_lossy(&refused.stderr).contains("only the role admin"), "{refused:?}");
         succeed(&mut grant(&format!("unix:{}/admin.sock", cluster.member(1).data_dir.display())));
         Ok(())

@@ -1,22 +1,22 @@
-//! Agreement: all members have the same content at the same log index, before and after crashes.
+//! Agreement: all members have the same state at the same log index, before and after crashes.
 //!
-//! The digest covers the tree, sessions, reply tables, change log and settings, so any difference between two
-//! logs below an index shows. A member that has lost applied entries may apply them again, with the same
-//! result.
+//! The digest covers the tree, sessions, reply tables, change log and settings, so it reveals any difference
+//! between two logs up to an index. A member that has lost applied entries may apply them again, with the
+//! same result.
 
 use std::collections::BTreeMap;
 
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::state::Digest;
 
-/// The digests of all indexes applied anywhere.
+/// The first digest that any member reported for each log index.
 #[derive(Debug, Default)]
 pub struct Agreement {
     at: BTreeMap<u64, (Digest, Zxid, MemberId)>,
 }
 
 impl Agreement {
-    /// A member has applied everything up to `index`.
+    /// Records a member's state at `index`. Fails if a different state was recorded for that index.
     pub fn applied(
         &mut self,
         member: MemberId,
@@ -35,7 +35,7 @@ impl Agreement {
         ))
     }
 
-    /// The highest index applied anywhere.
+    /// Returns the highest index that any member has applied.
     pub fn highest(&self) -> u64 {
         self.at.last_key_value().map_or(0, |(index, _)| *index)
     }

@@ -5,7 +5,7 @@ use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 
-/// Looks at the children of a node after a session has ended.
+/// Checks that no ephemeral child of `parent` belongs to a session that has ended.
 pub fn check(state: &State, parent: &str) -> Result<(), String> {
     let list = ReadRequest::List {
         path: parent.to_owned(),
@@ -18,7 +18,7 @@ pub fn check(state: &State, parent: &str) -> Result<(), String> {
     let Ok(ReadResult::Children { children, .. }) =
         state.read(&list, &Caller { identities: &[], session: None })
     else {
-        return Ok(()); // not made yet
+        return Ok(()); // the parent does not exist yet
     };
     for child in children {
         let owner = child.stat.map_or(SessionId(0), |stat| stat.ephemeral_owner);

@@ -1,5 +1,5 @@
-//! Exactly once: each session's writes 1, 2, 3, … take effect once, in this order, and only under the
-//! session's present attachment.
+//! Exactly once: each session's writes 1, 2, 3, … take effect once, in order, and only under the session's
+//! current epoch.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::reply::{WriteReply, WriteResult};
 use quorate_core::state::{Answer, Applied};
 
-/// Every session's attachment and last number.
+/// The current epoch and the last applied write number of each session.
 #[derive(Debug, Default)]
 pub struct ExactlyOnce {
     sessions: BTreeMap<SessionId, (AttachEpoch, WriteNumber)>,
 }
 
 impl ExactlyOnce {
-    /// A command was applied, as the next of all.
+    /// Checks the next applied command. Must be called in log order.
     pub fn applied(&mut self, command: &Command, applied: &Applied) -> Result<(), String> {
         let outcome = match (&command.origin, &applied.answer) {
             (Origin::Session { session, epoch, number, .. }, Answer::Reply(_)) => {
@@ -27,7 +27,7 @@ impl ExactlyOnce {
                     known.0 = attached.epoch;
                     if known.1 != attached.last_applied {
                         return Err(format!(
-                            "session {} was attached at write {}, but {} had taken effect",
+                            "session {} was attached with last applied write {}, expected {}",
                             attached.session, attached.last_applied.0, known.1.0
                         ));
                     }
@@ -49,15 +49,21 @@ impl ExactlyOnce {
         number: WriteNumber,
     ) -> Result<(), String> {
         let Some((attached, last)) = self.sessions.get_mut(&session) else {
-            return Err(format!("write {} of session {session} took effect, which is not open", number.0));
+            return Err(format!(
+                "write {} of session {session} was applied, but the session is not open",
+                number.0
+            ));
         };
         if number != last.next() {
-            return Err(format!("write {} of session {session} took effect behind {}", number.0, last.0));
+            return Err(format!(
+                "write {} of session {session} was applied directly after write {}",
+                number.0, last.0
+            ));
         }
         *last = number;
         if epoch != *attached {
             return Err(format!(
-                "write {} of session {session} took effect under attachment {}, the present one is {}",
+                "write {} of session {session} was applied under epoch {}, but the current epoch is {}",
                 number.0, epoch.0, attached.0
             ));
         }
@@ -104,11 +110,11 @@ mod tests {
         let mut rule = ExactlyOnce::default();
         assert!(attach(&mut rule, 1, 0).is_ok());
         assert!(write(&mut rule, 1, 1).is_ok());
-        assert!(write(&mut rule, 1, 1).is_err(), "twice");
-        assert!(write(&mut rule, 1, 3).is_err(), "a gap");
-        assert!(attach(&mut rule, 2, 0).is_err(), "a write forgotten");
+        assert!(write(&mut rule, 1, 1).is_err(), "duplicate write");
+        assert!(write(&mut rule, 1, 3).is_err(), "gap in the write numbers");
+        assert!(attach(&mut rule, 2, 0).is_err(), "the attachment omits an applied write");
         assert!(attach(&mut rule, 3, 1).is_ok());
-        assert!(write(&mut rule, 2, 2).is_err(), "an old attachment");
-        assert!(write(&mut ExactlyOnce::default(), 1, 1).is_err(), "no session");
+        assert!(write(&mut rule, 2, 2).is_err(), "write under a stale epoch");
+        assert!(write(&mut ExactlyOnce::default(), 1, 1).is_err(), "write without an open session");
     }
 }

@@ -1,11 +1,11 @@
-//! Expiry: an answered heartbeat is a promise. The session does not expire before a whole timeout has passed
-//! since the client *sent* it.
+//! Expiry: an acknowledged heartbeat guarantees that the session does not expire until a full timeout after
+//! the client *sent* the heartbeat.
 
 use std::collections::BTreeMap;
 
 use quorate_core::id::SessionId;
 
-/// Promises made and sessions expired; times in simulated microseconds.
+/// The guaranteed deadline and the actual expiry time of each session, in simulated microseconds.
 #[derive(Debug, Default)]
 pub struct Expiry {
     promised: BTreeMap<SessionId, u64>,
@@ -13,14 +13,16 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// A client was told that a heartbeat has been heard.
+    /// Records that a client received a heartbeat response. Fails if the session expired before the new
+    /// deadline.
     pub fn answered(&mut self, session: SessionId, sent_us: u64, timeout_us: u64) -> Result<(), String> {
         let until = self.promised.entry(session).or_default();
         *until = (*until).max(sent_us + timeout_us);
         self.judge(session)
     }
 
-    /// The session expired: the first member has applied it.
+    /// Records when the first member applied a session's expiry. Fails if that is before the guaranteed
+    /// deadline.
     pub fn expired(&mut self, session: SessionId, now_us: u64) -> Result<(), String> {
         self.expired.entry(session).or_insert(now_us);
         self.judge(session)
@@ -29,7 +31,7 @@ impl Expiry {
     fn judge(&self, session: SessionId) -> Result<(), String> {
         match (self.promised.get(&session), self.expired.get(&session)) {
             (Some(promised), Some(expired)) if expired < promised => Err(format!(
-                "session {session} expired {} ms before the end of what its client was promised",
+                "session {session} expired {} ms before the deadline guaranteed by its last heartbeat",
                 (promised - expired) / 1000
             )),
             _ => Ok(()),

@@ -1,21 +1,22 @@
 //! Freshness: the order of transactions agrees with real time.
 //!
-//! A request that is sent after any client knew of transaction N is answered from N or later: a write gets a
-//! greater number, and a linearizable read sees at least N.
+//! A request sent after any client has seen zxid N is served from N or later: a write gets a greater zxid,
+//! and a linearizable read sees at least N.
 
-/// The last transaction that anybody was told of.
+/// Tracks the highest zxid returned to any client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Freshness {
     told: u64,
 }
 
 impl Freshness {
-    /// Where an operation that begins now must stand.
+    /// Returns the lowest zxid that an operation starting now may observe.
     pub fn floor(&self) -> u64 {
         self.told
     }
 
-    /// A write of these floors was answered.
+    /// Records a write response. Fails unless `zxid` is above `floor`, the value of [`Self::floor`] when the
+    /// write was sent.
     pub fn wrote(&mut self, floor: u64, zxid: u64) -> Result<(), String> {
         self.told = self.told.max(zxid);
         if zxid > floor {
@@ -24,7 +25,7 @@ impl Freshness {
         Err(format!("a write was given zxid {zxid} though {floor} had been acknowledged before it was sent"))
     }
 
-    /// A linearizable read was answered.
+    /// Records the response to a linearizable read. Fails if `zxid` is below `floor`.
     pub fn read(&mut self, floor: u64, zxid: u64) -> Result<(), String> {
         self.told = self.told.max(zxid);
         if zxid >= floor {
@@ -46,7 +47,7 @@ mod tests {
         let first = rule.floor();
         assert!(rule.wrote(first, 4).is_ok());
         let later = rule.floor();
-        assert!(rule.read(first, 3).is_ok(), "it was sent before");
+        assert!(rule.read(first, 3).is_ok(), "the read was sent before the write completed");
         assert!(rule.read(later, 3).is_err());
         assert!(rule.read(later, 4).is_ok());
         assert!(rule.wrote(later, 4).is_err());

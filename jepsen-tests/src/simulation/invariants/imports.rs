@@ -1,4 +1,4 @@
-//! What is imported from the linked cluster never goes back to an older version, and never disappears.
+//! Data imported from the linked cluster never reverts to an older version, and never disappears.
 
 use bytes::Bytes;
 use quorate_core::registry::{Import, ServiceName, configuration};
@@ -8,7 +8,7 @@ use quorate_core::state::{Caller, State};
 
 use crate::simulation::linked_cluster::{EXPORTED, LINK};
 
-/// The versions imported so far; 0 is none.
+/// The versions imported so far. 0 means that nothing was imported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Imports {
     /// The version of the service.
@@ -31,12 +31,12 @@ impl Imports {
     /// Records the versions after the next log entry.
     ///
     /// # Errors
-    /// One of them is older than before.
+    /// Fails if either version is lower than before.
     pub fn advance(&mut self, next: Imports) -> Result<(), String> {
         let previous = std::mem::replace(self, next);
         match next.service >= previous.service && next.value >= previous.value {
             true => Ok(()),
-            false => Err(format!("went back from {previous:?} to {next:?}")),
+            false => Err(format!("imported versions regressed from {previous:?} to {next:?}")),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The inspector sees every apply on every member and passes it to the rules that judge from inside.
+//! The inspector observes every applied entry on every member and checks the invariants against it.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,10 +17,10 @@ use super::imports::Imports;
 use crate::simulation::life::Life;
 use crate::simulation::verdicts::Verdicts;
 
-/// Where the simulation's clients keep ephemeral nodes.
+/// The parent nodes under which simulated clients create ephemeral nodes.
 pub const EPHEMERAL_PARENTS: [&str; 2] = ["/ephemerals", "/lock"];
 
-/// All rules of one simulation. Cheap to clone.
+/// Checks all invariants of one simulation. Cheap to clone.
 #[derive(Clone)]
 pub struct Inspector {
     rules: Arc<Mutex<Rules>>,
@@ -44,32 +44,32 @@ impl fmt::Debug for Inspector {
     }
 }
 
-/// Watches one life of a member.
+/// Observes the entries that one incarnation of a member applies.
 #[derive(Debug)]
 struct Observer {
     inspector: Inspector,
     life: Life,
-    /// The last index applied in this life.
+    /// The last log index that this incarnation applied.
     at: Mutex<Option<u64>>,
 }
 
 impl Inspector {
-    /// Nothing has happened yet.
+    /// Creates an inspector that has not observed any entries.
     pub fn new(verdicts: Verdicts, trace: crate::simulation::trace::Trace) -> Inspector {
         Inspector { rules: Arc::default(), verdicts, trace }
     }
 
-    /// What watches one life of a member.
+    /// Returns the apply observer for one incarnation of a member.
     pub fn observer(&self, life: Life) -> Arc<dyn ApplyObserver> {
         Arc::new(Observer { inspector: self.clone(), life, at: Mutex::default() })
     }
 
-    /// The highest index that any member has applied.
+    /// Returns the highest index that any member has applied.
     pub fn highest_index(&self) -> u64 {
         self.rules().agreement.highest()
     }
 
-    /// How many log entries were applied, all members and lives together.
+    /// Returns the number of applied log entries, summed over all members and restarts.
     pub fn applies(&self) -> u64 {
         self.rules().applies
     }
@@ -79,24 +79,24 @@ impl Inspector {
         self.rules().imports
     }
 
-    /// A client was told that its heartbeat was heard.
+    /// Records a heartbeat response and checks the expiry invariant.
     pub fn heartbeat_answered(&self, session: SessionId, sent_us: u64, timeout_us: u64) {
         let outcome = self.rules().expiry.answered(session, sent_us, timeout_us);
         self.verdicts.check("expiry", outcome);
     }
 
-    /// Where an operation that begins now must stand.
+    /// Returns the lowest zxid that an operation starting now may observe.
     pub fn floor(&self) -> u64 {
         self.rules().freshness.floor()
     }
 
-    /// A write was answered.
+    /// Records a write response and checks the freshness invariant.
     pub fn wrote(&self, floor: u64, zxid: u64) {
         let outcome = self.rules().freshness.wrote(floor, zxid);
         self.verdicts.check("freshness", outcome);
     }
 
-    /// A linearizable read was answered.
+    /// Records the response to a linearizable read and checks the freshness invariant.
     pub fn read(&self, floor: u64, zxid: u64) {
         let outcome = self.rules().freshness.read(floor, zxid);
         self.verdicts.check("freshness", outcome);
@@ -114,8 +114,8 @@ impl ApplyObserver for Observer {
         }
         let inspector = &self.inspector;
         let mut rules = inspector.rules();
-        // The rules of order judge each entry once, where it is applied first; that it is the same
-        // everywhere else is the agreement's to judge.
+        // Check the ordering invariants once per entry, on the first member that applies it. The agreement
+        // invariant covers the other members.
         if index > rules.agreement.highest() {
             inspector.verdicts.check("exactly once", rules.exactly_once.applied(command, applied));
             if let (Operation::CloseSession { reason: CloseReason::Expired { .. }, .. }, Some(session)) =
@@ -144,7 +144,7 @@ impl ApplyObserver for Observer {
         {
             inspector
                 .verdicts
-                .violated("agreement", format!("member {member} applied {index} behind {before}"));
+                .violated("agreement", format!("member {member} applied index {index} after index {before}"));
         }
         let mut rules = inspector.rules();
         rules.applies += 1;

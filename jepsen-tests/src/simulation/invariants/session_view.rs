@@ -1,47 +1,51 @@
-//! A session's view never goes back.
+//! A session's view of the state is monotonic:
 //!
-//! - the transactions in a client's replies never decrease, over all connections of all its sessions;
-//! - writes are answered in the order of their numbers, each once;
-//! - once a watch is registered, an event comes before any message that shows its transaction, and events
-//!   come in the order of their positions.
+//! - the zxids in a client's replies never decrease, across all its connections and sessions;
+//! - each write gets exactly one reply, in the order of the write numbers;
+//! - once a watch is registered, an event arrives before any message that reflects its transaction, and
+//!   events arrive in the order of their positions.
 
 use quorate_core::id::{Position, WriteNumber, Zxid};
 
-/// One client's view.
+/// The state that one client has observed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SessionView {
     seen: Zxid,
     answered: WriteNumber,
-    /// Since the watch stands on this connection: the last transaction that any message exposed.
+    /// The highest zxid that any message has exposed. `None` until the watch is registered on this
+    /// connection.
     exposed: Option<Zxid>,
     event: Option<Position>,
 }
 
 impl SessionView {
-    /// The last transaction seen.
+    /// Returns the highest zxid that the client has seen.
     pub fn seen(&self) -> Zxid {
         self.seen
     }
 
-    /// The last write answered.
+    /// Returns the number of the last write that received a reply.
     pub fn answered(&self) -> WriteNumber {
         self.answered
     }
 
-    /// A new session: numbers begin again, what was seen stays seen.
+    /// Starts a new session. Write numbers restart, but the last seen zxid and event are kept.
     pub fn new_session(&mut self) {
         *self = SessionView { seen: self.seen, event: self.event, ..SessionView::default() };
     }
 
-    /// A new connection: no watch stands on it.
+    /// Starts a new connection, on which no watch is registered yet.
     pub fn new_connection(&mut self) {
         self.exposed = None;
     }
 
-    /// A message exposed everything up to a transaction.
+    /// Records a message that reflects the state at `zxid`. Fails if the client has seen a higher zxid.
     pub fn sees(&mut self, zxid: Zxid) -> Result<(), String> {
         if zxid < self.seen {
-            return Err(format!("the session had seen zxid {} and was then shown {zxid}", self.seen));
+            return Err(format!(
+                "the session had seen zxid {} and then received the older zxid {zxid}",
+                self.seen
+            ));
         }
         self.seen = zxid;
         if let Some(exposed) = &mut self.exposed {
@@ -50,39 +54,43 @@ impl SessionView {
         Ok(())
     }
 
-    /// A write was answered. A reply from the reply table may be older than what was seen since.
+    /// Records the reply to a write. A repeated reply from the reply table may have an older zxid than the
+    /// client has seen.
     pub fn reply(&mut self, number: WriteNumber, zxid: Zxid, is_repeat: bool) -> Result<(), String> {
         if number != self.answered.next() {
-            return Err(format!("write {} was answered behind {}", number.0, self.answered.0));
+            return Err(format!(
+                "the reply to write {} directly followed the reply to write {}",
+                number.0, self.answered.0
+            ));
         }
         self.answered = number;
         if is_repeat && zxid < self.seen { Ok(()) } else { self.sees(zxid) }
     }
 
-    /// The watch stands.
+    /// Records that the watch is registered on this connection.
     pub fn watches(&mut self) {
         self.exposed = Some(self.seen);
     }
 
-    /// An event arrived.
+    /// Records a watch event. Fails if the event is late or out of order.
     pub fn event(&mut self, position: Position) -> Result<(), String> {
         if let Some(exposed) = self.exposed
             && position.zxid <= exposed
         {
             return Err(format!(
-                "the event of zxid {} came behind a message that exposed {exposed}",
+                "the event of zxid {} arrived after a message that exposed zxid {exposed}",
                 position.zxid
             ));
         }
         if let Some(last) = self.event.replace(position)
             && position <= last
         {
-            return Err(format!("the event {position:?} came behind {last:?}"));
+            return Err(format!("the event {position:?} arrived out of order, after {last:?}"));
         }
         Ok(())
     }
 
-    /// Events begin anew behind a position: the watch missed something and was told so.
+    /// Resets the event order after the server has reported a watch gap.
     pub fn event_gap(&mut self) {
         self.event = None;
     }
@@ -102,7 +110,7 @@ mod tests {
         assert!(view.sees(Zxid(5)).is_ok());
         assert!(view.sees(Zxid(4)).is_err());
         view.new_session();
-        assert!(view.sees(Zxid(4)).is_err(), "a new session does not forget");
+        assert!(view.sees(Zxid(4)).is_err(), "a new session keeps the last seen zxid");
     }
 
     #[test]
@@ -111,19 +119,19 @@ mod tests {
         assert!(view.reply(WriteNumber(1), Zxid(5), false).is_ok());
         assert!(view.reply(WriteNumber(1), Zxid(5), false).is_err());
         assert!(view.reply(WriteNumber(3), Zxid(6), false).is_err());
-        assert!(view.reply(WriteNumber(2), Zxid(4), false).is_err(), "order of transactions");
-        assert!(view.reply(WriteNumber(3), Zxid(4), true).is_ok(), "an old answer, given again");
+        assert!(view.reply(WriteNumber(2), Zxid(4), false).is_err(), "the zxid decreased");
+        assert!(view.reply(WriteNumber(3), Zxid(4), true).is_ok(), "a repeated reply may have an old zxid");
     }
 
     #[test]
     fn events_behind_what_exposes_them_or_out_of_order_are_noticed() {
         let mut view = SessionView::default();
         assert!(view.event(at(1)).is_ok());
-        assert!(view.event(at(1)).is_err(), "twice");
+        assert!(view.event(at(1)).is_err(), "duplicate event");
         assert!(view.sees(Zxid(7)).is_ok());
-        assert!(view.event(at(6)).is_ok(), "replayed before the watch stands");
+        assert!(view.event(at(6)).is_ok(), "replayed before the watch is registered");
         view.watches();
-        assert!(view.event(at(7)).is_err(), "behind the message that exposed it");
+        assert!(view.event(at(7)).is_err(), "event after a message with its zxid");
         assert!(view.event(at(9)).is_ok());
         assert!(view.event(at(8)).is_err(), "out of order");
     }
