@@ -25,7 +25,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 HOUR_MS = "3600000"
 GUARDED = "digest:alice:V55/p2T0OpjQ+low3NVAH4aLvm0="  # alice:pw
 
@@ -90,7 +90,7 @@ class Member:
     def stop(self, how: signal.Signals) -> None:
         """Stops the member before its clients, so that their sessions stay open in the stored data."""
         self.process.send_signal(how)
-        self.process.wait(PATIENCE_S)
+        self.process.wait(TIMEOUT_S)
         for holder in self.holders:
             holder.kill()
             holder.communicate()  # closes stdin, which ends the holder's child command
@@ -106,12 +106,12 @@ def free_ports(count: int) -> list[int]:
         return [one.getsockname()[1] for one in sockets]
 
 
-def wait_for(what: str, is_so: Any) -> None:
+def wait_for(what: str, condition: Any) -> None:
     """Polls until the condition holds, and exits on timeout."""
-    deadline = time.monotonic() + PATIENCE_S
-    while not is_so():
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"timed out after {PATIENCE_S} s waiting until {what}")
+            raise SystemExit(f"timed out after {TIMEOUT_S} s waiting until {what}")
         time.sleep(0.05)
 
 
@@ -150,8 +150,8 @@ def store_nodes(member: Member) -> None:
     do("config", "rollback", "app.timeouts", "--to", "1")
     policy = "--balancing ring-hash --split v1=90,v2=10 --retries 100:5:3 --ring-points 1024:4096 --rate-limit 100:20"
     do("service", "policy", "orders", *policy.split())
-    lasting = "--port 8080 --lasting --weight 3 --zone a --region r --meta k=v --release v1 --protocol http"
-    do("service", "register", "orders", "orders-1", *lasting.split())
+    persistent = "--port 8080 --lasting --weight 3 --zone a --region r --meta k=v --release v1 --protocol http"
+    do("service", "register", "orders", "orders-1", *persistent.split())
     do("service", "register", "orders", "orders-2", "--port", "grpc=8081", "--lasting", "--priority", "1")
     do("service", "maintenance", "orders", "orders-2")
     do("service", "export", "orders", "--to", "east")
@@ -174,7 +174,7 @@ def open_sessions(member: Member) -> None:
 
 
 # Read-only commands on the stored data. Their output must stay the same.
-QUESTIONS = [
+READS = [
     ["ls", "-R", "/"],
     ["tree", "--data", "/nodes"],
     ["tree", "--data", "/quorate"],
@@ -203,7 +203,7 @@ QUESTIONS = [
 ]
 
 # Writes on top of the stored data. They show that stored counters, versions, permissions, limits and locks still apply.
-CONTINUED = [
+WRITES = [
     ["create", "-s", "/nodes/sequence/", "next"],
     ["create", "-s", "/locks/lock-", "behind those who wait"],
     ["set", "/nodes/plain", "x", "--version", "0"],
@@ -344,18 +344,18 @@ def documents(text: str) -> Any:
         return text
 
 
-def ask(member: Member, steps: list[Any], names: dict[str, str]) -> list[Step]:
+def run_steps(member: Member, steps: list[Any], names: dict[str, str]) -> list[Step]:
     """Runs the steps in order, with placeholders replaced from `names`. Returns each output and exit code."""
-    told = []
+    results = []
     for step in steps:
         arguments, given = step if isinstance(step, tuple) else (step, "")
         filled = [word.format(**names) for word in arguments]
         done = member.run(*filled, given=given)
-        answer = {"ask": arguments, "given": given, "exit": done.returncode, "out": documents(done.stdout)}
+        result = {"ask": arguments, "given": given, "exit": done.returncode, "out": documents(done.stdout)}
         if done.returncode != 0 and done.stderr.startswith("{"):
-            answer["error"] = json.loads(done.stderr.splitlines()[0])
-        told.append(answer)
-    return told
+            result["error"] = json.loads(done.stderr.splitlines()[0])
+        results.append(result)
+    return results
 
 
 def common(one: Any, other: Any, name: str = "") -> Any:
@@ -386,7 +386,7 @@ def joining(binaries: Path, data: Path, member: Member, addresses: list[str]) ->
         process.wait()
 
 
-def asked_twice(binaries: Path, data: Path | None, steps: list[Any], work: Path) -> tuple[list[Step], str]:
+def record_twice(binaries: Path, data: Path | None, steps: list[Any], work: Path) -> tuple[list[Step], str]:
     """Runs the steps on two copies of the same data. Returns the merged output and the first run's metrics."""
     runs, metrics = [], ""
     for run in range(2):
@@ -404,7 +404,7 @@ def asked_twice(binaries: Path, data: Path | None, steps: list[Any], work: Path)
             if steps is MEMBERS:
                 until_then.enter_context(joining(binaries, work / f"joiner-{run}", member, [joiner, peer, web]))
             names = {"folder": str(folder), "spare": member.spare, "peer": peer, "joiner": joiner}
-            runs.append(ask(member, steps, names))
+            runs.append(run_steps(member, steps, names))
         metrics = metrics or member.metrics()
         member.stop(signal.SIGKILL)
         shutil.rmtree(copy)
@@ -440,7 +440,7 @@ def main() -> None:
     """Generates all fixtures in the output directory."""
     binaries, out = Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve()
     out.mkdir(parents=True, exist_ok=True)
-    said: dict[str, Any] = {}
+    recordings: dict[str, Any] = {}
     with tempfile.TemporaryDirectory(prefix="quorate-release-") as name:
         work = Path(name)
         long_sessions = ["--session-timeout-min-ms", HOUR_MS, "--session-timeout-max-ms", HOUR_MS]
@@ -459,7 +459,7 @@ def main() -> None:
         open_sessions(stopped)
         stopped.do("snapshot", "save", str(out / "snapshot"))
         (out / "snapshot").chmod(0o644)
-        said["digests"] = [stopped.do("cluster", "digest", "--verify")]
+        recordings["digests"] = [stopped.do("cluster", "digest", "--verify")]
         stopped.stop(signal.SIGTERM)
 
         # Second fixture: no checkpoint, a log of two segments (64 MiB each), and a crash.
@@ -470,25 +470,25 @@ def main() -> None:
         killed.do("set", "/filled", "enough")
         store_nodes(killed)
         open_sessions(killed)
-        said["digests"].append(killed.do("cluster", "digest", "--verify"))
+        recordings["digests"].append(killed.do("cluster", "digest", "--verify"))
         killed.stop(signal.SIGKILL)
 
         with tarfile.open(out / "members.tar.gz", "w:gz", compresslevel=9) as archive:
             for member in ("stopped", "killed"):
                 archive.add(work / member, member)
         for member in ("stopped", "killed"):
-            said[member], _ = asked_twice(binaries, work / member, QUESTIONS + CONTINUED, work)
+            recordings[member], _ = record_twice(binaries, work / member, READS + WRITES, work)
         # Repeat the commands after a restore from the snapshot. Skip watches: earlier changes cannot be replayed.
         restore = [binaries / "quorated", "restore", "--snapshot", out / "snapshot", "--member-id", "1"]
         subprocess.run([*restore, "--data-dir", work / "restored"], check=True, capture_output=True)
-        questions = [step for step in QUESTIONS + CONTINUED if step[0] != "watch"]
-        said["restored"], _ = asked_twice(binaries, work / "restored", questions, work)
-        said["members"], _ = asked_twice(binaries, None, MEMBERS, work)
-        said["fresh"], metrics = asked_twice(binaries, None, FRESH, work)
+        steps = [step for step in READS + WRITES if step[0] != "watch"]
+        recordings["restored"], _ = record_twice(binaries, work / "restored", steps, work)
+        recordings["members"], _ = record_twice(binaries, None, MEMBERS, work)
+        recordings["fresh"], metrics = record_twice(binaries, None, FRESH, work)
     folder = out / "answers"
     folder.mkdir(exist_ok=True)
-    for name, answers in said.items():
-        lines = (json.dumps(answer, ensure_ascii=False, separators=(",", ":")) for answer in answers)
+    for name, results in recordings.items():
+        lines = (json.dumps(result, ensure_ascii=False, separators=(",", ":")) for result in results)
         (folder / f"{name}.jsonl").write_text("".join(f"{line}\n" for line in lines))
     (out / "help.json").write_text(json.dumps(dict(commands(binaries)), ensure_ascii=False, indent=1) + "\n")
     (out / "metrics.txt").write_text("".join(f"{line}\n" for line in series(metrics)))

@@ -25,14 +25,14 @@ from typing import Any
 from fill import free_ports, wait_for
 
 # The length of the preamble that opens a connection, in both directions.
-OPENING_BYTES = 8
+PREAMBLE_BYTES = 8
 METHODS = {b"quoratec": "Call", b"quoratea": "Append", b"quoratep": "Propose", b"quorates": "Snapshot"}
 # The frame type that carries a message.
 MESSAGE = 0
 # The number of examples kept for each kind of message. The shortest ones are chosen.
 EXAMPLES = 3
 # The kind of the call that notifies the leader that a learner restarted with an empty disk.
-BEGINS_ANEW = 11 << 8
+LEARNER_RESET = 11 << 8
 
 
 class Recorder:
@@ -60,9 +60,9 @@ class Direction:
         """Parses the next bytes."""
         self.bytes += data
         if not self.method:
-            if len(self.bytes) < OPENING_BYTES:
+            if len(self.bytes) < PREAMBLE_BYTES:
                 return
-            self.method, self.bytes = METHODS[self.bytes[:OPENING_BYTES].lower()], self.bytes[OPENING_BYTES:]
+            self.method, self.bytes = METHODS[self.bytes[:PREAMBLE_BYTES].lower()], self.bytes[PREAMBLE_BYTES:]
         while len(self.bytes) >= (end := 4 + int.from_bytes(self.bytes[:4], "big")):
             frame, self.bytes = self.bytes[4:end], self.bytes[end:]
             # An empty message only accepts a stream.
@@ -109,7 +109,7 @@ class Cluster:
         for _, peer, _, front in self.ports.values():
             proxy(front, peer, recorder)
         # The member through which the fourth member joins.
-        self.introducer = 1
+        self.join_through = 1
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
 
     def address(self, member: int) -> str:
@@ -119,10 +119,10 @@ class Cluster:
     def start(self, member: int) -> None:
         """Starts a member on its data directory, which may be empty."""
         client, peer, web, front = (f"127.0.0.1:{port}" for port in self.ports[member])
-        known = (1, 2, 3) if member != 4 else (self.introducer,)
-        founders = ",".join(f"{one}=127.0.0.1:{self.ports[one][3]}/{self.address(one)}" for one in known)
+        known = (1, 2, 3) if member != 4 else (self.join_through,)
+        initial_members = ",".join(f"{one}=127.0.0.1:{self.ports[one][3]}/{self.address(one)}" for one in known)
         command = [self.binaries / "quorated", "serve", "--member-id", str(member)]
-        command += ["--data-dir", self.work / str(member), "--initial-cluster", founders]
+        command += ["--data-dir", self.work / str(member), "--initial-cluster", initial_members]
         command += ["--client-listen", client, "--peer-listen", peer, "--http-listen", web, "--peer-advertise", front]
         command += ["--checkpoint-seconds", "1", "--join", str(member == 4).lower()]
         # A leader that has lost its followers must still accept one write.
@@ -156,13 +156,13 @@ class Cluster:
         return found[0]
 
 
-def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str, Any]:
+def run_scenario(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str, Any]:
     """Runs a scenario that triggers every kind of peer message. Returns the final state digest."""
-    founders = {1, 2, 3}
-    for member in founders:
+    initial_members = {1, 2, 3}
+    for member in initial_members:
         cluster.start(member)
-    leader = cluster.leader(founders)
-    follower = min(founders - {leader})
+    leader = cluster.leader(initial_members)
+    follower = min(initial_members - {leader})
     cluster.run("create", "/a", "through a follower", at=follower)
     cluster.run("get", "/a", at=follower)
     cluster.run("cluster", "digest", "--verify", at=follower)
@@ -177,17 +177,17 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
         return any(one.get("checkpoint_index", 0) > 5 for one in cluster.status(leader)["members"])
 
     wait_for("a checkpoint is written", is_purged)
-    cluster.introducer = follower  # the follower notifies the leader when the learner restarts empty
+    cluster.join_through = follower  # the follower notifies the leader when the learner restarts empty
     cluster.start(4)
     addresses = ["--peer", f"127.0.0.1:{cluster.ports[4][3]}", "--client", cluster.address(4)]
     cluster.run("cluster", "add", "4", *addresses, at=follower)
 
     def got_snapshot() -> bool:
         wait_for("the learner has the data", lambda: cluster.run("sync", at=4).returncode == 0)
-        has_begun_anew = any(
-            kind_of("Call", "request", split(one)[1]) == BEGINS_ANEW for one in list(seen["Call", "request"])
+        was_reset = any(
+            kind_of("Call", "request", split(one)[1]) == LEARNER_RESET for one in list(seen["Call", "request"])
         )
-        if has_begun_anew and seen["Snapshot", "answer"]:
+        if was_reset and seen["Snapshot", "answer"]:
             return True
         cluster.end(4, signal.SIGKILL)
         shutil.rmtree(cluster.work / "4")
@@ -198,12 +198,12 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
     wait_for("a learner that lost its disk gets a snapshot", got_snapshot)
     cluster.run("cluster", "promote", "4", at=follower)
     cluster.run("cluster", "transfer", str(follower), at=leader)
-    leader = cluster.leader(founders)
+    leader = cluster.leader(initial_members)
     cluster.run("cluster", "remove", "4", at=leader)
     cluster.end(4, signal.SIGKILL)
 
     # A leader without a quorum appends an entry, which the next leader truncates.
-    others = founders - {leader}
+    others = initial_members - {leader}
     # The entry closes an existing session, because a new client would need a quorum before it could write.
     command = [cluster.binaries / "quorate", "--endpoints", cluster.address(leader), "--timeout", "2s"]
     closing = subprocess.Popen([*command, "create", "-e", "/closing", "x"], stdout=subprocess.DEVNULL)
@@ -215,26 +215,26 @@ def live(cluster: Cluster, seen: dict[tuple[str, str], set[bytes]]) -> dict[str,
     cluster.end(leader, signal.SIGKILL)
     for member in others:
         cluster.start(member)
-    successor = cluster.leader(others)
-    cluster.run("create", "/after", "x", at=successor)
+    new_leader = cluster.leader(others)
+    cluster.run("create", "/after", "x", at=new_leader)
     cluster.start(leader)
     wait_for("the old leader has caught up", lambda: cluster.run("sync", at=leader).returncode == 0)
     session.kill()
     session.wait()
-    digest = json.loads(cluster.run("cluster", "digest", "--verify", at=successor).stdout)
-    for member in founders:
+    digest = json.loads(cluster.run("cluster", "digest", "--verify", at=new_leader).stdout)
+    for member in initial_members:
         cluster.end(member, signal.SIGTERM)
     return digest
 
 
 # The nested variants of these messages count as separate kinds: membership changes and bootstrap responses.
-WITH_CHOICES = {("request", 8), ("answer", 2), ("answer", 7)}
+WITH_VARIANTS = {("request", 8), ("answer", 2), ("answer", 7)}
 
 
 def kind_of(method: str, way: str, content: bytes) -> int:
     """Classifies a message by the content after its envelope."""
     if method == "Call":
-        return content[0] << 8 | (content[1] if (way, content[0]) in WITH_CHOICES else 0)
+        return content[0] << 8 | (content[1] if (way, content[0]) in WITH_VARIANTS else 0)
     # In streams, membership entries count as a different kind than client entries.
     return content[0] if way == "answer" else int(b"member-1" in content)
 
@@ -269,7 +269,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(prefix="quorate-peers-") as name:
         cluster = Cluster(binaries, Path(name), recorder)
         try:
-            digest = live(cluster, recorder.seen)
+            digest = run_scenario(cluster, recorder.seen)
         finally:
             for process in cluster.processes.values():
                 process.kill()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jepsen_tests::simulation::runner::{Batch, Summary, run};
 
 /// Regression seeds that once found a bug, each with its simulated fault duration in milliseconds.
-const FAILED_ONCE: &[(u64, u64)] = &[(14, 20_000), (54, 20_000), (1266, 20_000)];
+const REGRESSION_SEEDS: &[(u64, u64)] = &[(14, 20_000), (54, 20_000), (1266, 20_000)];
 
 /// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.
 const SEEDS: std::ops::Range<u64> = 0..12;
@@ -29,29 +29,29 @@ fn assert_passed(batch: &Batch, summary: &Summary) {
 }
 
 #[test]
-fn short_seeds_pass_and_inflict_faults() {
+fn short_seeds_pass_and_inject_faults() {
     let batch = batch(SEEDS, Duration::from_secs(4));
     let summary = run(&batch);
     assert_passed(&batch, &summary);
     let faults: u64 = summary.outcomes.iter().flat_map(|outcome| outcome.faults.0.values()).sum();
     assert!(faults > summary.outcomes.len() as u64, "these seeds inject too few faults: {faults}");
     for checker in ["linearizable", "sequence", "set", "fencing", "watch"] {
-        let judged =
-            summary.outcomes.iter().filter(|outcome| outcome.judged.iter().any(|name| name == checker));
-        assert!(judged.count() > 0, "the {checker} checker validated no seed");
+        let checked_by =
+            summary.outcomes.iter().filter(|outcome| outcome.checked_by.iter().any(|name| name == checker));
+        assert!(checked_by.count() > 0, "the {checker} checker validated no seed");
     }
 }
 
 #[test]
-fn seeds_that_failed_once_pass() {
-    for (seed, time_ms) in FAILED_ONCE {
+fn regression_seeds_pass() {
+    for (seed, time_ms) in REGRESSION_SEEDS {
         let batch = batch([*seed], Duration::from_millis(*time_ms));
         assert_passed(&batch, &run(&batch));
     }
 }
 
 #[test]
-fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another() {
+fn a_seed_determines_the_trace_across_processes() {
     let mut batch = batch([5, 6], Duration::from_secs(3));
     batch.twice = true;
     let summary = run(&batch);
@@ -60,7 +60,7 @@ fn the_same_seed_gives_the_same_trace_in_two_processes_and_another_seed_another(
 }
 
 #[test]
-fn a_seed_whose_process_says_nothing_has_failed() {
+fn a_seed_fails_if_its_process_prints_no_outcome() {
     let mut batch = batch([1], Duration::from_secs(1));
     batch.program = PathBuf::from("/bin/false");
     let summary = run(&batch);

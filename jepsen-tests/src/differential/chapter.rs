@@ -9,18 +9,18 @@ use super::compare::Mapping;
 use super::generator::{Generator, Step};
 use super::request::{Field, Request};
 use super::servers::Servers;
-use super::side::{Item, SLOTS, Side};
+use super::side::{Item, SLOTS, ServerDriver};
 
 /// The number of random steps per chapter, excluding setup and cleanup.
 const STEPS: usize = 150;
 /// The superuser's credential.
 const SUPERUSER: &[u8] = b"super:test";
 /// The nodes that exist in an empty tree.
-const KEPT: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
+const SYSTEM_NODES: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
 /// The result of running a chapter.
 #[derive(Debug, Default)]
-pub struct Played {
+pub struct ChapterResult {
     /// The number of requests with matching responses.
     pub requests: u64,
     /// The number of matching watch events.
@@ -34,11 +34,11 @@ pub struct Played {
 /// One test case, executed step by step against both servers.
 pub struct Chapter<'a> {
     generator: Generator,
-    zookeeper: Side,
-    quorate: Side,
+    zookeeper: ServerDriver,
+    quorate: ServerDriver,
     mapping: &'a mut Mapping,
     transcript: Vec<String>,
-    played: Played,
+    result: ChapterResult,
 }
 
 /// The reason why a chapter stopped early: the servers differ, or one of them failed.
@@ -58,25 +58,25 @@ impl<'a> Chapter<'a> {
     pub fn new(seed: u64, number: u64, servers: &Servers, mapping: &'a mut Mapping) -> Chapter<'a> {
         Chapter {
             generator: Generator::new(seed, number, servers.is_3_9()),
-            zookeeper: Side::new("ZooKeeper", &servers.zookeeper),
-            quorate: Side::new("Quorate", &servers.quorate),
+            zookeeper: ServerDriver::new("ZooKeeper", &servers.zookeeper),
+            quorate: ServerDriver::new("Quorate", &servers.quorate),
             mapping,
             transcript: Vec::new(),
-            played: Played::default(),
+            result: ChapterResult::default(),
         }
     }
 
     /// Runs the chapter until it ends or the servers differ.
-    pub fn play(&mut self) -> Result<Played, Failure> {
-        match self.play_all() {
+    pub fn execute(&mut self) -> Result<ChapterResult, Failure> {
+        match self.execute_all() {
             Ok(()) => {}
-            Err(End::Difference(difference)) => self.played.difference = Some(difference),
+            Err(End::Difference(difference)) => self.result.difference = Some(difference),
             Err(End::Failure(failure)) => {
                 self.show_transcript();
                 return Err(failure);
             }
         }
-        Ok(std::mem::take(&mut self.played))
+        Ok(std::mem::take(&mut self.result))
     }
 
     /// Prints every executed step with ZooKeeper's responses.
@@ -86,13 +86,13 @@ impl<'a> Chapter<'a> {
         }
     }
 
-    fn play_all(&mut self) -> Result<(), End> {
+    fn execute_all(&mut self) -> Result<(), End> {
         for slot in 0..SLOTS {
             self.step(&Step::Open { slot, timeout_ms: 40_000, with_read_only: slot > 0 })?;
         }
         // Create a few nodes first. Otherwise most random paths would not exist.
-        let planted = ["/a", "/b", "/a/x", "/a/y", "/b/x"];
-        let requests = planted.iter().map(|path| Request::create(path)).collect();
+        let initial_nodes = ["/a", "/b", "/a/x", "/a/y", "/b/x"];
+        let requests = initial_nodes.iter().map(|path| Request::create(path)).collect();
         self.step(&Step::Batch { slot: 0, requests })?;
         for _ in 0..STEPS {
             let step = self.generator.next(&self.zookeeper.states());
@@ -105,8 +105,8 @@ impl<'a> Chapter<'a> {
     /// slot.
     fn step(&mut self, step: &Step) -> Result<Vec<Item>, End> {
         self.transcript.push(format!("{step}"));
-        let theirs = self.zookeeper.play(step)?;
-        let ours = self.quorate.play(step)?;
+        let theirs = self.zookeeper.execute(step)?;
+        let ours = self.quorate.execute(step)?;
         for (slot, items) in &theirs {
             self.transcript.extend(
                 items
@@ -115,12 +115,12 @@ impl<'a> Chapter<'a> {
                     .map(|item| format!("    {slot}: {item}")),
             );
         }
-        self.played.steps += 1;
+        self.result.steps += 1;
         for ((slot, theirs), (_, ours)) in theirs.iter().zip(&ours) {
             for item in theirs {
                 match item {
-                    Item::Reply { .. } => self.played.requests += 1,
-                    Item::Event { .. } => self.played.events += 1,
+                    Item::Reply { .. } => self.result.requests += 1,
+                    Item::Event { .. } => self.result.events += 1,
                     _ => {}
                 }
             }
@@ -144,7 +144,7 @@ impl<'a> Chapter<'a> {
         for (slot, (is_connected, has_session)) in self.zookeeper.states().into_iter().enumerate() {
             if has_session {
                 if !is_connected {
-                    self.step(&Step::Resume { slot, wrong_password: false, from_the_future: false })?;
+                    self.step(&Step::Resume { slot, wrong_password: false, future_zxid: false })?;
                 }
                 self.step(&Step::Batch { slot, requests: vec![Request::close()] })?;
             }
@@ -153,22 +153,22 @@ impl<'a> Chapter<'a> {
         self.step(&Step::Open { slot, timeout_ms: 40_000, with_read_only: true })?;
         self.step(&Step::Batch { slot, requests: vec![Request::auth("digest", SUPERUSER)] })?;
         self.step(&Step::Batch { slot, requests: self.generator.reset_root() })?;
-        let mut doomed = vec!["/".to_owned()];
+        let mut to_delete = vec!["/".to_owned()];
         let mut next = 0;
-        while let Some(path) = doomed.get(next).cloned() {
+        while let Some(path) = to_delete.get(next).cloned() {
             next += 1;
             let items = self.step(&Step::Batch { slot, requests: vec![Request::children(&path)] })?;
             let prefix = if path == "/" { "" } else { &path };
             for name in names(&items) {
                 let child = format!("{prefix}/{name}");
-                if doomed.len() > 100_000 {
+                if to_delete.len() > 100_000 {
                     return Err(End::Difference("cleanup found more nodes than a chapter can create".into()));
                 }
-                doomed.push(child);
+                to_delete.push(child);
             }
         }
-        doomed.retain(|path| path != "/" && !KEPT.contains(&path.as_str()));
-        for paths in doomed.iter().rev().collect::<Vec<_>>().chunks(20) {
+        to_delete.retain(|path| path != "/" && !SYSTEM_NODES.contains(&path.as_str()));
+        for paths in to_delete.iter().rev().collect::<Vec<_>>().chunks(20) {
             let requests = paths.iter().map(|path| Request::delete(path)).collect();
             self.step(&Step::Batch { slot, requests })?;
         }

@@ -50,8 +50,8 @@ impl Mapping {
         let differ = |what: String| format!("{what}\n  ZooKeeper: {theirs}\n  Quorate:   {ours}");
         match (theirs, ours) {
             (
-                Item::Welcome { session, timeout_ms, read_only },
-                Item::Welcome { session: own, timeout_ms: own_timeout, read_only: own_read_only },
+                Item::ConnectResponse { session, timeout_ms, read_only },
+                Item::ConnectResponse { session: own, timeout_ms: own_timeout, read_only: own_read_only },
             ) => {
                 if (timeout_ms, read_only) != (own_timeout, own_read_only) {
                     return Err(differ("the connect responses differ".into()));

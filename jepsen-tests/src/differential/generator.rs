@@ -39,7 +39,7 @@ pub enum Step {
         /// Whether to send a wrong session password.
         wrong_password: bool,
         /// Whether to claim a last seen zxid that is ahead of the server's.
-        from_the_future: bool,
+        future_zxid: bool,
     },
     /// Drops the connection without closing the session.
     Drop {
@@ -76,9 +76,9 @@ impl std::fmt::Display for Step {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Step::Open { slot, timeout_ms, .. } => write!(f, "{slot}: open, timeout {timeout_ms}"),
-            Step::Resume { slot, wrong_password, from_the_future } => {
+            Step::Resume { slot, wrong_password, future_zxid } => {
                 let with = if *wrong_password { " with a wrong password" } else { "" };
-                let when = if *from_the_future { " with a future zxid" } else { "" };
+                let when = if *future_zxid { " with a future zxid" } else { "" };
                 write!(f, "{slot}: resume{with}{when}")
             }
             Step::Drop { slot } => write!(f, "{slot}: drop connection"),
@@ -102,12 +102,12 @@ impl Request {
 pub struct Generator {
     pub(super) random: fastrand::Rng,
     /// Recently created paths that end in a sequence number.
-    pub(super) learnt: VecDeque<String>,
+    pub(super) sequential_paths: VecDeque<String>,
     pub(super) is_3_9: bool,
     /// Whether to create nodes that some clients may not read. This is set for every other chapter on
     /// ZooKeeper 3.9 (3.8 shows their Stat to all clients). Such chapters omit setWatches, because ZooKeeper
     /// reports unreadable nodes there and Quorate does not.
-    pub(super) has_secrets: bool,
+    pub(super) has_unreadable_nodes: bool,
     /// Set while generating a multi. Nulls are then omitted, because ZooKeeper's decoder fails on them in
     /// implementation-specific ways.
     pub(super) is_in_multi: bool,
@@ -127,9 +127,9 @@ impl Generator {
         let random = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ chapter);
         Generator {
             random,
-            learnt: VecDeque::new(),
+            sequential_paths: VecDeque::new(),
             is_3_9,
-            has_secrets: is_3_9 && chapter % 2 == 1,
+            has_unreadable_nodes: is_3_9 && chapter % 2 == 1,
             is_in_multi: false,
         }
     }
@@ -146,15 +146,17 @@ impl Generator {
             (false, true) => Step::Resume {
                 slot,
                 wrong_password: self.random.u8(..20) == 0,
-                from_the_future: self.random.u8(..20) == 0,
+                future_zxid: self.random.u8(..20) == 0,
             },
             (true, true) => match self.random.u8(..100) {
                 0..5 => Step::Drop { slot },
-                5..7 => Step::Resume { slot, wrong_password: false, from_the_future: false },
+                5..7 => Step::Resume { slot, wrong_password: false, future_zxid: false },
                 7..9 => Step::Batch { slot, requests: vec![Request::close()] },
                 9..13 => Step::Batch { slot, requests: vec![self.auth()] },
                 13..15 => Step::Batch { slot, requests: vec![self.fatal()] },
-                15..24 if !self.has_secrets => Step::Batch { slot, requests: vec![self.set_watches()] },
+                15..24 if !self.has_unreadable_nodes => {
+                    Step::Batch { slot, requests: vec![self.set_watches()] }
+                }
                 _ => {
                     let count = 1 + self.random.usize(..8);
                     let mut requests: Vec<Request> = (0..count).map(|_| self.request()).collect();
@@ -173,9 +175,9 @@ impl Generator {
             if let Some(Field::Text(path)) = fields.first()
                 && path.ends_with(|last: char| last.is_ascii_digit())
             {
-                self.learnt.push_back(path.clone());
-                if self.learnt.len() > 12 {
-                    self.learnt.pop_front();
+                self.sequential_paths.push_back(path.clone());
+                if self.sequential_paths.len() > 12 {
+                    self.sequential_paths.pop_front();
                 }
             }
         }

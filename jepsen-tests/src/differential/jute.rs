@@ -48,42 +48,42 @@ pub struct Reader<'a>(pub &'a [u8]);
 
 /// The record is truncated or contains an invalid length.
 #[derive(Debug)]
-pub struct Short;
+pub struct Truncated;
 
 impl<'a> Reader<'a> {
-    fn take(&mut self, count: usize) -> Result<&'a [u8], Short> {
-        let (head, rest) = self.0.split_at_checked(count).ok_or(Short)?;
+    fn take(&mut self, count: usize) -> Result<&'a [u8], Truncated> {
+        let (head, rest) = self.0.split_at_checked(count).ok_or(Truncated)?;
         self.0 = rest;
         Ok(head)
     }
 
     /// Reads a byte.
-    pub fn byte(&mut self) -> Result<u8, Short> {
+    pub fn byte(&mut self) -> Result<u8, Truncated> {
         Ok(self.take(1)?[0])
     }
 
     /// Reads a 32-bit integer.
-    pub fn int(&mut self) -> Result<i32, Short> {
+    pub fn int(&mut self) -> Result<i32, Truncated> {
         let bytes = self.take(4)?;
-        Ok(i32::from_be_bytes(bytes.try_into().map_err(|_| Short)?))
+        Ok(i32::from_be_bytes(bytes.try_into().map_err(|_| Truncated)?))
     }
 
     /// Reads a 64-bit integer.
-    pub fn long(&mut self) -> Result<i64, Short> {
+    pub fn long(&mut self) -> Result<i64, Truncated> {
         let bytes = self.take(8)?;
-        Ok(i64::from_be_bytes(bytes.try_into().map_err(|_| Short)?))
+        Ok(i64::from_be_bytes(bytes.try_into().map_err(|_| Truncated)?))
     }
 
     /// Reads a length-prefixed buffer. Returns `None` for null.
-    pub fn bytes(&mut self) -> Result<Option<&'a [u8]>, Short> {
+    pub fn bytes(&mut self) -> Result<Option<&'a [u8]>, Truncated> {
         match self.int()? {
             -1 => Ok(None),
-            length => self.take(usize::try_from(length).map_err(|_| Short)?).map(Some),
+            length => self.take(usize::try_from(length).map_err(|_| Truncated)?).map(Some),
         }
     }
 
     /// Reads a length-prefixed string. A null string is returned as `(null)`.
-    pub fn text(&mut self) -> Result<String, Short> {
+    pub fn text(&mut self) -> Result<String, Truncated> {
         Ok(self.bytes()?.map_or_else(|| "(null)".into(), |bytes| String::from_utf8_lossy(bytes).into_owned()))
     }
 }

@@ -64,7 +64,7 @@ pub enum Failure {
     Servers(String),
     /// A server is unreachable or violated the protocol.
     #[error("{side}: {reason}")]
-    Side {
+    Server {
         /// The name of the server.
         side: &'static str,
         /// A description of the failure.
@@ -95,11 +95,11 @@ fn run(plan: &Plan) -> Result<bool, Failure> {
     let chapters = plan.chapter.map_or(0..u64::MAX, |chapter| chapter..chapter + 1);
     for number in chapters {
         let mut chapter = Chapter::new(plan.seed, number, &servers, &mut mapping);
-        let played = chapter.play()?;
-        if plan.show || played.difference.is_some() {
+        let result = chapter.execute()?;
+        if plan.show || result.difference.is_some() {
             chapter.show_transcript();
         }
-        if let Some(difference) = played.difference {
+        if let Some(difference) = result.difference {
             println!("\nDIFFERENCE in chapter {number}, after {requests} equal requests: {difference}");
             println!(
                 "to reproduce: jepsen-tests differential --seed {} --chapter {number}   ({})",
@@ -108,9 +108,9 @@ fn run(plan: &Plan) -> Result<bool, Failure> {
             );
             return Ok(false);
         }
-        requests += played.requests;
-        events += played.events;
-        steps += played.steps;
+        requests += result.requests;
+        events += result.events;
+        steps += result.steps;
         if requests >= plan.operations {
             break;
         }

@@ -58,9 +58,9 @@ impl Generator {
     fn path(&mut self) -> String {
         match self.random.u8(..100) {
             0..8 => self.pick(&BAD_PATHS).into(),
-            8..25 if !self.learnt.is_empty() => {
-                let index = self.random.usize(..self.learnt.len());
-                self.learnt[index].clone()
+            8..25 if !self.sequential_paths.is_empty() => {
+                let index = self.random.usize(..self.sequential_paths.len());
+                self.sequential_paths[index].clone()
             }
             _ => self.pick(&PATHS).into(),
         }
@@ -108,7 +108,7 @@ impl Generator {
             record.int(31).text("world").text("anyone");
         };
         let choice = match self.random.u8(..60) {
-            5 | 6 | 14 | 19 if !self.has_secrets => 60,
+            5 | 6 | 14 | 19 if !self.has_unreadable_nodes => 60,
             1 if self.is_in_multi => 60,
             choice => choice,
         };

@@ -1,6 +1,6 @@
 //! Requests, and their replies decoded into typed fields so that the output of two servers can be compared.
 
-use super::jute::{Reader, Short, Writer};
+use super::jute::{Reader, Truncated, Writer};
 
 /// Operation codes.
 pub mod code {
@@ -125,7 +125,7 @@ pub fn read_reply(code: i32, bytes: &[u8]) -> Vec<Field> {
     let mut reader = Reader(bytes);
     let mut fields = match read_record(code, &mut reader) {
         Ok(fields) => fields,
-        Err(Short) => vec![Field::Text("truncated record".into())],
+        Err(Truncated) => vec![Field::Text("truncated record".into())],
     };
     if !reader.0.is_empty() {
         fields.push(Field::Bytes(Some(reader.0.to_vec())));
@@ -133,7 +133,7 @@ pub fn read_reply(code: i32, bytes: &[u8]) -> Vec<Field> {
     fields
 }
 
-fn read_record(code: i32, reader: &mut Reader<'_>) -> Result<Vec<Field>, Short> {
+fn read_record(code: i32, reader: &mut Reader<'_>) -> Result<Vec<Field>, Truncated> {
     Ok(match code {
         code::CREATE | code::SYNC => vec![Field::Text(reader.text()?)],
         code::CREATE2 | code::CREATE_CONTAINER | code::CREATE_TTL => {
@@ -174,7 +174,7 @@ fn read_record(code: i32, reader: &mut Reader<'_>) -> Result<Vec<Field>, Short> 
     })
 }
 
-fn read_multi(reader: &mut Reader<'_>) -> Result<Vec<Vec<Field>>, Short> {
+fn read_multi(reader: &mut Reader<'_>) -> Result<Vec<Vec<Field>>, Truncated> {
     let mut results = Vec::new();
     loop {
         let (code, is_done, error) = (reader.int()?, reader.byte()?, reader.int()?);
@@ -190,7 +190,7 @@ fn read_multi(reader: &mut Reader<'_>) -> Result<Vec<Vec<Field>>, Short> {
     }
 }
 
-fn read_stat(reader: &mut Reader<'_>) -> Result<Vec<Field>, Short> {
+fn read_stat(reader: &mut Reader<'_>) -> Result<Vec<Field>, Truncated> {
     let mut fields = vec![
         Field::Zxid(reader.long()?),
         Field::Zxid(reader.long()?),
@@ -208,7 +208,7 @@ fn read_stat(reader: &mut Reader<'_>) -> Result<Vec<Field>, Short> {
     Ok(fields)
 }
 
-fn read_names(reader: &mut Reader<'_>) -> Result<Field, Short> {
+fn read_names(reader: &mut Reader<'_>) -> Result<Field, Truncated> {
     let names = read_vector(reader, |reader| Ok(vec![Field::Text(reader.text()?)]))?;
     Ok(Field::Set(sorted(names)))
 }
@@ -220,8 +220,8 @@ fn sorted(mut items: Vec<Vec<Field>>) -> Vec<Vec<Field>> {
 
 fn read_vector<'a, T>(
     reader: &mut Reader<'a>,
-    mut item: impl FnMut(&mut Reader<'a>) -> Result<T, Short>,
-) -> Result<Vec<T>, Short> {
+    mut item: impl FnMut(&mut Reader<'a>) -> Result<T, Truncated>,
+) -> Result<Vec<T>, Truncated> {
     let count = reader.int()?;
     (0..count).map(|_| item(reader)).collect()
 }

@@ -18,9 +18,9 @@ const CLASSES: &str = "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar";
 /// The digest of super:test.
 const SUPER_DIGEST: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
 /// How long a server may take to become ready.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between readiness checks.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The two servers under comparison. Servers started here are killed on drop.
 #[derive(Debug)]
@@ -40,7 +40,7 @@ struct Started {
     // files.
     _guard: Guard,
     _ports: PortBlock,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Servers {
@@ -65,15 +65,16 @@ impl Servers {
         let failed = |reason: String| Failure::Servers(reason);
         let binaries = Binaries::find().map_err(|error| failed(error.to_string()))?;
         let ports = PortBlock::take().map_err(|error| failed(error.to_string()))?;
-        let folder = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
+        let directory = tempfile::tempdir().map_err(|error| failed(error.to_string()))?;
         let guard = Guard::start(None, false).map_err(|error| failed(error.to_string()))?;
         let ((client, peer, http, _), (zookeeper, quorate, _, _)) = (ports.member(0), ports.member(1));
         let address = |port: u16| format!("127.0.0.1:{port}");
-        let mut started = Started { children: Vec::new(), _guard: guard, _ports: ports, _folder: folder };
+        let mut started =
+            Started { children: Vec::new(), _guard: guard, _ports: ports, _directory: directory };
 
-        let data = started._folder.path().join("zookeeper");
+        let data = started._directory.path().join("zookeeper");
         std::fs::create_dir_all(&data).map_err(|error| failed(error.to_string()))?;
-        let configuration = started._folder.path().join("zoo.cfg");
+        let configuration = started._directory.path().join("zoo.cfg");
         let text = format!(
             "tickTime=2000\ndataDir={}\nclientPort={zookeeper}\nclientPortAddress=127.0.0.1\nmaxClientCnxns=0\n\
              admin.enableServer=false\n4lw.commands.whitelist=*\n",
@@ -94,17 +95,17 @@ impl Servers {
         let mut quorated = Command::new(&binaries.quorated);
         quorated
             .args(["serve", "--member-id", "1", "--data-dir"])
-            .arg(started._folder.path().join("quorate"))
+            .arg(started._directory.path().join("quorate"))
             .args(["--client-listen", &address(client), "--peer-listen", &address(peer)])
             .args(["--http-listen", &address(http), "--zookeeper-listen", &address(quorate)])
             .env("QUORATE_SUPER_DIGEST", SUPER_DIGEST);
         started.spawn(quorated, "quorate")?;
 
         let (zookeeper, quorate) = (address(zookeeper), address(quorate));
-        wait_for(&zookeeper, |answer| answer.contains("Mode: "))?;
+        wait_for(&zookeeper, |response| response.contains("Mode: "))?;
         // Quorate's first transaction publishes the membership. Wait for it, so that all later ones come from
         // the test.
-        wait_for(&quorate, |answer| answer.contains("Mode: ") && !answer.contains("Zxid: 0x0\n"))?;
+        wait_for(&quorate, |response| response.contains("Mode: ") && !response.contains("Zxid: 0x0\n"))?;
         let versions = describe(&zookeeper, &quorate);
         Ok(Servers { zookeeper, quorate, versions, _started: Some(started) })
     }
@@ -123,7 +124,8 @@ impl Servers {
 impl Started {
     fn spawn(&mut self, mut command: Command, name: &str) -> Result<(), Failure> {
         let failed = |error: std::io::Error| Failure::Servers(format!("{name}: {error}"));
-        let log = std::fs::File::create(self._folder.path().join(format!("{name}.log"))).map_err(failed)?;
+        let log =
+            std::fs::File::create(self._directory.path().join(format!("{name}.log"))).map_err(failed)?;
         let child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone().map_err(failed)?)
@@ -148,36 +150,36 @@ impl Drop for Started {
 }
 
 /// Sends a four-letter command and returns the response.
-fn ask(address: &str, word: &str) -> std::io::Result<String> {
+fn four_letter_command(address: &str, word: &str) -> std::io::Result<String> {
     let address: SocketAddr = address.parse().map_err(std::io::Error::other)?;
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(5))?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
     stream.write_all(word.as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    Ok(answer)
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
 }
 
 fn wait_for(address: &str, is_ready: impl Fn(&str) -> bool) -> Result<(), Failure> {
     let started = Instant::now();
     loop {
-        match ask(address, "srvr") {
-            Ok(answer) if is_ready(&answer) => return Ok(()),
-            Ok(answer) if started.elapsed() > PATIENCE => {
-                return Err(Failure::Servers(format!("{address} did not become ready: {answer}")));
+        match four_letter_command(address, "srvr") {
+            Ok(response) if is_ready(&response) => return Ok(()),
+            Ok(response) if started.elapsed() > STARTUP_TIMEOUT => {
+                return Err(Failure::Servers(format!("{address} did not become ready: {response}")));
             }
-            Err(error) if started.elapsed() > PATIENCE => {
+            Err(error) if started.elapsed() > STARTUP_TIMEOUT => {
                 return Err(Failure::Servers(format!("{address}: {error}")));
             }
-            _ => std::thread::sleep(ASK_AGAIN),
+            _ => std::thread::sleep(POLL_INTERVAL),
         }
     }
 }
 
 fn describe(zookeeper: &str, quorate: &str) -> String {
     let version = |address: &str| {
-        let answer = ask(address, "srvr").unwrap_or_default();
-        let line = answer.lines().next().unwrap_or("no response");
+        let response = four_letter_command(address, "srvr").unwrap_or_default();
+        let line = response.lines().next().unwrap_or("no response");
         line.trim_start_matches("Zookeeper version: ").split(',').next().unwrap_or_default().to_owned()
     };
     format!("{} against {}", version(zookeeper), version(quorate))

@@ -2,9 +2,9 @@
 
 use super::Failure;
 use super::generator::Step;
-use super::jute::{Reader, Short};
+use super::jute::{Reader, Truncated};
 use super::request::{Body, Field, Request, Since, join, read_reply};
-use super::wire::{Connection, Greeting, Incoming};
+use super::wire::{ConnectRequest, Connection, Incoming};
 
 /// The number of concurrent sessions.
 pub const SLOTS: usize = 3;
@@ -13,7 +13,7 @@ pub const SLOTS: usize = 3;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Item {
     /// The response to a connect request.
-    Welcome {
+    ConnectResponse {
         /// The session id, or 0 if the session has expired.
         session: i64,
         /// The negotiated session timeout.
@@ -46,13 +46,13 @@ pub enum Item {
     /// The server closed the connection.
     Closed,
     /// An expected message did not arrive before the timeout.
-    Silence,
+    TimedOut,
 }
 
 impl std::fmt::Display for Item {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Item::Welcome { session, timeout_ms, read_only } => {
+            Item::ConnectResponse { session, timeout_ms, read_only } => {
                 write!(f, "connected s{session:#x} timeout {timeout_ms} readOnly {read_only:?}")
             }
             Item::Reply { xid, zxid, error, fields } => {
@@ -62,14 +62,14 @@ impl std::fmt::Display for Item {
                 write!(f, "event z{zxid:#x} kind {kind} state {state} {path}")
             }
             Item::Closed => f.write_str("closed"),
-            Item::Silence => f.write_str("timeout"),
+            Item::TimedOut => f.write_str("timeout"),
         }
     }
 }
 
 /// One server and the sessions on it.
 #[derive(Debug)]
-pub struct Side {
+pub struct ServerDriver {
     name: &'static str,
     address: String,
     slots: Vec<Slot>,
@@ -87,58 +87,64 @@ struct Slot {
     xid: i32,
 }
 
-impl Side {
+impl ServerDriver {
     /// Creates a driver for the server at `address`, with no sessions yet.
-    pub fn new(name: &'static str, address: &str) -> Side {
-        Side { name, address: address.into(), slots: (0..SLOTS).map(|_| Slot::default()).collect() }
+    pub fn new(name: &'static str, address: &str) -> ServerDriver {
+        ServerDriver { name, address: address.into(), slots: (0..SLOTS).map(|_| Slot::default()).collect() }
     }
 
     /// Runs a step and returns what each slot received, starting with the step's own slot.
-    pub fn play(&mut self, step: &Step) -> Result<Vec<(usize, Vec<Item>)>, Failure> {
+    pub fn execute(&mut self, step: &Step) -> Result<Vec<(usize, Vec<Item>)>, Failure> {
         let name = self.name;
-        let side = |reason| Failure::Side { side: name, reason };
-        let (acting, mut told) = match step {
+        let side = |reason| Failure::Server { side: name, reason };
+        let (acting, mut received) = match step {
             Step::Open { slot, timeout_ms, with_read_only } => {
-                let greeting = Greeting {
+                let connect_request = ConnectRequest {
                     zxid: 0,
                     timeout_ms: *timeout_ms,
                     session: 0,
                     password: vec![0; 16],
                     with_read_only: *with_read_only,
                 };
-                (*slot, vec![(*slot, self.slots[*slot].greet(&self.address, &greeting).map_err(side)?)])
+                (
+                    *slot,
+                    vec![(
+                        *slot,
+                        self.slots[*slot].handshake(&self.address, &connect_request).map_err(side)?,
+                    )],
+                )
             }
-            Step::Resume { slot, wrong_password, from_the_future } => {
+            Step::Resume { slot, wrong_password, future_zxid } => {
                 let state = &mut self.slots[*slot];
                 let mut password = state.password.clone();
                 if *wrong_password && let Some(byte) = password.first_mut() {
                     *byte ^= 0x55;
                 }
-                let greeting = Greeting {
-                    zxid: if *from_the_future { i64::MAX } else { state.zxid_last },
+                let connect_request = ConnectRequest {
+                    zxid: if *future_zxid { i64::MAX } else { state.zxid_last },
                     timeout_ms: 40_000,
                     session: state.session,
                     password,
                     with_read_only: true,
                 };
-                (*slot, vec![(*slot, state.greet(&self.address, &greeting).map_err(side)?)])
+                (*slot, vec![(*slot, state.handshake(&self.address, &connect_request).map_err(side)?)])
             }
             Step::Drop { slot } => {
                 self.slots[*slot].connection = None;
                 (*slot, Vec::new())
             }
             Step::Batch { slot, requests } => {
-                (*slot, vec![(*slot, self.slots[*slot].ask(requests).map_err(side)?)])
+                (*slot, vec![(*slot, self.slots[*slot].send_batch(requests).map_err(side)?)])
             }
         };
         // Collect the events of the other sessions: they arrive before the response to a later request.
         for slot in (0..SLOTS).filter(|slot| *slot != acting) {
             let state = &mut self.slots[slot];
             if state.connection.is_some() {
-                told.push((slot, state.ask(&[Request::fence()]).map_err(side)?));
+                received.push((slot, state.send_batch(&[Request::fence()]).map_err(side)?));
             }
         }
-        Ok(told)
+        Ok(received)
     }
 
     /// Returns `(is_connected, has_session)` for each slot.
@@ -148,17 +154,17 @@ impl Side {
 }
 
 impl Slot {
-    fn greet(&mut self, address: &str, greeting: &Greeting) -> Result<Vec<Item>, String> {
+    fn handshake(&mut self, address: &str, connect_request: &ConnectRequest) -> Result<Vec<Item>, String> {
         self.older = self.connection.take();
-        let (connection, welcome) = Connection::open(address, greeting)?;
-        let Some(welcome) = welcome else { return Ok(vec![Item::Closed]) };
-        let mut items = vec![Item::Welcome {
-            session: welcome.session,
-            timeout_ms: welcome.timeout_ms,
-            read_only: welcome.read_only,
+        let (connection, response) = Connection::open(address, connect_request)?;
+        let Some(response) = response else { return Ok(vec![Item::Closed]) };
+        let mut items = vec![Item::ConnectResponse {
+            session: response.session,
+            timeout_ms: response.timeout_ms,
+            read_only: response.read_only,
         }];
         let mut connection = connection;
-        if welcome.session == 0 {
+        if response.session == 0 {
             items.push(item_of(&connection.receive()?)?);
             // The connect request was rejected, so the previous connection still owns the session.
             self.connection = self.older.take();
@@ -166,20 +172,20 @@ impl Slot {
             if let Some(mut older) = self.older.take() {
                 items.push(item_of(&older.receive()?)?);
             }
-            if greeting.session == 0 {
+            if connect_request.session == 0 {
                 (self.zxid_opened, self.xid) = (0, 0);
             }
-            (self.session, self.password) = (welcome.session, welcome.password);
+            (self.session, self.password) = (response.session, response.password);
             self.connection = Some(connection);
         }
         Ok(items)
     }
 
     /// Sends pipelined requests and returns everything received up to the last response.
-    fn ask(&mut self, requests: &[Request]) -> Result<Vec<Item>, String> {
+    fn send_batch(&mut self, requests: &[Request]) -> Result<Vec<Item>, String> {
         let mut items = Vec::new();
         let mut frames = Vec::new();
-        let mut asked = Vec::new();
+        let mut pending = Vec::new();
         for request in requests {
             self.xid += 1;
             let xid = request.xid.unwrap_or(self.xid);
@@ -194,24 +200,24 @@ impl Slot {
                 }
             }
             frames.push(frame);
-            asked.push((xid, request.code));
+            pending.push((xid, request.code));
         }
         let Some(connection) = &mut self.connection else { return Ok(vec![Item::Closed]) };
         connection.send(&frames)?;
-        let mut asked = asked.into_iter();
-        let mut expected = asked.next();
+        let mut pending = pending.into_iter();
+        let mut expected = pending.next();
         while let Some((_, code)) = expected {
             let Some(connection) = &mut self.connection else { break };
             match connection.receive()? {
                 Incoming::Frame(frame) => {
-                    let item =
-                        read_frame(&frame, code).map_err(|Short| format!("truncated frame: {frame:?}"))?;
+                    let item = read_frame(&frame, code)
+                        .map_err(|Truncated| format!("truncated frame: {frame:?}"))?;
                     if let Item::Reply { zxid, .. } = &item {
                         if self.zxid_opened == 0 {
                             self.zxid_opened = *zxid;
                         }
                         self.zxid_last = self.zxid_last.max(*zxid);
-                        expected = asked.next();
+                        expected = pending.next();
                     }
                     items.push(item);
                 }
@@ -244,12 +250,14 @@ impl Slot {
 fn item_of(incoming: &Incoming) -> Result<Item, String> {
     match incoming {
         Incoming::Closed => Ok(Item::Closed),
-        Incoming::Silence => Ok(Item::Silence),
-        Incoming::Frame(frame) => read_frame(frame, 0).map_err(|Short| format!("truncated frame: {frame:?}")),
+        Incoming::TimedOut => Ok(Item::TimedOut),
+        Incoming::Frame(frame) => {
+            read_frame(frame, 0).map_err(|Truncated| format!("truncated frame: {frame:?}"))
+        }
     }
 }
 
-fn read_frame(frame: &[u8], code: i32) -> Result<Item, Short> {
+fn read_frame(frame: &[u8], code: i32) -> Result<Item, Truncated> {
     /// The reserved xid of watch events.
     const EVENT: i32 = -1;
     let mut reader = Reader(frame);

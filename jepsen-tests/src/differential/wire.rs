@@ -4,14 +4,14 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use super::jute::{Reader, Short, Writer};
+use super::jute::{Reader, Truncated, Writer};
 
 /// The timeout for each read.
-const PATIENCE: Duration = Duration::from_secs(20);
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The client's half of the session handshake.
 #[derive(Clone, Debug)]
-pub struct Greeting {
+pub struct ConnectRequest {
     /// The last zxid that the client has seen.
     pub zxid: i64,
     /// The requested session timeout.
@@ -26,7 +26,7 @@ pub struct Greeting {
 
 /// The server's half of the session handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Welcome {
+pub struct ConnectResponse {
     /// The session id, or 0 if the session has expired.
     pub session: i64,
     /// The negotiated session timeout.
@@ -45,7 +45,7 @@ pub enum Incoming {
     /// The server closed the connection.
     Closed,
     /// The read timed out.
-    Silence,
+    TimedOut,
 }
 
 /// A TCP connection to a server's ZooKeeper port.
@@ -57,26 +57,33 @@ pub struct Connection {
 impl Connection {
     /// Connects and performs the handshake. The response is `None` if the server closed the connection
     /// instead.
-    pub fn open(address: &str, greeting: &Greeting) -> Result<(Connection, Option<Welcome>), String> {
+    pub fn open(
+        address: &str,
+        connect_request: &ConnectRequest,
+    ) -> Result<(Connection, Option<ConnectResponse>), String> {
         let stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
-        let set_up = stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(PATIENCE)));
+        let set_up = stream.set_nodelay(true).and_then(|()| stream.set_read_timeout(Some(READ_TIMEOUT)));
         set_up.map_err(|error| error.to_string())?;
         let mut connection = Connection { stream };
         let mut record = Writer::default();
-        record.int(0).long(greeting.zxid).int(greeting.timeout_ms).long(greeting.session);
-        record.bytes(Some(&greeting.password));
-        if greeting.with_read_only {
+        record
+            .int(0)
+            .long(connect_request.zxid)
+            .int(connect_request.timeout_ms)
+            .long(connect_request.session);
+        record.bytes(Some(&connect_request.password));
+        if connect_request.with_read_only {
             record.byte(0);
         }
         connection.send(&[record.0])?;
         match connection.receive()? {
             Incoming::Frame(frame) => {
-                let welcome =
-                    read_welcome(&frame).map_err(|Short| "truncated connect response".to_owned())?;
-                Ok((connection, Some(welcome)))
+                let response = read_connect_response(&frame)
+                    .map_err(|Truncated| "truncated connect response".to_owned())?;
+                Ok((connection, Some(response)))
             }
             Incoming::Closed => Ok((connection, None)),
-            Incoming::Silence => Err("timed out waiting for the connect response".into()),
+            Incoming::TimedOut => Err("timed out waiting for the connect response".into()),
         }
     }
 
@@ -116,7 +123,7 @@ impl Connection {
             Ok(()) => Ok(None),
             Err(error) if is_ended(error.kind()) => Ok(Some(Incoming::Closed)),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                Ok(Some(Incoming::Silence))
+                Ok(Some(Incoming::TimedOut))
             }
             Err(error) => Err(error.to_string()),
         }
@@ -127,11 +134,11 @@ fn is_ended(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe)
 }
 
-fn read_welcome(frame: &[u8]) -> Result<Welcome, Short> {
+fn read_connect_response(frame: &[u8]) -> Result<ConnectResponse, Truncated> {
     let mut reader = Reader(frame);
     let _protocol = reader.int()?;
     let timeout_ms = reader.int()?;
     let session = reader.long()?;
     let password = reader.bytes()?.unwrap_or_default().to_vec();
-    Ok(Welcome { session, timeout_ms, password, read_only: reader.byte().ok() })
+    Ok(ConnectResponse { session, timeout_ms, password, read_only: reader.byte().ok() })
 }

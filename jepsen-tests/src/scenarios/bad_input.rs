@@ -14,11 +14,11 @@ use tokio::net::TcpStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-use super::{Failure, Measured, ensure, in_time};
+use super::{Failure, Measured, ensure, with_timeout};
 use crate::cluster::{Cluster, Options, admin};
 
 /// The allowed growth of resident memory in KiB. It covers memory retained by the allocator, but not a leak.
-const MEMORY_LEFT_KIB: u64 = 64 << 10;
+const MEMORY_GROWTH_MAX_KIB: u64 = 64 << 10;
 /// The member that receives the bad input.
 const VICTIM: u64 = 1;
 
@@ -89,14 +89,14 @@ pub async fn run(connections: usize) -> Result<Measured, Failure> {
         took.as_millis()
     ));
 
-    in_time("the final write", client.set("/sane", "2").send()).await??;
+    with_timeout("the final write", client.set("/sane", "2").send()).await??;
     client.close().await?;
     drop((channel, znodes));
     cluster.wait_ready(VICTIM).await?;
     let mut memory_after = 0;
     for _ in 0..50 {
         memory_after = cluster.member(VICTIM).resident_kib().unwrap_or(u64::MAX);
-        if memory_after < memory_before + MEMORY_LEFT_KIB {
+        if memory_after < memory_before + MEMORY_GROWTH_MAX_KIB {
             break;
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
@@ -106,7 +106,7 @@ pub async fn run(connections: usize) -> Result<Measured, Failure> {
         memory_before >> 10,
         memory_after >> 10
     ));
-    ensure(memory_after < memory_before + MEMORY_LEFT_KIB, || {
+    ensure(memory_after < memory_before + MEMORY_GROWTH_MAX_KIB, || {
         format!("resident memory grew from {memory_before} KiB to {memory_after} KiB and was not released")
     })?;
     for id in cluster.ids() {
@@ -118,7 +118,7 @@ pub async fn run(connections: usize) -> Result<Measured, Failure> {
 }
 
 /// Fails unless `result` is an error of one of the given kinds.
-fn refused<T>(what: &str, result: Result<T, Status>, kinds: &[ErrorKind]) -> Result<(), Failure> {
+fn expect_rejected<T>(what: &str, result: Result<T, Status>, kinds: &[ErrorKind]) -> Result<(), Failure> {
     match result {
         Ok(_) => Err(Failure::Broken(format!("{what}: was accepted"))),
         Err(status) => {
@@ -134,21 +134,21 @@ async fn bad_paths(znodes: &mut ZnodesClient<Channel>) -> Result<(), Failure> {
     for (path, form) in BAD_PATHS {
         let what = format!("create at {path:?} ({form})");
         let request = proto::CreateRequest { path: path.into(), ..Default::default() };
-        refused(&what, znodes.create(request).await, &kinds)?;
+        expect_rejected(&what, znodes.create(request).await, &kinds)?;
         // Reads look up the path without validation, and "" means the root, as in ZooKeeper.
         if !path.is_empty() {
             let what = format!("get of {path:?} ({form})");
             let request = proto::GetRequest { path: path.into(), ..Default::default() };
-            refused(&what, znodes.get(request).await, &kinds)?;
+            expect_rejected(&what, znodes.get(request).await, &kinds)?;
         }
         let what = format!("delete of {path:?} ({form})");
         let request = proto::DeleteRequest { path: path.into(), ..Default::default() };
-        refused(&what, znodes.delete(request).await, &kinds)?;
+        expect_rejected(&what, znodes.delete(request).await, &kinds)?;
     }
     for path in ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"] {
         let request = proto::DeleteRequest { path: path.into(), recursive: true, ..Default::default() };
         let kinds = [ErrorKind::BadArguments, ErrorKind::NoAuth];
-        refused(&format!("delete of {path}"), znodes.delete(request).await, &kinds)?;
+        expect_rejected(&format!("delete of {path}"), znodes.delete(request).await, &kinds)?;
     }
     Ok(())
 }
@@ -158,8 +158,8 @@ async fn too_large(client: &Client, znodes: &mut ZnodesClient<Channel>) -> Resul
     let data = vec![0; 2 << 20];
     let request =
         proto::CreateRequest { path: "/large".into(), data: Some(data.clone().into()), ..Default::default() };
-    refused("2 MiB of data, unary", znodes.create(request).await, &large)?;
-    kind_of("2 MiB of data, session", client.create("/large", data).await.map(drop), &large)?;
+    expect_rejected("2 MiB of data, unary", znodes.create(request).await, &large)?;
+    expect_error_kind("2 MiB of data, session", client.create("/large", data).await.map(drop), &large)?;
 
     let operation = proto::MultiOperation {
         operation: Some(proto::multi_operation::Operation::Check(proto::Check {
@@ -168,32 +168,36 @@ async fn too_large(client: &Client, znodes: &mut ZnodesClient<Channel>) -> Resul
         })),
     };
     let request = proto::MultiRequest { operations: vec![operation; 100_000], ..Default::default() };
-    refused("100,000 operations, unary", znodes.multi(request).await, &large)?;
+    expect_rejected("100,000 operations, unary", znodes.multi(request).await, &large)?;
     let mut transaction = client.transaction();
     for _ in 0..100_000 {
         transaction = transaction.check("/sane", -1);
     }
-    kind_of("100,000 operations, session", transaction.await.map(drop), &large)?;
+    expect_error_kind("100,000 operations, session", transaction.await.map(drop), &large)?;
 
     let deep = "/d".repeat(300);
-    kind_of("300 path elements", client.create(&deep, "").await.map(drop), &large)?;
+    expect_error_kind("300 path elements", client.create(&deep, "").await.map(drop), &large)?;
     let long = format!("/{}", "x".repeat(100_000));
-    kind_of("a path of 100,000 bytes", client.create(&long, "").await.map(drop), &large)?;
+    expect_error_kind("a path of 100,000 bytes", client.create(&long, "").await.map(drop), &large)?;
 
     let entry = proto::AclEntry { permissions: 31, scheme: "world".into(), id: "anyone".into() };
     let acl = Some(proto::Acl { entries: vec![entry; 300] });
     let request = proto::CreateRequest { path: "/acl".into(), acl, ..Default::default() };
-    refused("300 ACL entries", znodes.create(request).await, &large)?;
+    expect_rejected("300 ACL entries", znodes.create(request).await, &large)?;
     let acl = Some(proto::Acl { entries: Vec::new() });
     let request = proto::CreateRequest { path: "/acl".into(), acl, ..Default::default() };
-    refused("an empty ACL", znodes.create(request).await, &[ErrorKind::InvalidAcl])?;
+    expect_rejected("an empty ACL", znodes.create(request).await, &[ErrorKind::InvalidAcl])?;
     let request = proto::CreateRequest { path: "/mode".into(), mode: 99, ..Default::default() };
-    refused("an unknown mode", znodes.create(request).await, &[ErrorKind::BadArguments])?;
+    expect_rejected("an unknown mode", znodes.create(request).await, &[ErrorKind::BadArguments])?;
     let request = proto::CreateRequest { path: "/e".into(), mode: 2, ..Default::default() };
-    refused("an ephemeral node without a session", znodes.create(request).await, &[ErrorKind::BadArguments])
+    expect_rejected(
+        "an ephemeral node without a session",
+        znodes.create(request).await,
+        &[ErrorKind::BadArguments],
+    )
 }
 
-fn kind_of(what: &str, result: quorate::Result<()>, kinds: &[ErrorKind]) -> Result<(), Failure> {
+fn expect_error_kind(what: &str, result: quorate::Result<()>, kinds: &[ErrorKind]) -> Result<(), Failure> {
     match result {
         Ok(()) => Err(Failure::Broken(format!("{what}: was accepted"))),
         Err(error) => ensure(kinds.contains(&error.kind()), || format!("{what}: {error}")),
@@ -209,36 +213,36 @@ async fn deep_tree(client: &Client) -> Result<(), Failure> {
 }
 
 /// Opens a session stream, sends `frames` and returns how the server responded.
-async fn greet(channel: &Channel, frames: Vec<proto::ClientFrame>) -> Result<Answer, Failure> {
+async fn open_session(channel: &Channel, frames: Vec<proto::ClientFrame>) -> Result<SessionOutcome, Failure> {
     let mut client = SessionClient::new(channel.clone());
     let open = client.open(tokio_stream::iter(frames));
-    let mut stream = match in_time("the handshake response", open).await? {
+    let mut stream = match with_timeout("the handshake response", open).await? {
         Ok(response) => response.into_inner(),
-        Err(status) => return Ok(Answer::Ended(status)),
+        Err(status) => return Ok(SessionOutcome::Ended(status)),
     };
     let mut messages = Vec::new();
     let mut connected = None;
     loop {
-        match in_time("the end of a stream", stream.message()).await? {
+        match with_timeout("the end of a stream", stream.message()).await? {
             Ok(Some(frame)) => {
                 match frame.greeting {
                     Some(proto::server_frame::Greeting::Refused(detail)) => {
-                        return Ok(Answer::Refused(detail));
+                        return Ok(SessionOutcome::Rejected(detail));
                     }
                     Some(proto::server_frame::Greeting::Connected(greeting)) => connected = Some(greeting),
                     None => {}
                 }
                 messages.extend(frame.messages);
             }
-            Ok(None) => return Ok(Answer::Served { connected, messages }),
-            Err(status) => return Ok(Answer::Ended(status)),
+            Ok(None) => return Ok(SessionOutcome::Served { connected, messages }),
+            Err(status) => return Ok(SessionOutcome::Ended(status)),
         }
     }
 }
 
 #[derive(Debug)]
-enum Answer {
-    Refused(proto::ErrorDetail),
+enum SessionOutcome {
+    Rejected(proto::ErrorDetail),
     Ended(Status),
     Served { connected: Option<proto::Connected>, messages: Vec<proto::ServerMessage> },
 }
@@ -248,7 +252,9 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
     let hello = |resume| proto::ClientFrame { connect: Some(connect(resume)), ..Default::default() };
 
     // Try to resume an existing session with a wrong password, and an unknown session.
-    let Answer::Served { connected: Some(connected), .. } = greet(channel, vec![hello(None)]).await? else {
+    let SessionOutcome::Served { connected: Some(connected), .. } =
+        open_session(channel, vec![hello(None)]).await?
+    else {
         return Err(Failure::Broken("cannot open a regular session".into()));
     };
     for (session_id, password) in [
@@ -257,8 +263,8 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
         (u64::MAX, connected.password.to_vec()),
     ] {
         let resume = proto::ResumeSession { session_id, password: password.into() };
-        match greet(channel, vec![hello(Some(resume))]).await? {
-            Answer::Refused(_) | Answer::Ended(_) => {}
+        match open_session(channel, vec![hello(Some(resume))]).await? {
+            SessionOutcome::Rejected(_) | SessionOutcome::Ended(_) => {}
             other => {
                 return Err(Failure::Broken(format!(
                     "a session with invalid credentials was accepted: {other:?}"
@@ -268,8 +274,8 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
     }
     // Send no frame at all, and then a first frame without a handshake.
     for frames in [Vec::new(), vec![proto::ClientFrame::default()]] {
-        match greet(channel, frames).await? {
-            Answer::Ended(status) if status.code() == Code::InvalidArgument => {}
+        match open_session(channel, frames).await? {
+            SessionOutcome::Ended(status) if status.code() == Code::InvalidArgument => {}
             other => {
                 return Err(Failure::Broken(format!(
                     "expected InvalidArgument for a missing handshake, got {other:?}"
@@ -288,18 +294,18 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
     ] {
         let mut frame = hello(None);
         frame.requests = requests;
-        match greet(channel, vec![frame]).await? {
-            Answer::Ended(_) => {}
-            Answer::Served { messages, .. } => {
-                let all_refused = messages.iter().all(|message| match &message.message {
+        match open_session(channel, vec![frame]).await? {
+            SessionOutcome::Ended(_) => {}
+            SessionOutcome::Served { messages, .. } => {
+                let all_rejected = messages.iter().all(|message| match &message.message {
                     Some(proto::server_message::Message::Reply(reply)) => {
                         matches!(reply.outcome, Some(proto::reply::Outcome::Error(_)))
                     }
                     _ => true,
                 });
-                ensure(all_refused, || format!("{what}: {messages:?}"))?;
+                ensure(all_rejected, || format!("{what}: {messages:?}"))?;
             }
-            Answer::Refused(detail) => {
+            SessionOutcome::Rejected(detail) => {
                 return Err(Failure::Broken(format!("{what}: the handshake was rejected: {detail:?}")));
             }
         }
@@ -315,16 +321,16 @@ async fn undecodable(channel: &Channel) -> Result<(), Failure> {
         let codec = tonic_prost::ProstCodec::<proto::PromoteRequest, proto::CreateResponse>::default();
         // Field 1 is an integer in this message, but a string in the expected one.
         let request = tonic::Request::new(proto::PromoteRequest { id: 7 });
-        let answer = client.unary(request, path.parse().expect("the method path is valid"), codec).await;
-        ensure(answer.is_err(), || format!("{path} accepted a message of the wrong type"))?;
+        let response = client.unary(request, path.parse().expect("the method path is valid"), codec).await;
+        ensure(response.is_err(), || format!("{path} accepted a message of the wrong type"))?;
     }
     client.ready().await.map_err(|error| Failure::Broken(error.to_string()))?;
     let codec = tonic_prost::ProstCodec::<proto::PromoteRequest, proto::CreateResponse>::default();
     let request = tonic::Request::new(proto::PromoteRequest { id: 7 });
     let path = "/quorate.v1.Nothing/AtAll".parse().expect("the method path is valid");
-    let answer = client.unary(request, path, codec).await;
-    ensure(answer.as_ref().is_err_and(|status| status.code() == Code::Unimplemented), || {
-        format!("{answer:?}")
+    let response = client.unary(request, path, codec).await;
+    ensure(response.as_ref().is_err_and(|status| status.code() == Code::Unimplemented), || {
+        format!("{response:?}")
     })
 }
 
@@ -332,8 +338,8 @@ async fn oversized_frames(znodes: &ZnodesClient<Channel>, port: &str) -> Result<
     let data = vec![0; 80 << 20];
     let request =
         proto::CreateRequest { path: "/huge".into(), data: Some(data.into()), ..Default::default() };
-    let answer = in_time("the response to an 80 MiB request", znodes.clone().create(request)).await?;
-    ensure(answer.is_err(), || "an 80 MiB request was accepted".into())?;
+    let response = with_timeout("the response to an 80 MiB request", znodes.clone().create(request)).await?;
+    ensure(response.is_err(), || "an 80 MiB request was accepted".into())?;
 
     let mut stream = TcpStream::connect(port).await.map_err(|error| Failure::Broken(error.to_string()))?;
     // Send the HTTP/2 preface, an empty SETTINGS frame and a DATA frame header that declares 16 MiB.
@@ -343,8 +349,8 @@ async fn oversized_frames(znodes: &ZnodesClient<Channel>, port: &str) -> Result<
     bytes.extend(vec![0; 4096]);
     // The server may close the connection during this write.
     let _ = stream.write_all(&bytes).await;
-    let mut answer = Vec::new();
-    let reading = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut answer)).await;
+    let mut response = Vec::new();
+    let reading = tokio::time::timeout(Duration::from_secs(10), stream.read_to_end(&mut response)).await;
     ensure(reading.is_ok(), || "the server did not close the connection after a 16 MiB frame header".into())
 }
 
@@ -364,8 +370,8 @@ async fn random_bytes(port: &str) -> Result<(), Failure> {
         bytes.extend(std::iter::repeat_with(|| random.u8(..)).take(count));
         // The server may close the connection at any byte, and need not respond.
         let _ = stream.write_all(&bytes).await;
-        let mut answer = [0; 1024];
-        let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut answer)).await;
+        let mut response = [0; 1024];
+        let _ = tokio::time::timeout(Duration::from_millis(20), stream.read(&mut response)).await;
     }
     Ok(())
 }
@@ -384,23 +390,23 @@ async fn idle_connections(port: &str, client: &Client, count: usize) -> Result<D
             }
             std::io::Result::Ok(stream)
         });
-        for stream in in_time("the idle connections to open", join_all(opening)).await? {
+        for stream in with_timeout("the idle connections to open", join_all(opening)).await? {
             connections.push(stream.map_err(|error| {
                 Failure::Broken(format!("connection {} of {count}: {error}", connections.len() + 1))
             })?);
         }
     }
     let took = started.elapsed();
-    in_time("a write among idle connections", client.set("/sane", "busy").send()).await??;
+    with_timeout("a write among idle connections", client.set("/sane", "busy").send()).await??;
     Ok(took)
 }
 
 /// Raises the open file limit, which the members inherit, to cover both ends of every connection.
 fn raise_file_limit(connections: usize) {
     let mut limit = getrlimit(Resource::Nofile);
-    let wanted = 2 * connections as u64 + 1024;
-    if limit.current.is_some_and(|current| current < wanted) {
-        limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
+    let needed = 2 * connections as u64 + 1024;
+    if limit.current.is_some_and(|current| current < needed) {
+        limit.current = Some(limit.maximum.map_or(needed, |maximum| maximum.min(needed)));
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
             eprintln!("cannot raise the open file limit: {error}");
         }

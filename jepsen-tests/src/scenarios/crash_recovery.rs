@@ -9,7 +9,7 @@ use crate::cluster::{Cluster, Options};
 use crate::history::Recorder;
 
 /// The maximum delay before each kill.
-const LIFE_MAX: Duration = Duration::from_millis(1_500);
+const KILL_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
 /// Runs the scenario with `times` kills. `seed` determines their victims and timing.
 ///
@@ -25,7 +25,7 @@ pub async fn run(times: u32, seed: u64) -> Result<Measured, Failure> {
     let mut recoveries = Vec::new();
     for _ in 0..times {
         let victim = random.u64(1..=3);
-        tokio::time::sleep(LIFE_MAX.mul_f64(random.f64())).await;
+        tokio::time::sleep(KILL_DELAY_MAX.mul_f64(random.f64())).await;
         cluster.kill(victim)?;
         let started = Instant::now();
         cluster.restart(victim).await?;

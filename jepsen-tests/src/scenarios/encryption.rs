@@ -15,15 +15,15 @@ use tokio::time::{Instant, sleep};
 
 use super::failover::wait_for_successes;
 use super::load::Load;
-use super::{Failure, Measured, PATIENCE, ensure, in_time};
+use super::{Failure, Measured, STEP_TIMEOUT, ensure, with_timeout};
 use crate::cluster::{Cluster, Options};
 use crate::history::Recorder;
 
 const MEMBERS: u64 = 3;
 /// The number of successful writes to wait for between two steps.
-const BETWEEN: u64 = 20;
+const WRITES_PER_STEP: u64 = 20;
 /// The time to wait for new certificates to take effect. Members reload the files every ten seconds.
-const TAKEN_UP: Duration = Duration::from_secs(12);
+const RELOAD_DELAY: Duration = Duration::from_secs(12);
 const DAYS: u32 = 1;
 
 /// Runs the scenario. `seed` determines the order of the restarts.
@@ -32,8 +32,8 @@ const DAYS: u32 = 1;
 /// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
-    let folder = tempfile::tempdir()?;
-    let files = Files { folder: folder.path().to_owned() };
+    let directory = tempfile::tempdir()?;
+    let files = Files { directory: directory.path().to_owned() };
     let (first, first_own) = authority("first")?;
     files.put("ca.pem", &first_own.certificate)?;
     files.certify(&first)?;
@@ -54,33 +54,33 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
         let mut order = cluster.ids();
         random.shuffle(&mut order);
         for id in order {
-            wait_for_successes(&recorder, BETWEEN).await?;
-            cluster.terminate(id, PATIENCE).await?;
+            wait_for_successes(&recorder, WRITES_PER_STEP).await?;
+            cluster.terminate(id, STEP_TIMEOUT).await?;
             cluster.restart(id).await?;
         }
-        wait_for_successes(&recorder, BETWEEN).await?;
+        wait_for_successes(&recorder, WRITES_PER_STEP).await?;
         if mode == "required" {
-            replace_authority(&files, &first_own).await?;
+            rotate_ca(&files, &first_own).await?;
             measured.note("the certificates and the CA were rotated without a restart");
         }
     }
     let calls = encrypted.finish().await?;
     measured.note(format!("{calls} calls of a TLS client, none failed"));
     measured.0.extend(load.finish(&cluster).await?.0);
-    cluster.wait_digests_agree(PATIENCE).await?;
+    cluster.wait_digests_agree(STEP_TIMEOUT).await?;
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
 }
 
 /// Rotates the CA without downtime: trusts both CAs, reissues the certificates, then removes the old CA.
-async fn replace_authority(files: &Files, old: &Pair) -> Result<(), Failure> {
+async fn rotate_ca(files: &Files, old: &Pair) -> Result<(), Failure> {
     let (second, second_own) = authority("second")?;
     files.put("ca.pem", &format!("{}{}", old.certificate, second_own.certificate))?;
-    sleep(TAKEN_UP).await;
+    sleep(RELOAD_DELAY).await;
     files.certify(&second)?;
-    sleep(TAKEN_UP).await;
+    sleep(RELOAD_DELAY).await;
     files.put("ca.pem", &second_own.certificate)?;
-    sleep(TAKEN_UP).await;
+    sleep(RELOAD_DELAY).await;
     Ok(())
 }
 
@@ -95,12 +95,12 @@ fn broken(error: AuthorityError) -> Failure {
 /// The directory with the certificate files, which all members share.
 #[derive(Clone, Debug)]
 struct Files {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Files {
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+        self.directory.join(name)
     }
 
     /// Replaces a file atomically, so that no reader sees a partial write.
@@ -144,7 +144,7 @@ impl Encrypted {
 
     async fn finish(self) -> Result<u64, Failure> {
         self.stop.set(true);
-        in_time("the TLS client to finish", self.writer)
+        with_timeout("the TLS client to finish", self.writer)
             .await?
             .map_err(|error| Failure::Broken(format!("the TLS client panicked: {error}")))?
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::load::Load;
-use super::{Failure, Measured, ensure, in_time, median_and_worst};
+use super::{Failure, Measured, ensure, median_and_worst, with_timeout};
 use crate::checkers::availability;
 use crate::cluster::{Cluster, Options};
 use crate::history::{NEMESIS, Operation, Recorder};
@@ -53,5 +53,5 @@ pub(super) async fn wait_for_successes(recorder: &Recorder, count: u64) -> Resul
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    in_time("writes to succeed", waiting).await
+    with_timeout("writes to succeed", waiting).await
 }

@@ -7,11 +7,11 @@ use quorate::proto::znodes_client::ZnodesClient;
 use quorate::{Client, CreateMode, WatchEvent, proto};
 
 use super::load::number_of;
-use super::{Failure, Measured, ensure, in_time};
+use super::{Failure, Measured, ensure, with_timeout};
 use crate::cluster::{Cluster, Options, admin};
 
 /// The member that is paused.
-const LAGGARD: u64 = 3;
+const LAGGING_MEMBER: u64 = 3;
 /// The size in bytes of each value written during the pause.
 const VALUE: usize = 20_000;
 /// The number of values written during the pause. Their total size far exceeds the retained log.
@@ -29,12 +29,12 @@ const PENDING: u64 = 50;
 pub async fn run() -> Result<Measured, Failure> {
     let options = Options::members(3).flag("--checkpoint-log-mb", 1).flag("--checkpoint-seconds", 1);
     let mut cluster = Cluster::start(options).await?;
-    if cluster.leader().await? == LAGGARD {
+    if cluster.leader().await? == LAGGING_MEMBER {
         let moved = cluster.quorate(&["cluster", "transfer", "1"]).await?;
         ensure(moved.status.success(), || String::from_utf8_lossy(&moved.stderr).into_owned())?;
     }
     let far = [cluster.member(1).client.clone(), cluster.member(2).client.clone()];
-    let near = [cluster.member(LAGGARD).client.clone()];
+    let near = [cluster.member(LAGGING_MEMBER).client.clone()];
     let others = Client::builder().endpoints(far).connect().await?;
     let session =
         Client::builder().endpoints(near.clone()).session_timeout(Duration::from_secs(40)).connect().await?;
@@ -49,7 +49,7 @@ pub async fn run() -> Result<Measured, Failure> {
     let (_, data) = session.get("/once").and_watch().await?;
     let (_, child) = session.list("/once").and_watch().await?;
     let (_, exists) = session.exists("/later").and_watch().await?;
-    let channel = admin::channel(&cluster.member(LAGGARD).client).await.map_err(Failure::Broken)?;
+    let channel = admin::channel(&cluster.member(LAGGING_MEMBER).client).await.map_err(Failure::Broken)?;
     let request = proto::WatchRequest {
         path: "/events".into(),
         kind: proto::WatchKind::Recursive as i32,
@@ -57,9 +57,9 @@ pub async fn run() -> Result<Measured, Failure> {
     };
     let watching = ZnodesClient::new(channel).watch(request).await;
     let mut unary = watching.map_err(|status| Failure::Broken(status.to_string()))?.into_inner();
-    let before = admin::status(&cluster.member(LAGGARD).client).await.map_err(Failure::Broken)?;
+    let before = admin::status(&cluster.member(LAGGING_MEMBER).client).await.map_err(Failure::Broken)?;
 
-    cluster.pause(LAGGARD)?;
+    cluster.pause(LAGGING_MEMBER)?;
     let paused_at = Instant::now();
     // These writes block until the member resumes. Each must then take effect once and get a reply.
     let pending: Vec<_> = (0..PENDING)
@@ -79,11 +79,11 @@ pub async fn run() -> Result<Measured, Failure> {
     ensure(lag < Duration::from_secs(35), || {
         format!("the pause of {lag:?} came too close to the session timeout")
     })?;
-    cluster.resume(LAGGARD)?;
+    cluster.resume(LAGGING_MEMBER)?;
 
     let mut numbers = Vec::new();
     for create in pending {
-        let created = in_time("a reply to a pending write", create).await??;
+        let created = with_timeout("a reply to a pending write", create).await??;
         numbers.extend(number_of(&created.path));
     }
     let mut unique = numbers.clone();
@@ -97,27 +97,27 @@ pub async fn run() -> Result<Measured, Failure> {
         format!("unexpected number of ephemeral nodes: {}", mine.len())
     })?;
 
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..VALUES {
-        match in_time("an event of the recursive watch", recursive.next()).await? {
-            Some(Ok(WatchEvent::Node(event))) => heard.push(event.path),
-            other => return Err(Failure::Broken(format!("after {} events: {other:?}", heard.len()))),
+        match with_timeout("an event of the recursive watch", recursive.next()).await? {
+            Some(Ok(WatchEvent::Node(event))) => received.push(event.path),
+            other => return Err(Failure::Broken(format!("after {} events: {other:?}", received.len()))),
         }
     }
     let expected: Vec<String> = (0..VALUES).map(|number| format!("/events/{number:04}")).collect();
-    ensure(heard == expected, || format!("the recursive watch received unexpected events: {heard:?}"))?;
+    ensure(received == expected, || format!("the recursive watch received unexpected events: {received:?}"))?;
     for number in 0..VALUES {
-        match in_time("an event of the persistent watch", persistent.next()).await? {
+        match with_timeout("an event of the persistent watch", persistent.next()).await? {
             Some(Ok(WatchEvent::Node(event))) if event.path == "/events" => {}
             other => return Err(Failure::Broken(format!("after {number} events: {other:?}"))),
         }
     }
-    in_time("the data watch", data).await??;
-    in_time("the child watch", child).await??;
-    in_time("the exists watch", exists).await??;
+    with_timeout("the data watch", data).await??;
+    with_timeout("the child watch", child).await??;
+    with_timeout("the exists watch", exists).await??;
 
     // A watch stream without a session cannot resume, so it must end with a retryable error.
-    let ended = in_time("the sessionless watch stream to end", async {
+    let ended = with_timeout("the sessionless watch stream to end", async {
         loop {
             match unary.message().await {
                 Ok(Some(_)) => {}
@@ -132,7 +132,7 @@ pub async fn run() -> Result<Measured, Failure> {
         format!("the stream did not end with a retryable error: {ended}")
     })?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
-    let log = std::fs::read_to_string(&cluster.member(LAGGARD).log)?;
+    let log = std::fs::read_to_string(&cluster.member(LAGGING_MEMBER).log)?;
     ensure(log.contains("received a snapshot"), || format!("no snapshot was installed: {log}"))?;
     session.close().await?;
     others.close().await?;
@@ -155,7 +155,7 @@ pub async fn run() -> Result<Measured, Failure> {
 /// paused member has timed out.
 async fn wait_for_purge(cluster: &Cluster, index: u64) -> Result<(), Failure> {
     let client = Client::builder().endpoints([cluster.member(1).client.clone()]).connect().await?;
-    let purged = in_time("the log to be purged", async {
+    let purged = with_timeout("the log to be purged", async {
         loop {
             client.set("/bulk", vec![b'y'; VALUE]).await?;
             let mut purged = u64::MAX;

@@ -19,7 +19,7 @@ use quorate_proto::v1::links_client::LinksClient;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-use super::{Failure, Measured, ensure, in_time, median_and_worst};
+use super::{Failure, Measured, ensure, median_and_worst, with_timeout};
 use crate::cluster::{Cluster, Options, Weather, admin};
 
 /// The link names of the three clusters.
@@ -27,10 +27,10 @@ const SITES: [&str; 3] = ["a", "b", "c"];
 /// The number of members in each cluster.
 const MEMBERS: u64 = 3;
 /// The one-way delay between two sites.
-const WAY_MS: u64 = 40;
+const ONE_WAY_DELAY_MS: u64 = 40;
 const SERVICE: &str = "status";
 /// The interval between calls.
-const PACE: Duration = Duration::from_millis(20);
+const CALL_INTERVAL: Duration = Duration::from_millis(20);
 /// The expected time from a cut until imported instances are marked stale. The timeout is 10 s, but it counts
 /// from the last message before the cut, and marking takes a write.
 const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(13));
@@ -41,11 +41,11 @@ const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs
 /// Returns a [`Failure`] that describes the first failed check.
 pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     let mut cluster = Cluster::start(Options::members(3 * MEMBERS).sites(3)).await?;
-    set_ways(&cluster, &[])?;
+    set_links(&cluster, &[])?;
     let clients = link(&cluster).await?;
     let mut follower = clients[0].registry().follow(SERVICE).await?;
-    let everybody = |service: &Service| service.entries().len() == 9 && stale(service).is_empty();
-    in_time("the first cluster to import all instances", wait(&mut follower, everybody)).await??;
+    let all_current = |service: &Service| service.entries().len() == 9 && stale(service).is_empty();
+    with_timeout("the first cluster to import all instances", wait(&mut follower, all_current)).await??;
     let caller = Caller::start(&clients[0]).await?;
     let mut measured = Measured::default();
 
@@ -57,11 +57,11 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
             // message first.
             joined.push(join(&cluster, &mut follower).await?);
         }
-        let way = if cut % 2 == 0 { Cut::Both(0, 1) } else { Cut::OneWay(1, 0) };
+        let partition = if cut % 2 == 0 { Cut::Both(0, 1) } else { Cut::OneWay(1, 0) };
         let began = Instant::now();
-        set_ways(&cluster, &[way])?;
+        set_links(&cluster, &[partition])?;
         if is_long {
-            in_time(
+            with_timeout(
                 "the imported instances to become stale",
                 wait(&mut follower, |service| !stale(service).is_empty()),
             )
@@ -74,10 +74,10 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
         } else {
             sleep(Duration::from_millis(200 + 100 * u64::from(cut % 20))).await;
         }
-        let mended = Instant::now();
-        set_ways(&cluster, &[])?;
-        in_time("all instances to be current again", wait(&mut follower, everybody)).await??;
-        healed.push(mended.elapsed());
+        let healed_at = Instant::now();
+        set_links(&cluster, &[])?;
+        with_timeout("all instances to be current again", wait(&mut follower, all_current)).await??;
+        healed.push(healed_at.elapsed());
     }
     for mark in &marks {
         ensure((STALE.0..STALE.1).contains(mark), || {
@@ -100,10 +100,10 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     }
     served_by(&caller, 1).await?;
     let cut = Instant::now();
-    set_ways(&cluster, &[Cut::Both(0, 1)])?;
+    set_links(&cluster, &[Cut::Both(0, 1)])?;
     served_by(&caller, 2).await?;
     let over = cut.elapsed();
-    set_ways(&cluster, &[])?;
+    set_links(&cluster, &[])?;
     served_by(&caller, 1).await?;
     let far = caller.take();
     measured.note(format!(
@@ -143,21 +143,21 @@ impl Cut {
 }
 
 /// Applies the inter-site latency and the given cuts to the network. The caller is in the first site.
-fn set_ways(cluster: &Cluster, cuts: &[Cut]) -> Result<(), Failure> {
+fn set_links(cluster: &Cluster, cuts: &[Cut]) -> Result<(), Failure> {
     let network = cluster.network()?;
-    let weather = |from: usize, to: usize| match cuts.iter().any(|cut| cut.holds(from, to)) {
+    let conditions = |from: usize, to: usize| match cuts.iter().any(|cut| cut.holds(from, to)) {
         true => Weather::cut(),
         false if from == to => Weather::default(),
-        false => Weather { delay_ms: (WAY_MS, WAY_MS), ..Weather::default() },
+        false => Weather { delay_ms: (ONE_WAY_DELAY_MS, ONE_WAY_DELAY_MS), ..Weather::default() },
     };
     for from in 1..=3 * MEMBERS {
         for to in (1..=3 * MEMBERS).filter(|to| *to != from) {
-            network.set(from, to, weather(site(from), site(to)));
+            network.set(from, to, conditions(site(from), site(to)));
         }
         if site(from) > 0 {
             let is_cut = cuts.iter().any(|cut| cut.holds(0, site(from)) || cut.holds(site(from), 0));
-            let weather = if is_cut { Weather::cut() } else { weather(0, site(from)) };
-            network.set_clients(from, weather);
+            let conditions = if is_cut { Weather::cut() } else { conditions(0, site(from)) };
+            network.set_clients(from, conditions);
         }
     }
     Ok(())
@@ -207,10 +207,10 @@ async fn link(cluster: &Cluster) -> Result<Vec<Client>, Failure> {
                 ..v1::Link::default()
             };
             let create = v1::CreateLinkRequest { link: Some(link), ..Default::default() };
-            links.create(create).await.map_err(refused)?;
+            links.create(create).await.map_err(status_failure)?;
             let export =
                 v1::ExportRequest { service: SERVICE.into(), to: other_name.into(), ..Default::default() };
-            links.export(export).await.map_err(refused)?;
+            links.export(export).await.map_err(status_failure)?;
         }
         clients.push(client);
     }
@@ -226,11 +226,14 @@ async fn join(cluster: &Cluster, follower: &mut ServiceFollower) -> Result<Durat
     let there = connect(cluster, 1).await?;
     there.registry().register_lasting(SERVICE, guest).await?;
     let began = Instant::now();
-    in_time("the new instance to be imported", wait(follower, |service| service.entry("guest.b").is_some()))
-        .await??;
+    with_timeout(
+        "the new instance to be imported",
+        wait(follower, |service| service.entry("guest.b").is_some()),
+    )
+    .await??;
     let took = began.elapsed();
     there.registry().deregister(SERVICE, "guest").await?;
-    in_time(
+    with_timeout(
         "the deregistered instance to disappear",
         wait(follower, |service| service.entry("guest.b").is_none()),
     )
@@ -238,7 +241,7 @@ async fn join(cluster: &Cluster, follower: &mut ServiceFollower) -> Result<Durat
     Ok(took)
 }
 
-fn refused(status: tonic::Status) -> Failure {
+fn status_failure(status: tonic::Status) -> Failure {
     Failure::Broken(status.to_string())
 }
 
@@ -266,19 +269,19 @@ async fn leader(cluster: &Cluster, site: usize) -> Result<u64, Failure> {
 }
 
 /// Waits until all recent calls were served by the given site.
-async fn served_by(caller: &Caller, wanted: usize) -> Result<(), Failure> {
+async fn served_by(caller: &Caller, expected_site: usize) -> Result<(), Failure> {
     let until = async {
         loop {
             let recent = caller.recent();
             if recent.len() == Caller::RECENT
-                && recent.iter().all(|id| id.is_some_and(|id| site(id) == wanted))
+                && recent.iter().all(|id| id.is_some_and(|id| site(id) == expected_site))
             {
                 return;
             }
-            sleep(PACE).await;
+            sleep(CALL_INTERVAL).await;
         }
     };
-    in_time(&format!("calls to be served by cluster {}", SITES[wanted]), until).await
+    with_timeout(&format!("calls to be served by cluster {}", SITES[expected_site]), until).await
 }
 
 /// The outcomes of the caller's requests.
@@ -313,7 +316,7 @@ impl Caller {
         let task = spawn_local(async move {
             loop {
                 spawn_local(call(channel.clone(), noted.clone()));
-                sleep(PACE).await;
+                sleep(CALL_INTERVAL).await;
             }
         });
         Ok(Caller { calls, task })
@@ -336,10 +339,10 @@ impl Drop for Caller {
 }
 
 async fn call(channel: Balanced, calls: Rc<RefCell<Calls>>) {
-    let answer = ClusterClient::new(channel).status(v1::StatusRequest {}).await;
+    let response = ClusterClient::new(channel).status(v1::StatusRequest {}).await;
     let mut calls = calls.borrow_mut();
-    let served = match answer {
-        Ok(answer) => Some(answer.into_inner().member_id),
+    let served = match response {
+        Ok(response) => Some(response.into_inner().member_id),
         Err(status) => {
             calls.failed.push(status.to_string());
             None

@@ -12,7 +12,7 @@ use quorate::{Client, CreateMode};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{Failure, Measured, ensure, in_time};
+use super::{Failure, Measured, ensure, with_timeout};
 use crate::checkers::sequence::Sequence;
 use crate::checkers::{Checker, Verdict};
 use crate::cluster::Cluster;
@@ -58,18 +58,18 @@ impl Load {
     pub async fn finish(self, cluster: &Cluster) -> Result<Measured, Failure> {
         self.stop.set(true);
         for writer in self.writers {
-            in_time("a writer to finish", writer)
+            with_timeout("a writer to finish", writer)
                 .await?
                 .map_err(|error| Failure::Broken(format!("a writer panicked: {error}")))??;
         }
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
-        let asked = Operation::ReadSequence { nodes: None };
-        self.recorder.invoke(0, asked);
-        let mut list = in_time("the final listing", client.list(PARENT).with_data().send()).await??;
+        let invocation = Operation::ReadSequence { nodes: None };
+        self.recorder.invoke(0, invocation);
+        let mut list = with_timeout("the final listing", client.list(PARENT).with_data().send()).await??;
         let mut children = std::mem::take(&mut list.children);
         while let Some(last) = children.last().filter(|_| list.more) {
             let page = client.list(PARENT).with_data().after(last.name.clone());
-            list = in_time("the next page of the final listing", page.send()).await??;
+            list = with_timeout("the next page of the final listing", page.send()).await??;
             children.append(&mut list.children);
         }
         let nodes = children.iter().map(|child| {
@@ -105,23 +105,23 @@ async fn write(
         sleep(PAUSE).await;
         count += 1;
         let tag = u64::from(process) << 32 | count;
-        let asked = Operation::Sequence { tag, number: None };
-        recorder.invoke(process, asked.clone());
+        let invocation = Operation::Sequence { tag, number: None };
+        recorder.invoke(process, invocation.clone());
         let create = client.create(&format!("{PARENT}/n-"), tag.to_string());
         match create.mode(CreateMode::PersistentSequential).await {
             Ok(created) => {
-                let told = Operation::Sequence { tag, number: number_of(&created.path) };
-                recorder.ok(process, told, Some(created.stat.czxid.0));
+                let response = Operation::Sequence { tag, number: number_of(&created.path) };
+                recorder.ok(process, response, Some(created.stat.czxid.0));
             }
             Err(error @ quorate::Error::Refused { .. }) => {
-                recorder.fail(process, asked, None, error.to_string());
+                recorder.fail(process, invocation, None, error.to_string());
                 if !error.is_retryable() {
                     return Err(error.into());
                 }
             }
             // The session has ended, so this writer stops and the load is no longer constant.
             Err(error) => {
-                recorder.info(process, asked, Some(error.to_string()));
+                recorder.info(process, invocation, Some(error.to_string()));
                 return Err(error.into());
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate::Client;
 
-use super::{Failure, Measured, PATIENCE, ensure, in_time};
+use super::{Failure, Measured, STEP_TIMEOUT, ensure, with_timeout};
 use crate::cluster::{Cluster, Options, admin};
 
 /// Runs the scenario.
@@ -27,20 +27,20 @@ pub async fn run() -> Result<Measured, Failure> {
     cluster.wipe(2)?;
     cluster.kill(3)?;
     cluster.launch(2)?;
-    let status = cluster.reap(2, PATIENCE).await?;
-    let said = cluster.member(2).log_tail(12);
+    let status = cluster.reap(2, STEP_TIMEOUT).await?;
+    let output_text = cluster.member(2).log_tail(12);
     ensure(!status.success(), || format!("member 2 should have failed, but exited with {status}"))?;
-    ensure(said.contains("quorate cluster replace"), || {
-        format!("member 2 did not print the remedy:\n{said}")
+    ensure(output_text.contains("quorate cluster replace"), || {
+        format!("member 2 did not print the remedy:\n{output_text}")
     })?;
     measured.note(format!(
         "with an empty directory member 2 exits with {status} and suggests `quorate cluster replace`"
     ));
-    in_time("member 1 to become unready without a quorum", until_unready(&cluster, 1)).await?;
+    with_timeout("member 1 to become unready without a quorum", until_unready(&cluster, 1)).await?;
 
     // Member 2 cannot rejoin under its old id, so restore the quorum and replace it with member 4.
     cluster.restart(3).await?;
-    in_time("a write after member 3 came back", client.set("/kept", "with 1 and 3").send()).await??;
+    with_timeout("a write after member 3 came back", client.set("/kept", "with 1 and 3").send()).await??;
 
     cluster.add_slot(4, true)?;
     cluster.launch(4)?;
@@ -70,7 +70,7 @@ pub async fn run() -> Result<Measured, Failure> {
 
     // The new member's vote counts: it forms a quorum with one of the original members.
     cluster.kill(3)?;
-    in_time("a write with members 1 and 4", client.set("/kept", "with 1 and 4").send()).await??;
+    with_timeout("a write with members 1 and 4", client.set("/kept", "with 1 and 4").send()).await??;
     // The old id is retired permanently and cannot be added again.
     let again = cluster
         .quorate(&[
@@ -88,14 +88,15 @@ pub async fn run() -> Result<Measured, Failure> {
     ensure(!again.status.success(), || "the old id could be added again".into())?;
     cluster.kill(4)?;
     cluster.launch(2)?;
-    let status = cluster.reap(2, PATIENCE).await?;
+    let status = cluster.reap(2, STEP_TIMEOUT).await?;
     ensure(!status.success(), || format!("member 2 should have failed, but exited with {status}"))?;
-    in_time("member 1 to become unready with only the old id running", until_unready(&cluster, 1)).await?;
+    with_timeout("member 1 to become unready with only the old id running", until_unready(&cluster, 1))
+        .await?;
     measured.note("the old id cannot bootstrap, cannot be added, and does not count towards a quorum");
 
     cluster.restart(4).await?;
     cluster.restart(3).await?;
-    let kept = in_time("the final read", client.get("/kept").send()).await??;
+    let kept = with_timeout("the final read", client.get("/kept").send()).await??;
     ensure(kept.data.as_deref() == Some(b"with 1 and 4"), || format!("{kept:?}"))?;
     client.close().await?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;

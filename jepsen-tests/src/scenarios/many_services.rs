@@ -15,20 +15,20 @@ use quorate::registry::{Health, Instance, Registration, Registry, Service, Servi
 use quorate::{Client, proto};
 use tonic::transport::Channel;
 
-use super::{Failure, Measured, PATIENCE, ensure, in_time};
+use super::{Failure, Measured, STEP_TIMEOUT, ensure, with_timeout};
 use crate::cluster::{Cluster, Options, admin};
 
 /// The number of sessions across which instances and subscribers are spread.
 const SESSIONS: usize = 20;
 /// The maximum number of concurrent registrations.
-const REGISTERING: usize = 1280;
+const MAX_CONCURRENT_REGISTRATIONS: usize = 1280;
 /// The maximum number of other concurrent requests.
-const ASKING: usize = 256;
+const MAX_CONCURRENT_REQUESTS: usize = 256;
 /// The number of health changes whose propagation latency is measured.
 const HEALTH_CHANGES: usize = 4;
 /// The pause between health changes. It exceeds the limit of one health write per second, which would
 /// otherwise add to the latency.
-const HEALTH_PACE: Duration = Duration::from_millis(1100);
+const HEALTH_INTERVAL: Duration = Duration::from_millis(1100);
 /// The namespace of all services in this scenario.
 const NAMESPACE: &str = "many";
 
@@ -71,7 +71,7 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     let registering = (0..size.instances)
         .map(|number| async move { of(number).register(&service(size, number), instance(number)).await });
     let registrations: Vec<Registration> =
-        stream::iter(registering).buffer_unordered(REGISTERING).try_collect().await?;
+        stream::iter(registering).buffer_unordered(MAX_CONCURRENT_REGISTRATIONS).try_collect().await?;
     measured.note(format!(
         "{} instances in {} services: {:.0} registrations/s",
         size.instances,
@@ -114,7 +114,7 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     for change in 0..HEALTH_CHANGES {
         let health = if change % 2 == 0 { Health::Critical } else { Health::Passing };
         times.extend(health_change(channel.clone(), size, health, &mut audience).await?);
-        tokio::time::sleep(HEALTH_PACE).await;
+        tokio::time::sleep(HEALTH_INTERVAL).await;
     }
     measured.note(format!(
         "latency of a health change to {} subscribers: {}",
@@ -123,33 +123,33 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     ));
     drop(audience);
 
-    let before = everything(of(0), size).await?;
+    let before = read_all_services(of(0), size).await?;
     let count: usize = before.values().map(|known| known.1.len()).sum();
     ensure(count == size.instances, || format!("{count} of {} instances are registered", size.instances))?;
     let started = Instant::now();
     for id in cluster.ids() {
-        cluster.terminate(id, PATIENCE).await?;
+        cluster.terminate(id, STEP_TIMEOUT).await?;
         cluster.restart(id).await?;
         cluster.wait_ready(id).await?;
-        let after = everything(of(id as usize), size).await?;
+        let after = read_all_services(of(id as usize), size).await?;
         ensure(after == before, || difference(&format!("after the restart of {id}"), &before, &after))?;
     }
     measured.note(format!("rolling restart of three members took {} ms", started.elapsed().as_millis()));
     for client in &clients {
         // Once the sync returns, all pending updates for this session's subscribers have arrived.
-        in_time("a sync on each session", client.sync("/")).await??;
+        with_timeout("a sync on each session", client.sync("/")).await??;
     }
     for follower in &followers {
         let name = follower.current().name().to_string();
-        let known = facts(&follower.current());
+        let known = summarize(&follower.current());
         ensure(before.get(&name) == Some(&known), || {
             format!("a subscriber of {name} sees {known:?} rather than {:?}", before.get(&name))
         })?;
     }
     // Also check sessionless discovery on each member, which has just reloaded its state.
     for id in cluster.ids() {
-        let told = told_by(&cluster, id, size).await?;
-        ensure(told == before, || difference(&format!("discovery on member {id}"), &before, &told))?;
+        let response = discover_on(&cluster, id, size).await?;
+        ensure(response == before, || difference(&format!("discovery on member {id}"), &before, &response))?;
     }
     measured.note(format!(
         "all {count} instances were unchanged: verified in the tree after each restart, by {} \
@@ -161,10 +161,10 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     drop((followers, registrations));
     let closing: Vec<_> = clients.into_iter().map(Client::close).collect();
     for closed in closing {
-        in_time("a session to close", closed).await??;
+        with_timeout("a session to close", closed).await??;
     }
     let witness = Client::builder().endpoints(cluster.endpoints()).connect().await?;
-    let left = everything(&witness.registry(), size).await?;
+    let left = read_all_services(&witness.registry(), size).await?;
     let count: usize = left.values().map(|known| known.1.len()).sum();
     ensure(count == 0, || format!("{count} instances outlived their sessions"))?;
     measured.note("no instance outlived its session");
@@ -190,7 +190,7 @@ async fn follow<'a>(
         let (registry, service) = whom(number);
         async move { registry.follow(&service).await }
     });
-    Ok(stream::iter(following).buffer_unordered(ASKING).try_collect().await?)
+    Ok(stream::iter(following).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect().await?)
 }
 
 /// Changes an instance's weight. Returns each subscriber's latency, measured from before the write is sent.
@@ -202,7 +202,7 @@ async fn weight_change(
 ) -> Result<Vec<Duration>, Failure> {
     let id = format!("i{number}");
     let weight = 2 + fastrand::u32(..60_000);
-    let waiting = heard(&id, audience, |instance| instance.weight == weight);
+    let waiting = propagation_times(&id, audience, |instance| instance.weight == weight);
     let update = registry.update(service, &id, |instance| instance.weight = weight);
     let (updated, times) = tokio::join!(update, waiting);
     updated?;
@@ -235,22 +235,23 @@ async fn health_change(
         ..Default::default()
     };
     let mut client = RegistryClient::new(channel);
-    let waiting = heard("i0", audience.iter_mut().collect(), |instance| instance.health == health);
+    let waiting =
+        propagation_times("i0", audience.iter_mut().collect(), |instance| instance.health == health);
     let (reported, times) = tokio::join!(client.report(request), waiting);
     reported.map_err(|status| Failure::Broken(status.to_string()))?;
     Ok(times?)
 }
 
 /// Waits until every subscriber sees instance `id` satisfy the predicate. Returns how long each one took.
-async fn heard(
+async fn propagation_times(
     id: &str,
     audience: Vec<&mut ServiceFollower>,
-    is_so: impl Fn(&Instance) -> bool,
+    predicate: impl Fn(&Instance) -> bool,
 ) -> quorate::Result<Vec<Duration>> {
     let started = Instant::now();
-    let is_so = &is_so;
+    let predicate = &predicate;
     let waiting = audience.into_iter().map(|follower| async move {
-        let knows = |service: &Service| service.entry(id).is_some_and(|entry| is_so(&entry.instance));
+        let knows = |service: &Service| service.entry(id).is_some_and(|entry| predicate(&entry.instance));
         while !knows(&follower.current()) {
             follower.changed().await?;
         }
@@ -260,9 +261,9 @@ async fn heard(
 }
 
 /// A service's version, and the registration zxid and last change zxid of each instance.
-type Facts = (u64, BTreeMap<String, (u64, u64)>);
+type ServiceSummary = (u64, BTreeMap<String, (u64, u64)>);
 
-fn facts(service: &Service) -> Facts {
+fn summarize(service: &Service) -> ServiceSummary {
     let instances = service
         .entries()
         .iter()
@@ -271,22 +272,29 @@ fn facts(service: &Service) -> Facts {
 }
 
 /// Reads every service from the tree.
-async fn everything(registry: &Registry, size: Size) -> Result<BTreeMap<String, Facts>, Failure> {
+async fn read_all_services(
+    registry: &Registry,
+    size: Size,
+) -> Result<BTreeMap<String, ServiceSummary>, Failure> {
     let reading = (0..size.services).map(|number| {
         let name = service(size, number);
         async move {
             let read = registry.service(&name).await?;
-            Ok::<_, quorate::Error>((name, facts(&read)))
+            Ok::<_, quorate::Error>((name, summarize(&read)))
         }
     });
-    let reading = stream::iter(reading).buffer_unordered(ASKING).try_collect();
-    Ok(in_time("all services to be read", reading).await??)
+    let reading = stream::iter(reading).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect();
+    Ok(with_timeout("all services to be read", reading).await??)
 }
 
 /// Reads every service through one member's gRPC `Registry` service.
-async fn told_by(cluster: &Cluster, id: u64, size: Size) -> Result<BTreeMap<String, Facts>, Failure> {
+async fn discover_on(
+    cluster: &Cluster,
+    id: u64,
+    size: Size,
+) -> Result<BTreeMap<String, ServiceSummary>, Failure> {
     let channel = admin::channel(&cluster.member(id).client).await.map_err(Failure::Broken)?;
-    let asking = (0..size.services).map(|number| {
+    let requests = (0..size.services).map(|number| {
         let name = service(size, number);
         let mut client = RegistryClient::new(channel.clone());
         async move {
@@ -296,19 +304,23 @@ async fn told_by(cluster: &Cluster, id: u64, size: Size) -> Result<BTreeMap<Stri
                 service: service.into(),
                 ..Default::default()
             };
-            let told =
+            let response =
                 client.discover(request).await.map_err(|status| Failure::Broken(status.to_string()))?;
-            let told = told.into_inner();
-            let instances = told.instances.into_iter();
+            let response = response.into_inner();
+            let instances = response.instances.into_iter();
             let instances = instances.map(|one| (one.id, (one.registered_zxid, one.changed_zxid))).collect();
-            Ok::<_, Failure>((name, (told.version, instances)))
+            Ok::<_, Failure>((name, (response.version, instances)))
         }
     });
-    let asking = stream::iter(asking).buffer_unordered(ASKING).try_collect();
-    in_time("a member's discovery responses", asking).await?
+    let requests = stream::iter(requests).buffer_unordered(MAX_CONCURRENT_REQUESTS).try_collect();
+    with_timeout("a member's discovery responses", requests).await?
 }
 
-fn difference(when: &str, before: &BTreeMap<String, Facts>, after: &BTreeMap<String, Facts>) -> String {
+fn difference(
+    when: &str,
+    before: &BTreeMap<String, ServiceSummary>,
+    after: &BTreeMap<String, ServiceSummary>,
+) -> String {
     let first = before.iter().find(|(name, known)| after.get(*name) != Some(known));
     match first {
         Some((name, known)) => format!("{when}: {name} was {known:?} and is {:?}", after.get(name)),

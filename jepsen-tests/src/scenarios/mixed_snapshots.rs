@@ -1,7 +1,7 @@
 //! In a mixed-version cluster, a lagging member installs a snapshot from a leader of the other version: first
 //! the current build from the last release, then the reverse.
 
-use super::{Failure, Measured, PATIENCE, ensure};
+use super::{Failure, Measured, STEP_TIMEOUT, ensure};
 use crate::cluster::{Build, Cluster, Options, Release};
 use crate::nemesis::snapshot::leave_behind;
 
@@ -27,7 +27,7 @@ pub async fn run(release: Release) -> Result<Measured, Failure> {
 }
 
 async fn change(cluster: &mut Cluster, id: u64, build: Build) -> Result<(), Failure> {
-    cluster.terminate(id, PATIENCE).await?;
+    cluster.terminate(id, STEP_TIMEOUT).await?;
     cluster.install(id, build);
     Ok(cluster.restart(id).await?)
 }
@@ -37,7 +37,7 @@ async fn take_snapshot(cluster: &mut Cluster, id: u64, measured: &mut Measured) 
     ensure(is_purged, || "the other members did not purge their logs".into())?;
     let leader = cluster.leader().await?;
     cluster.restart(id).await?;
-    cluster.wait_digests_agree(PATIENCE).await?;
+    cluster.wait_digests_agree(STEP_TIMEOUT).await?;
     let log = std::fs::read_to_string(&cluster.member(id).log)?;
     ensure(log.contains(RECEIVED), || format!("member {id} caught up without a snapshot:\n{log}"))?;
     let builds = [id, leader].map(|id| cluster.member(id).build);

@@ -40,7 +40,7 @@ use crate::cluster::ClusterError;
 use crate::history::HistoryError;
 
 /// The timeout for any single step of a scenario.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The reason why a scenario failed.
 #[derive(Debug, thiserror::Error)]
@@ -91,11 +91,11 @@ pub(crate) fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<(), F
     if holds { Ok(()) } else { Err(Failure::Broken(what())) }
 }
 
-/// Awaits `future`, and fails the scenario if that takes longer than [`PATIENCE`].
-pub(crate) async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> Result<T, Failure> {
-    tokio::time::timeout(PATIENCE, future)
+/// Awaits `future`, and fails the scenario if that takes longer than [`STEP_TIMEOUT`].
+pub(crate) async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> Result<T, Failure> {
+    tokio::time::timeout(STEP_TIMEOUT, future)
         .await
-        .map_err(|_| Failure::Broken(format!("timed out after {PATIENCE:?} waiting for {what}")))
+        .map_err(|_| Failure::Broken(format!("timed out after {STEP_TIMEOUT:?} waiting for {what}")))
 }
 
 /// Formats the median and the maximum of `times`.

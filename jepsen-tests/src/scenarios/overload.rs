@@ -10,17 +10,17 @@ use futures_util::stream::FuturesUnordered;
 use quorate::Client;
 
 use super::stability::Monitor;
-use super::{Failure, Measured, ensure, in_time};
+use super::{Failure, Measured, ensure, with_timeout};
 use crate::cluster::{Cluster, Options};
 
 /// The number of writing clients.
 const CLIENTS: u64 = 24;
 /// The number of writes that each client keeps in flight.
-const UNDER_WAY: usize = 1024;
+const MAX_IN_FLIGHT: usize = 1024;
 /// The number of znodes that each client writes repeatedly.
 const ZNODES: u64 = 32;
 /// The interval for sampling memory and progress.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The scenario fails if no write completes for this long.
 const STALL: Duration = Duration::from_secs(5);
 
@@ -44,7 +44,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
     let (mut progress, mut slowest) = ((0, started), Duration::ZERO);
     let mut resident = Vec::new();
     while started.elapsed() < time {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if done.get() > progress.0 {
             slowest = slowest.max(progress.1.elapsed());
             progress = (done.get(), Instant::now());
@@ -59,7 +59,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
     stop.set(true);
     let mut acknowledged = Vec::new();
     for client in clients {
-        let written = in_time("a client to finish", client)
+        let written = with_timeout("a client to finish", client)
             .await?
             .map_err(|error| Failure::Broken(format!("a client panicked: {error}")))??;
         acknowledged.push(written);
@@ -82,7 +82,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
         "{} sets in {took:.0} s ({:.0}/s) with {} in flight, longest time without progress {slowest:?}",
         done.get(),
         done.get() as f64 / took,
-        CLIENTS as usize * UNDER_WAY
+        CLIENTS as usize * MAX_IN_FLIGHT
     ));
     measured.note(stability);
     let quarter = resident.len() / 4;
@@ -129,14 +129,14 @@ async fn write(
         }
     };
     let mut versions = vec![0; ZNODES as usize];
-    let mut under_way: FuturesUnordered<_> = (0..UNDER_WAY as u64).map(set).collect();
-    let mut next = UNDER_WAY as u64;
-    while let Some(outcome) = under_way.next().await {
+    let mut in_flight: FuturesUnordered<_> = (0..MAX_IN_FLIGHT as u64).map(set).collect();
+    let mut next = MAX_IN_FLIGHT as u64;
+    while let Some(outcome) = in_flight.next().await {
         let (znode, version) = outcome?;
         versions[znode as usize] = versions[znode as usize].max(version);
         done.set(done.get() + 1);
         if !stop.get() {
-            under_way.push(set(next));
+            in_flight.push(set(next));
             next += 1;
         }
     }

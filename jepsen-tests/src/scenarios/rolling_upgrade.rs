@@ -14,7 +14,7 @@ use quorate_core::rules::NEWEST;
 
 use super::failover::wait_for_successes;
 use super::load::Load;
-use super::{Failure, Measured, PATIENCE, ensure, in_time, median_and_worst};
+use super::{Failure, Measured, STEP_TIMEOUT, ensure, median_and_worst, with_timeout};
 use crate::checkers::availability;
 use crate::cluster::{Build, Cluster, Options, Release};
 use crate::history::{NEMESIS, Operation, Recorder};
@@ -22,7 +22,7 @@ use crate::history::{NEMESIS, Operation, Recorder};
 const MEMBERS: u64 = 3;
 const LOCK: &str = "/lock";
 /// The number of successful writes to wait for between two steps.
-const BETWEEN: u64 = 20;
+const WRITES_PER_STEP: u64 = 20;
 
 /// Runs the scenario. `seed` determines the order of the restarts.
 ///
@@ -40,25 +40,26 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     // If the release already has the newest cluster version, there is nothing to raise.
     let is_raisable = release.cluster_version < NEWEST.0;
     let mut steps = Vec::new();
-    let ways = [Build::Today, Build::Released(release), Build::Today];
-    for (way, build) in ways.into_iter().enumerate() {
+    let builds = [Build::Today, Build::Released(release), Build::Today];
+    for (pass, build) in builds.into_iter().enumerate() {
         let mut order = cluster.ids();
         random.shuffle(&mut order);
-        for (place, id) in order.into_iter().enumerate() {
-            let is_last = place as u64 + 1 == MEMBERS;
-            if way == 0 && is_last && is_raisable {
+        for (position, id) in order.into_iter().enumerate() {
+            let is_last = position as u64 + 1 == MEMBERS;
+            if pass == 0 && is_last && is_raisable {
                 check_dry_run(&cluster, release, id).await?;
             }
             steps.push(change(&mut cluster, &recorder, id, build, random.u8(..4) == 0).await?);
             holder.check().await?;
         }
     }
-    let mut refusal = None;
+    let mut old_build_error = None;
     if is_raisable {
         raise(&cluster, release).await?;
-        refusal = Some(check_refusal(&mut cluster, &recorder, release, random.u64(1..=MEMBERS)).await?);
+        old_build_error =
+            Some(check_old_build_fails(&mut cluster, &recorder, release, random.u64(1..=MEMBERS)).await?);
     }
-    wait_for_successes(&recorder, BETWEEN).await?;
+    wait_for_successes(&recorder, WRITES_PER_STEP).await?;
     holder.end().await?;
 
     let mut measured = load.finish(&cluster).await?;
@@ -77,10 +78,12 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     measured.note(format!(
         "longest write stall per restart, after a graceful stop: {stopped}; after a kill: {killed}"
     ));
-    if let Some(refusal) = refusal {
-        measured.note(format!("after the cluster version was raised, the old build fails with: {refusal}"));
+    if let Some(old_build_error) = old_build_error {
+        measured.note(format!(
+            "after the cluster version was raised, the old build fails with: {old_build_error}"
+        ));
     }
-    cluster.wait_digests_agree(PATIENCE).await?;
+    cluster.wait_digests_agree(STEP_TIMEOUT).await?;
     measured.note("the digests of all members agree");
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
@@ -104,18 +107,18 @@ async fn change(
     build: Build,
     is_killed: bool,
 ) -> Result<Step, Failure> {
-    wait_for_successes(recorder, BETWEEN).await?;
+    wait_for_successes(recorder, WRITES_PER_STEP).await?;
     let from = recorder.elapsed();
     let fault = |healed| Operation::Fault { nemesis: "versions".into(), healed, members: vec![member] };
     recorder.info(NEMESIS, fault(false), None);
     match is_killed {
         true => cluster.kill(member)?,
-        false => drop(cluster.terminate(member, PATIENCE).await?),
+        false => drop(cluster.terminate(member, STEP_TIMEOUT).await?),
     }
     cluster.install(member, build);
     cluster.restart(member).await?;
     recorder.info(NEMESIS, fault(true), None);
-    wait_for_successes(recorder, BETWEEN).await?;
+    wait_for_successes(recorder, WRITES_PER_STEP).await?;
     Ok(Step { member, build, is_killed, from, to: recorder.elapsed() })
 }
 
@@ -124,48 +127,48 @@ async fn change(
 async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<(), Failure> {
     let Release { version, cluster_version, .. } = release;
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;
-    let said = text(&output);
+    let output_text = text(&output);
     let expected = format!(
         "member {old} runs release {version}, which follows rules up to {cluster_version}: install release"
     );
-    ensure(!output.status.success() && said.contains(&expected), || {
-        format!("upgrade --dry-run did not print {expected:?}:\n{said}")
+    ensure(!output.status.success() && output_text.contains(&expected), || {
+        format!("upgrade --dry-run did not print {expected:?}:\n{output_text}")
     })?;
     let others = cluster.ids().into_iter().filter(|id| *id != old);
-    let blamed = others.into_iter().find(|id| said.contains(&format!("member {id} ")));
+    let blamed = others.into_iter().find(|id| output_text.contains(&format!("member {id} ")));
     ensure(blamed.is_none(), || {
-        format!("upgrade --dry-run also reports the upgraded member {blamed:?}:\n{said}")
+        format!("upgrade --dry-run also reports the upgraded member {blamed:?}:\n{output_text}")
     })
 }
 
 async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
     let output = cluster.quorate(&["cluster", "upgrade"]).await?;
-    let said = text(&output);
+    let output_text = text(&output);
     let expected = format!("follows rules {}; before it was {}", NEWEST.0, release.cluster_version);
-    let is_raised = output.status.success() && said.contains(&expected);
-    ensure(is_raised, || format!("the cluster version was not raised:\n{said}"))
+    let is_raised = output.status.success() && output_text.contains(&expected);
+    ensure(is_raised, || format!("the cluster version was not raised:\n{output_text}"))
 }
 
 /// Checks that the old build fails to start and that the current build still starts. Returns the old build's
 /// last log line.
-async fn check_refusal(
+async fn check_old_build_fails(
     cluster: &mut Cluster,
     recorder: &Recorder,
     release: Release,
     id: u64,
 ) -> Result<String, Failure> {
-    wait_for_successes(recorder, BETWEEN).await?;
-    cluster.terminate(id, PATIENCE).await?;
+    wait_for_successes(recorder, WRITES_PER_STEP).await?;
+    cluster.terminate(id, STEP_TIMEOUT).await?;
     cluster.install(id, Build::Released(release));
     cluster.launch(id)?;
-    let status = cluster.reap(id, PATIENCE).await?;
-    let said = cluster.member(id).log_tail(1);
+    let status = cluster.reap(id, STEP_TIMEOUT).await?;
+    let output_text = cluster.member(id).log_tail(1);
     ensure(!status.success(), || {
-        format!("the old build should have failed, but exited with {status}: {said}")
+        format!("the old build should have failed, but exited with {status}: {output_text}")
     })?;
     cluster.install(id, Build::Today);
     cluster.restart(id).await?;
-    Ok(said)
+    Ok(output_text)
 }
 
 fn text(output: &Output) -> String {
@@ -193,10 +196,11 @@ impl Holder {
         let now = self.client.session_id();
         ensure(now == self.session, || format!("the session changed to {now} from {}", self.session))?;
         let owned =
-            in_time("a read of the holder's ephemeral node", self.client.exists(&self.node).send()).await??;
+            with_timeout("a read of the holder's ephemeral node", self.client.exists(&self.node).send())
+                .await??;
         ensure(owned.is_some_and(|stat| stat.ephemeral_owner == self.session), || format!("{owned:?}"))?;
         let write = self.client.transaction().guard_lock(LOCK, self.guard.token()).set(&self.node, "");
-        in_time("a write guarded by the holder's lock", write.send()).await??;
+        with_timeout("a write guarded by the holder's lock", write.send()).await??;
         Ok(())
     }
 

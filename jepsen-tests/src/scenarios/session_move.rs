@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::{Client, CreateMode, Position, SessionState, Value, WatchEvent};
 
 use super::load::parse;
-use super::{Failure, Measured, ensure, in_time};
+use super::{Failure, Measured, ensure, with_timeout};
 use crate::cluster::{Cluster, Options};
 
 /// The number of changes before the kill, and again after it.
@@ -47,22 +47,22 @@ pub async fn run() -> Result<Measured, Failure> {
         Ok::<_, quorate::Error>(zxids)
     });
 
-    let mut heard: Vec<(u64, Position)> = Vec::new();
+    let mut received: Vec<(u64, Position)> = Vec::new();
     let mut killed = false;
     let listening = async {
-        while heard.last().is_none_or(|(number, _)| *number < 2 * CHANGES) {
+        while received.last().is_none_or(|(number, _)| *number < 2 * CHANGES) {
             let event = match watch.next().await {
                 Some(event) => event?,
                 None => return Err(Failure::Broken("the watch ended".into())),
             };
             let WatchEvent::Node(event) = event else {
-                return Err(Failure::Broken(format!("a gap after {} events: {event:?}", heard.len())));
+                return Err(Failure::Broken(format!("a gap after {} events: {event:?}", received.len())));
             };
             let Some(Value::Kept(Some(data))) = &event.value else {
                 return Err(Failure::Broken(format!("an event without its value: {event:?}")));
             };
             let number = parse(data).ok_or_else(|| Failure::Broken(format!("{event:?}")))?;
-            heard.push((number, event.position));
+            received.push((number, event.position));
             if number >= CHANGES && !killed {
                 killed = true;
                 cluster.kill(1)?;
@@ -70,15 +70,15 @@ pub async fn run() -> Result<Measured, Failure> {
         }
         Ok::<(), Failure>(())
     };
-    in_time("the watch to receive the whole sequence", listening).await??;
-    let zxids = in_time("the writer to finish", writing)
+    with_timeout("the watch to receive the whole sequence", listening).await??;
+    let zxids = with_timeout("the writer to finish", writing)
         .await?
         .map_err(|error| Failure::Broken(format!("the writer panicked: {error}")))??;
 
     let expected: Vec<u64> = (1..=2 * CHANGES).collect();
-    let numbers: Vec<u64> = heard.iter().map(|(number, _)| *number).collect();
+    let numbers: Vec<u64> = received.iter().map(|(number, _)| *number).collect();
     ensure(numbers == expected, || format!("the watch received an unexpected sequence: {numbers:?}"))?;
-    for (number, position) in &heard {
+    for (number, position) in &received {
         ensure(zxids[number] == position.zxid.0, || {
             format!("change {number} has zxid {}, but its event has zxid {}", zxids[number], position.zxid)
         })?;
@@ -106,7 +106,7 @@ pub async fn run() -> Result<Measured, Failure> {
     let mut measured = Measured::default();
     measured.note(format!(
         "{} events, each once, in order, across the crash of the session's member",
-        heard.len()
+        received.len()
     ));
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
@@ -125,5 +125,5 @@ async fn open_through(cluster: &Cluster, first: u64, second: u64) -> Result<Clie
             client.close().await?;
         }
     };
-    Ok(in_time("a session through the first member", opening).await??)
+    Ok(with_timeout("a session through the first member", opening).await??)
 }

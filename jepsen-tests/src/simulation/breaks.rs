@@ -14,12 +14,12 @@ use super::runner::{self, Batch, Failure};
 
 /// Environment variable that makes this program act as the compiler wrapper. Its value names the bug to
 /// inject.
-const WRAPPED: &str = "QUORATE_BREAK_CFG";
+const WRAPPER_ENV: &str = "QUORATE_BREAK_CFG";
 
 /// Runs rustc with the bug injected if cargo invoked this program as its compiler wrapper. Returns `None`
 /// otherwise.
 pub fn compile_if_asked() -> Option<ExitCode> {
-    let bug = std::env::var(WRAPPED).ok()?;
+    let bug = std::env::var(WRAPPER_ENV).ok()?;
     let mut arguments = std::env::args_os().skip(1);
     let compiler = arguments.next().filter(|first| Path::new(first).ends_with("rustc"))?;
     let status =
@@ -52,7 +52,7 @@ fn build() -> Result<PathBuf, String> {
         .env("CARGO_TARGET_DIR", &target)
         .env("RUSTC_WORKSPACE_WRAPPER", this)
         .env("QUORATE_BREAK_RUNNER", "1")
-        .env(WRAPPED, "any");
+        .env(WRAPPER_ENV, "any");
     let status = cargo.status().map_err(|error| format!("cargo: {error}"))?;
     if !status.success() {
         return Err("the build with injected bugs failed".into());
@@ -88,7 +88,7 @@ pub fn show(seeds: &[u64], jobs: usize, time: Duration, program: Option<PathBuf>
         let what =
             |failure: &Failure| failure.violations.first().map_or("", String::as_str).replace('|', "/");
         match summary.failures.first() {
-            Some(failure) if failure.is_judged => {
+            Some(failure) if failure.is_checked => {
                 println!("| {bug} | {} | {} | {tried} | {seconds:.0} s |", what(failure), failure.seed);
             }
             // A process that exited without reporting a violation does not count as catching the bug.

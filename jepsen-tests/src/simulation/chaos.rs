@@ -13,10 +13,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::clock::Clock;
 use super::host::{Host, Setup, Shared};
-use super::life::Node;
+use super::incarnation::Node;
 use super::linked_cluster;
-use super::network::{Network, Weather};
-use super::verdicts::Diary;
+use super::network::{Conditions, Network};
+use super::violations::Recorder;
 use super::workload::{probe, read_through};
 use crate::history::Process;
 
@@ -33,25 +33,25 @@ impl fmt::Display for Faults {
 
 /// An action scheduled for a later time.
 #[derive(Clone, Copy, Debug)]
-enum Later {
+enum Action {
     Start(usize),
     Heal,
-    Calm,
+    RestoreConditions,
     Replace,
-    CutShort,
-    Mute(Node),
-    Ask(Node),
-    Hear(Node, Node),
+    CrashInJointConsensus,
+    CutOutbound(Node),
+    ReadRegisters(Node),
+    HealInbound(Node, Node),
 }
 
 /// The number of writes that a leader starts while its inbound links are cut.
-const WRITES_HELD_UP: u32 = 8;
+const DELAYED_WRITES: u32 = 8;
 /// The first history process id for one-off readers.
-const NEWCOMERS: Process = 10_000;
+const FIRST_READER: Process = 10_000;
 /// The interval between attempts to replace a member that lost its disk.
-const REPLACE_AGAIN: Duration = Duration::from_secs(2);
+const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval for polling whether the leader is in a joint membership configuration.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The inputs for creating a replacement host.
 pub struct Spare {
@@ -87,13 +87,13 @@ pub struct Chaos {
     pub random: fastrand::Rng,
     /// The faults injected so far.
     pub faults: Faults,
-    agenda: BTreeMap<(Instant, u64), Later>,
+    schedule: BTreeMap<(Instant, u64), Action>,
     count: u64,
     spare: Spare,
     replacement: Option<Replacement>,
     /// The minimum time after the last fault before the next one is injected.
-    undisturbed: Duration,
-    diary: Diary,
+    quiet_period: Duration,
+    recorder: Recorder,
 }
 
 impl Chaos {
@@ -104,11 +104,11 @@ impl Chaos {
         clients: Vec<Node>,
         tripped: Arc<Notify>,
         random: fastrand::Rng,
-        diary: Diary,
+        recorder: Recorder,
     ) -> Chaos {
         let network = spare.shared.network.clone();
-        let (faults, agenda, count, replacement) = (Faults::default(), BTreeMap::new(), 0, None);
-        let undisturbed = Duration::ZERO;
+        let (faults, schedule, count, replacement) = (Faults::default(), BTreeMap::new(), 0, None);
+        let quiet_period = Duration::ZERO;
         Chaos {
             hosts,
             network,
@@ -116,12 +116,12 @@ impl Chaos {
             tripped,
             random,
             faults,
-            agenda,
+            schedule,
             count,
             spare,
             replacement,
-            undisturbed,
-            diary,
+            quiet_period,
+            recorder,
         }
     }
 
@@ -129,18 +129,18 @@ impl Chaos {
     pub fn start_all_soon(&mut self, within: Duration) {
         for host in 0..self.hosts.len() {
             let pause = Duration::from_millis(self.random.u64(..=within.as_millis() as u64));
-            self.later(pause, Later::Start(host));
+            self.schedule_after(pause, Action::Start(host));
         }
     }
 
     /// Runs scheduled actions and completes tripwire crashes for `duration`. Also injects new faults if
-    /// `rough` is set.
-    pub async fn run(&mut self, duration: Duration, rough: bool) {
+    /// `inject_faults` is set.
+    pub async fn run(&mut self, duration: Duration, inject_faults: bool) {
         let end = Instant::now() + duration;
         let mut next = Instant::now() + self.pause(200, 2000);
         loop {
-            let due = self.agenda.first_key_value().map_or(end, |((due, _), _)| *due);
-            let until = if rough { end.min(due).min(next) } else { end.min(due) };
+            let due = self.schedule.first_key_value().map_or(end, |((due, _), _)| *due);
+            let until = if inject_faults { end.min(due).min(next) } else { end.min(due) };
             let tripped = self.tripped.clone();
             tokio::select! {
                 biased;
@@ -148,7 +148,7 @@ impl Chaos {
                 () = sleep_until(until) => {}
             }
             let now = Instant::now();
-            while let Some(entry) = self.agenda.first_entry()
+            while let Some(entry) = self.schedule.first_entry()
                 && entry.key().0 <= now
             {
                 let todo = entry.remove();
@@ -157,19 +157,19 @@ impl Chaos {
             if now >= end {
                 return;
             }
-            if rough && now >= next {
-                self.inflict();
-                next = now + self.pause(100, 2500).max(std::mem::take(&mut self.undisturbed));
+            if inject_faults && now >= next {
+                self.inject_fault();
+                next = now + self.pause(100, 2500).max(std::mem::take(&mut self.quiet_period));
             }
         }
     }
 
     /// Heals all faults and restarts all members. The cluster must recover after this.
-    pub fn mend(&mut self) {
+    pub fn heal_all(&mut self) {
         self.collect_tripped();
-        self.agenda.retain(|_, later| matches!(later, Later::Replace));
+        self.schedule.retain(|_, action| matches!(action, Action::Replace));
         self.network.heal();
-        self.network.set_weather(Weather::calm());
+        self.network.set_conditions(Conditions::normal());
         for host in &mut self.hosts {
             host.crash_at(0, false);
             host.start();
@@ -180,25 +180,25 @@ impl Chaos {
         Duration::from_millis(self.random.u64(from_ms..=to_ms))
     }
 
-    fn later(&mut self, pause: Duration, what: Later) {
+    fn schedule_after(&mut self, pause: Duration, what: Action) {
         self.count += 1;
-        self.agenda.insert((Instant::now() + pause, self.count), what);
+        self.schedule.insert((Instant::now() + pause, self.count), what);
     }
 
-    fn act(&mut self, what: Later) {
+    fn act(&mut self, what: Action) {
         match what {
-            Later::Start(host) => self.hosts[host].start(),
-            Later::Heal => self.network.heal(),
-            Later::Calm => self.network.set_weather(Weather::calm()),
-            Later::Replace => self.replace(),
-            Later::CutShort => self.cut_short(),
-            Later::Mute(one) => self.mute(one),
-            Later::Ask(one) => self.ask(one),
-            Later::Hear(one, other) => self.network.mend(other, one),
+            Action::Start(host) => self.hosts[host].start(),
+            Action::Heal => self.network.heal(),
+            Action::RestoreConditions => self.network.set_conditions(Conditions::normal()),
+            Action::Replace => self.replace(),
+            Action::CrashInJointConsensus => self.crash_in_joint_consensus(),
+            Action::CutOutbound(one) => self.cut_outbound(one),
+            Action::ReadRegisters(one) => self.read_registers(one),
+            Action::HealInbound(one, other) => self.network.heal_link(other, one),
         }
     }
 
-    fn noted(&mut self, kind: &str) {
+    fn record_fault(&mut self, kind: &str) {
         self.network.trace.note(format_args!("fault {kind}"));
         *self.faults.0.entry(kind.to_owned()).or_default() += 1;
     }
@@ -207,9 +207,9 @@ impl Chaos {
         for index in 0..self.hosts.len() {
             if self.hosts[index].has_tripped() {
                 self.hosts[index].crash();
-                self.noted("crash at a disk operation");
+                self.record_fault("crash at a disk operation");
                 let pause = self.pause(50, 4000);
-                self.later(pause, Later::Start(index));
+                self.schedule_after(pause, Action::Start(index));
             }
         }
     }
@@ -220,7 +220,7 @@ impl Chaos {
         }
         self.hosts[index].crash();
         let pause = self.pause(20, longest_ms);
-        self.later(pause, Later::Start(index));
+        self.schedule_after(pause, Action::Start(index));
     }
 
     fn leader(&mut self) -> usize {
@@ -228,58 +228,58 @@ impl Chaos {
         leader.unwrap_or_else(|| self.random.usize(..self.hosts.len()))
     }
 
-    fn someone(&mut self) -> usize {
+    fn random_host(&mut self) -> usize {
         self.random.usize(..self.hosts.len())
     }
 
-    fn inflict(&mut self) {
+    fn inject_fault(&mut self) {
         match self.random.u32(..110) {
             0..12 => {
-                let one = self.someone();
-                self.noted("crash");
+                let one = self.random_host();
+                self.record_fault("crash");
                 self.crash(one, 6000);
             }
             12..22 => {
                 let leader = self.leader();
-                self.noted("crash of the leader");
+                self.record_fault("crash of the leader");
                 self.crash(leader, 4000);
             }
             22..26 => {
-                self.noted("crash of all");
+                self.record_fault("crash of all");
                 for index in 0..self.hosts.len() {
                     self.crash(index, 1500);
                 }
             }
             26..30 => {
-                self.noted("crash of a majority");
-                let first = self.someone();
+                self.record_fault("crash of a majority");
+                let first = self.random_host();
                 for step in 0..=self.hosts.len() / 2 {
                     self.crash((first + step) % self.hosts.len(), 3000);
                 }
             }
             30..50 => {
-                let one = if self.random.bool() { self.someone() } else { self.leader() };
+                let one = if self.random.bool() { self.random_host() } else { self.leader() };
                 let operations = self.random.u64(1..40);
                 let takes_effect = self.random.bool();
                 self.hosts[one].crash_at(operations, takes_effect);
             }
             50..70 => self.partition(),
             70..72 => self.isolate_leader_for_long(),
-            72..84 => self.storm(),
+            72..84 => self.degrade_network(),
             84..88 => self.lose_disk(),
             88..92 => {
-                self.noted("clock jump");
-                let one = self.someone();
+                self.record_fault("clock jump");
+                let one = self.random_host();
                 let ahead = self.random.i64(-3_600_000..=3_600_000);
                 self.hosts[one].clock.set_ahead(ahead);
             }
-            92..96 => self.hold_answers_up(),
+            92..96 => self.delay_responses(),
             96..104 => self.drop_connection(),
             104..106 => self.cut_off_linked_cluster(),
             _ => {
-                self.noted("heal");
+                self.record_fault("heal");
                 self.network.heal();
-                self.network.set_weather(Weather::calm());
+                self.network.set_conditions(Conditions::normal());
             }
         }
     }
@@ -290,27 +290,27 @@ impl Chaos {
     /// member is replaced. One initial member always keeps its disk: only it can distinguish a member that
     /// lost its disk from one that has never started.
     fn lose_disk(&mut self) {
-        let lost = self.someone();
-        let are_whole = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
-        let founders = self.hosts.iter().filter(|host| host.node <= self.spare.setup.members);
-        let is_last_founder = self.hosts[lost].node <= self.spare.setup.members
-            && founders.filter(|host| !host.is_lost()).count() == 1;
-        if !are_whole || !self.is_replaced() || self.hosts[lost].is_lost() || is_last_founder {
+        let lost = self.random_host();
+        let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
+        let initial_members = self.hosts.iter().filter(|host| host.node <= self.spare.setup.members);
+        let is_last_initial_member = self.hosts[lost].node <= self.spare.setup.members
+            && initial_members.filter(|host| !host.is_lost()).count() == 1;
+        if !all_started || !self.is_replaced() || self.hosts[lost].is_lost() || is_last_initial_member {
             return;
         }
-        self.noted("lost disk");
+        self.record_fault("lost disk");
         self.hosts[lost].lose_disk();
         self.replacement = Some(Replacement { lost, by: None, is_done: Arc::default() });
         let pause = self.pause(20, 2000);
-        self.later(pause, Later::Start(lost));
-        self.later(pause + REPLACE_AGAIN, Later::Replace);
+        self.schedule_after(pause, Action::Start(lost));
+        self.schedule_after(pause + REPLACE_RETRY_INTERVAL, Action::Replace);
         if self.random.bool() {
-            self.later(pause + REPLACE_AGAIN, Later::CutShort);
+            self.schedule_after(pause + REPLACE_RETRY_INTERVAL, Action::CrashInJointConsensus);
         }
     }
 
     /// Crashes the leader during joint consensus, between the two steps of a membership change.
-    fn cut_short(&mut self) {
+    fn crash_in_joint_consensus(&mut self) {
         if self.is_replaced() && !self.is_between_members() {
             return;
         }
@@ -319,10 +319,10 @@ impl Chaos {
         let is_known = self.hosts.iter().filter(|host| is_between_members(host)).count() > 1;
         match leader {
             Some(leader) if is_known && self.random.bool() => {
-                self.noted("crash during joint consensus");
+                self.record_fault("crash during joint consensus");
                 self.crash(leader, 4000);
             }
-            _ => self.later(LOOK, Later::CutShort),
+            _ => self.schedule_after(POLL_INTERVAL, Action::CrashInJointConsensus),
         }
     }
 
@@ -332,10 +332,10 @@ impl Chaos {
         if self.is_replaced() {
             return;
         }
-        self.later(REPLACE_AGAIN, Later::Replace);
+        self.schedule_after(REPLACE_RETRY_INTERVAL, Action::Replace);
         let Some(Replacement { lost, by, is_done }) = &self.replacement else { return };
         let (lost, by, is_done) = (*lost, *by, is_done.clone());
-        if !self.hosts[lost].has_refused() {
+        if !self.hosts[lost].has_detected_loss() {
             return;
         }
         let by = by.unwrap_or_else(|| self.install_spare());
@@ -349,7 +349,7 @@ impl Chaos {
         let through = open.find_map(|host| host.with_rooms(|rooms| rooms.replica.clone()));
         if let Some(replica) = through {
             let trace = self.network.trace.clone();
-            self.network.carry(async move {
+            self.network.spawn_detached(async move {
                 let outcome = replica.change_membership(change).await;
                 trace.note(format_args!("replace: {outcome:?}"));
                 is_done.fetch_or(outcome.is_ok(), Ordering::Relaxed);
@@ -386,26 +386,26 @@ impl Chaos {
 
     fn partition(&mut self) {
         let nodes: Vec<Node> = self.hosts.iter().map(|host| host.node).collect();
-        let one = if self.random.bool() { self.leader() } else { self.someone() };
+        let one = if self.random.bool() { self.leader() } else { self.random_host() };
         let one = nodes[one];
         match self.random.u32(..6) {
             0 | 1 => {
-                self.noted("isolated member");
+                self.record_fault("isolated member");
                 for other in nodes.iter().filter(|other| **other != one) {
                     self.network.cut(one, *other);
                     self.network.cut(*other, one);
                 }
             }
             2 => {
-                self.noted("one-way cut");
-                let is_deaf = self.random.bool();
+                self.record_fault("one-way cut");
+                let is_inbound = self.random.bool();
                 for other in nodes.iter().filter(|other| **other != one) {
-                    let (from, to) = if is_deaf { (*other, one) } else { (one, *other) };
+                    let (from, to) = if is_inbound { (*other, one) } else { (one, *other) };
                     self.network.cut(from, to);
                 }
             }
             3 => {
-                self.noted("partition into halves");
+                self.record_fault("partition into halves");
                 let mut shuffled = nodes.clone();
                 self.random.shuffle(&mut shuffled);
                 let (left, right) = shuffled.split_at(nodes.len() / 2);
@@ -416,13 +416,13 @@ impl Chaos {
                 }
             }
             4 => {
-                self.noted("cut link");
+                self.record_fault("cut link");
                 let other = nodes[self.random.usize(..nodes.len())];
                 self.network.cut(one, other);
                 self.network.cut(other, one);
             }
             _ => {
-                self.noted("clients cut off");
+                self.record_fault("clients cut off");
                 for client in self.clients.clone() {
                     if self.random.bool() {
                         self.network.cut(client, one);
@@ -434,23 +434,23 @@ impl Chaos {
             }
         }
         let pause = self.pause(200, 7000);
-        self.later(pause, Later::Heal);
+        self.schedule_after(pause, Action::Heal);
     }
 
     /// Cuts the leader's inbound links and starts writes on it, so that the followers' responses are delayed.
     /// Its outbound links are cut shortly afterwards.
-    fn hold_answers_up(&mut self) {
+    fn delay_responses(&mut self) {
         let leader = self.leader();
         let one = self.hosts[leader].node;
         for other in self.others(one) {
             self.network.cut(other, one);
         }
         let pause = self.pause(5, 150);
-        self.later(pause, Later::Mute(one));
+        self.schedule_after(pause, Action::CutOutbound(one));
         let Some(coordinator) = self.coordinator(one) else { return };
-        for _ in 0..WRITES_HELD_UP {
+        for _ in 0..DELAYED_WRITES {
             let (coordinator, at) = (coordinator.clone(), Instant::now() + self.random_part(pause));
-            self.network.carry(async move {
+            self.network.spawn_detached(async move {
                 sleep_until(at).await;
                 probe(coordinator).await;
             });
@@ -475,36 +475,40 @@ impl Chaos {
     ///
     /// The delayed responses arrive after the other members have committed entries without it, and while it
     /// is serving linearizable reads.
-    fn mute(&mut self, one: Node) {
-        self.noted("delayed responses");
+    fn cut_outbound(&mut self, one: Node) {
+        self.record_fault("delayed responses");
         for other in self.others(one) {
             self.network.cut(one, other);
         }
-        self.agenda.retain(|_, later| !matches!(later, Later::Heal));
+        self.schedule.retain(|_, action| !matches!(action, Action::Heal));
         let pause = self.pause(500, 3000);
-        self.later(pause, Later::Ask(one));
+        self.schedule_after(pause, Action::ReadRegisters(one));
         let mut others = self.others(one);
         self.random.shuffle(&mut others);
         let mut heals = pause;
         for other in others {
             heals += self.pause(1, 50);
-            self.later(heals, Later::Hear(one, other));
+            self.schedule_after(heals, Action::HealInbound(one, other));
         }
         heals += self.pause(1, 50);
-        self.later(heals, Later::Heal);
+        self.schedule_after(heals, Action::Heal);
     }
 
     /// Reads all registers through one member, as a new history process.
-    fn ask(&mut self, one: Node) {
+    fn read_registers(&mut self, one: Node) {
         let Some(coordinator) = self.coordinator(one) else { return };
         self.count += 1;
-        self.network.carry(read_through(coordinator, self.diary.clone(), NEWCOMERS + self.count as Process));
+        self.network.spawn_detached(read_through(
+            coordinator,
+            self.recorder.clone(),
+            FIRST_READER + self.count as Process,
+        ));
     }
 
     /// Isolates the leader from its peers, but not from its clients, for longer than a session timeout. The
     /// majority then decides on session expiry, regardless of what the old leader reports to its clients.
     fn isolate_leader_for_long(&mut self) {
-        self.noted("long leader isolation");
+        self.record_fault("long leader isolation");
         let leader = self.leader();
         let leader = self.hosts[leader].node;
         self.network.heal();
@@ -512,39 +516,39 @@ impl Chaos {
             self.network.cut(leader, other);
             self.network.cut(other, leader);
         }
-        self.agenda.retain(|_, later| !matches!(later, Later::Heal));
-        self.undisturbed = self.pause(6_000, 14_000);
-        self.later(self.undisturbed, Later::Heal);
+        self.schedule.retain(|_, action| !matches!(action, Action::Heal));
+        self.quiet_period = self.pause(6_000, 14_000);
+        self.schedule_after(self.quiet_period, Action::Heal);
     }
 
     /// Silently drops one connection between two members. This is never healed: the members must notice it.
     pub fn drop_connection(&mut self) {
         if let Some(connection) = self.network.connections.drop_one(&mut self.random) {
-            self.noted("dropped connection");
+            self.record_fault("dropped connection");
             self.network.trace.note(format_args!("dropped {connection}"));
         }
     }
 
     fn cut_off_linked_cluster(&mut self) {
-        self.noted("linked cluster cut off");
+        self.record_fault("linked cluster cut off");
         for host in &self.hosts {
             self.network.cut(linked_cluster::NODE, host.node);
         }
         let pause = self.pause(2000, 15_000);
-        self.later(pause, Later::Heal);
+        self.schedule_after(pause, Action::Heal);
     }
 
-    fn storm(&mut self) {
-        self.noted("degraded network");
-        let weather = Weather {
+    fn degrade_network(&mut self) {
+        self.record_fault("degraded network");
+        let conditions = Conditions {
             delay_max: Duration::from_millis(self.random.u64(3..120)),
             slow_max: Duration::from_millis(self.random.u64(50..1500)),
             slow_one_in: self.random.u32(4..60),
-            break_one_in: self.random.u32(50..1000),
+            reset_one_in: self.random.u32(50..1000),
         };
-        self.network.set_weather(weather);
+        self.network.set_conditions(conditions);
         let pause = self.pause(500, 6000);
-        self.later(pause, Later::Calm);
+        self.schedule_after(pause, Action::RestoreConditions);
     }
 }
 

@@ -20,52 +20,55 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::host::Shared;
+use super::incarnation::Node;
 use super::invariants::session_view::SessionView;
-use super::life::Node;
-use super::link::{Down, Greeting, Link, NoLink, connect};
+use super::link::{ConnectError, Down, Handshake, Link, connect};
 use super::watcher::Watcher;
 
 /// The client switches to another member after this long without a message.
-const PATIENCE: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The capacity of the request queue that all workers of a client share.
-const ASKS: usize = 64;
+const REQUEST_QUEUE_CAPACITY: usize = 64;
 
 /// The reason why a request has no response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Lost {
+pub enum NoReply {
     /// The request may have taken effect.
     Unknown,
     /// The request did not take effect and never will.
-    NotDone,
+    NotApplied,
 }
 
 /// A request submitted to the client task.
-pub enum Ask {
+pub enum Request {
     /// A numbered write.
-    Write(Operation, oneshot::Sender<Result<WriteReply, Lost>>),
+    Write(Operation, oneshot::Sender<Result<WriteReply, NoReply>>),
     /// A read at the given consistency level.
-    Read(ReadRequest, Consistency, oneshot::Sender<Result<ReadReply, Lost>>),
+    Read(ReadRequest, Consistency, oneshot::Sender<Result<ReadReply, NoReply>>),
 }
 
 /// A handle for submitting requests to a client. Cheap to clone.
 #[derive(Clone)]
-pub struct Asker {
-    asks: mpsc::Sender<Ask>,
+pub struct ClientHandle {
+    requests: mpsc::Sender<Request>,
 }
 
-impl Asker {
+impl ClientHandle {
     /// Sends a write and waits for its reply. Writes are ordered as they are submitted.
-    pub async fn write(&self, operation: Operation) -> Result<WriteReply, Lost> {
-        let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask::Write(operation, answer)).await.map_err(|_| Lost::Unknown)?;
-        answered.await.unwrap_or(Err(Lost::Unknown))
+    pub async fn write(&self, operation: Operation) -> Result<WriteReply, NoReply> {
+        let (response_tx, response_rx) = oneshot::channel();
+        self.requests.send(Request::Write(operation, response_tx)).await.map_err(|_| NoReply::Unknown)?;
+        response_rx.await.unwrap_or(Err(NoReply::Unknown))
     }
 
     /// Sends a read and waits for its reply.
-    pub async fn read(&self, request: ReadRequest, consistency: Consistency) -> Result<ReadReply, Lost> {
-        let (answer, answered) = oneshot::channel();
-        self.asks.send(Ask::Read(request, consistency, answer)).await.map_err(|_| Lost::Unknown)?;
-        answered.await.unwrap_or(Err(Lost::Unknown))
+    pub async fn read(&self, request: ReadRequest, consistency: Consistency) -> Result<ReadReply, NoReply> {
+        let (response_tx, response_rx) = oneshot::channel();
+        self.requests
+            .send(Request::Read(request, consistency, response_tx))
+            .await
+            .map_err(|_| NoReply::Unknown)?;
+        response_rx.await.unwrap_or(Err(NoReply::Unknown))
     }
 }
 
@@ -73,13 +76,13 @@ struct PendingWrite {
     number: WriteNumber,
     operation: Operation,
     floor: u64,
-    answer: oneshot::Sender<Result<WriteReply, Lost>>,
+    response_tx: oneshot::Sender<Result<WriteReply, NoReply>>,
 }
 
 struct PendingRead {
     consistency: Consistency,
     floor: u64,
-    answer: oneshot::Sender<Result<ReadReply, Lost>>,
+    response_tx: oneshot::Sender<Result<ReadReply, NoReply>>,
 }
 
 #[derive(Clone, Copy)]
@@ -94,7 +97,7 @@ pub struct Client {
     node: Node,
     shared: Shared,
     random: fastrand::Rng,
-    asks: mpsc::Receiver<Ask>,
+    requests: mpsc::Receiver<Request>,
     timeout_ms: u32,
     session: Option<Session>,
     view: SessionView,
@@ -113,7 +116,7 @@ pub struct Client {
 /// Why a connection ended.
 enum End {
     /// The client must reconnect.
-    Again,
+    Reconnect,
     /// All handles are dropped and all requests have completed.
     Done,
 }
@@ -125,14 +128,14 @@ impl Client {
         shared: Shared,
         mut random: fastrand::Rng,
         watcher: Option<Watcher>,
-    ) -> (Client, Asker) {
-        let (asks, receiver) = mpsc::channel(ASKS);
+    ) -> (Client, ClientHandle) {
+        let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
         let timeout_ms = random.u32(4_000..9_000);
         let client = Client {
             node,
             shared,
             random,
-            asks: receiver,
+            requests: receiver,
             timeout_ms,
             session: None,
             view: SessionView::default(),
@@ -146,7 +149,7 @@ impl Client {
             watcher,
             watch_xid: None,
         };
-        (client, Asker { asks })
+        (client, ClientHandle { requests })
     }
 
     /// Runs until all handles are dropped, all requests have completed and the watch has received every
@@ -158,17 +161,19 @@ impl Client {
                 resume: self.session.map(|session| (session.id, session.password)),
                 timeout_ms: self.timeout_ms,
                 last_zxid_seen: self.view.seen(),
-                acknowledged: self.view.answered(),
+                acknowledged: self.view.acknowledged(),
                 identities: Vec::new(),
             };
             match connect(&self.shared.network, self.node, member, hello).await {
-                Ok((link, greeting)) => {
-                    self.greeted(&greeting);
+                Ok((link, handshake)) => {
+                    self.on_handshake(&handshake);
                     if matches!(self.serve(link).await, End::Done) {
                         return;
                     }
                 }
-                Err(NoLink::Refused(error)) if error.kind == ErrorKind::SessionExpired => self.expired(),
+                Err(ConnectError::Rejected(error)) if error.kind == ErrorKind::SessionExpired => {
+                    self.expired()
+                }
                 Err(_) => {}
             }
             sleep(Duration::from_millis(self.random.u64(10..400))).await;
@@ -177,12 +182,12 @@ impl Client {
 
     fn check(&self, outcome: Result<(), String>) {
         self.shared
-            .verdicts
+            .violations
             .check("session view", outcome.map_err(|what| format!("client {}: {what}", self.node)));
     }
 
-    fn greeted(&mut self, greeting: &Greeting) {
-        let attachment = greeting.attachment;
+    fn on_handshake(&mut self, handshake: &Handshake) {
+        let attachment = handshake.attachment;
         if self.session.is_none() {
             self.view.new_session();
             self.next = WriteNumber(1);
@@ -195,28 +200,28 @@ impl Client {
         });
         self.repeats_up_to = attachment.last_applied;
         let last_sent = self.next.0 - 1;
-        if attachment.last_applied.0 > last_sent || attachment.last_applied < self.view.answered() {
-            self.shared.verdicts.violated(
+        if attachment.last_applied.0 > last_sent || attachment.last_applied < self.view.acknowledged() {
+            self.shared.violations.violated(
                 "session view",
                 format_args!(
                     "client {} resumed with last applied write {}, but it had sent up to write {last_sent} and had replies up to write {}",
                     self.node,
                     attachment.last_applied.0,
-                    self.view.answered().0
+                    self.view.acknowledged().0
                 ),
             );
         }
-        self.check(self.sees_greeting(greeting.zxid));
+        self.check(self.check_handshake(handshake.zxid));
         if self.random.u32(..4) == 0 {
             // The new epoch fences earlier connections, so their pending writes can no longer be applied.
             while let Some(write) = self.writes.pop_back_if(|write| write.number > attachment.last_applied) {
-                let _ = write.answer.send(Err(Lost::NotDone));
+                let _ = write.response_tx.send(Err(NoReply::NotApplied));
             }
-            self.next = WriteNumber(attachment.last_applied.0.max(self.view.answered().0) + 1);
+            self.next = WriteNumber(attachment.last_applied.0.max(self.view.acknowledged().0) + 1);
         }
     }
 
-    fn sees_greeting(&self, zxid: Zxid) -> Result<(), String> {
+    fn check_handshake(&self, zxid: Zxid) -> Result<(), String> {
         if zxid < self.view.seen() {
             return Err(format!("had seen zxid {} but the handshake returned zxid {zxid}", self.view.seen()));
         }
@@ -228,14 +233,14 @@ impl Client {
         self.shared.network.trace.note(format_args!("c{} expired", self.node));
         self.session = None;
         for write in self.writes.drain(..) {
-            let _ = write.answer.send(Err(Lost::Unknown));
+            let _ = write.response_tx.send(Err(NoReply::Unknown));
         }
         self.lose_reads();
     }
 
     fn lose_reads(&mut self) {
         for (_, read) in std::mem::take(&mut self.reads) {
-            let _ = read.answer.send(Err(Lost::Unknown));
+            let _ = read.response_tx.send(Err(NoReply::Unknown));
         }
     }
 
@@ -243,22 +248,22 @@ impl Client {
     async fn serve(&mut self, mut link: Link) -> End {
         self.heartbeats.clear();
         self.watch_xid = None;
-        self.leave_watch(&mut link);
-        let acknowledged = self.view.answered();
+        self.register_watch(&mut link);
+        let acknowledged = self.view.acknowledged();
         for write in &self.writes {
             // The server replies to an already applied write on its own, and ignores the resent copy.
             let (number, operation) = (write.number, write.operation.clone());
             link.send(Incoming::Write { number, acknowledged, operation });
         }
-        let end = self.talk(&mut link).await;
+        let end = self.exchange(&mut link).await;
         self.lose_reads();
         end
     }
 
-    async fn talk(&mut self, link: &mut Link) -> End {
-        let timeout = self.session.map_or(PATIENCE, |session| session.timeout);
+    async fn exchange(&mut self, link: &mut Link) -> End {
+        let timeout = self.session.map_or(RESPONSE_TIMEOUT, |session| session.timeout);
         let mut heartbeat = Instant::now() + timeout / 3;
-        let mut heard = Instant::now();
+        let mut last_message = Instant::now();
         let mut closed = false;
         loop {
             if closed && self.is_idle() {
@@ -269,27 +274,27 @@ impl Client {
             tokio::select! {
                 biased;
                 down = link.receive() => match down {
-                    None => return End::Again,
+                    None => return End::Reconnect,
                     Some(Down::Ended(reason)) => {
                         self.shared.network.trace.note(format_args!("c{} cut off: {reason:?}", self.node));
                         if reason.is_some_and(|reason| reason.kind == ErrorKind::SessionExpired) {
                             self.expired();
                         }
-                        return End::Again;
+                        return End::Reconnect;
                     }
                     Some(Down::Message(message)) => {
-                        heard = Instant::now();
+                        last_message = Instant::now();
                         self.take(message, link);
                     }
                 },
-                ask = self.asks.recv(), if !closed => match ask {
+                submitted = self.requests.recv(), if !closed => match submitted {
                     None => closed = true,
-                    Some(ask) => {
-                        if !self.send(ask, link) {
-                            return End::Again;
+                    Some(submitted) => {
+                        if !self.send(submitted, link) {
+                            return End::Reconnect;
                         }
                         if self.random.u32(..200) == 0 {
-                            return End::Again; // occasionally reconnect without a failure
+                            return End::Reconnect; // occasionally reconnect without a failure
                         }
                     }
                 },
@@ -299,17 +304,17 @@ impl Client {
                     self.heartbeats.insert(self.sequence, Instant::now());
                     link.send(Incoming::Heartbeat { sequence: self.sequence });
                 },
-                () = sleep_until(heard + PATIENCE) => return End::Again,
+                () = sleep_until(last_message + RESPONSE_TIMEOUT) => return End::Reconnect,
             }
         }
     }
 
     fn is_idle(&self) -> bool {
-        let has_heard = self.watcher.as_ref().is_none_or(Watcher::has_heard_all);
-        self.writes.is_empty() && self.reads.is_empty() && has_heard
+        let is_caught_up = self.watcher.as_ref().is_none_or(Watcher::is_caught_up);
+        self.writes.is_empty() && self.reads.is_empty() && is_caught_up
     }
 
-    fn leave_watch(&mut self, link: &mut Link) {
+    fn register_watch(&mut self, link: &mut Link) {
         let Some(watcher) = &mut self.watcher else { return };
         self.xid += 1;
         let request = watcher.request(self.view.seen());
@@ -317,19 +322,24 @@ impl Client {
         self.watch_xid = Some(self.xid);
     }
 
-    fn send(&mut self, ask: Ask, link: &mut Link) -> bool {
+    fn send(&mut self, submitted: Request, link: &mut Link) -> bool {
         let floor = self.shared.inspector.floor();
-        match ask {
-            Ask::Write(operation, answer) => {
+        match submitted {
+            Request::Write(operation, response_tx) => {
                 let number = self.next;
                 self.next = number.next();
-                self.writes.push_back(PendingWrite { number, operation: operation.clone(), floor, answer });
-                let acknowledged = self.view.answered();
+                self.writes.push_back(PendingWrite {
+                    number,
+                    operation: operation.clone(),
+                    floor,
+                    response_tx,
+                });
+                let acknowledged = self.view.acknowledged();
                 link.send(Incoming::Write { number, acknowledged, operation })
             }
-            Ask::Read(request, consistency, answer) => {
+            Request::Read(request, consistency, response_tx) => {
                 self.xid += 1;
-                self.reads.insert(self.xid, PendingRead { consistency, floor, answer });
+                self.reads.insert(self.xid, PendingRead { consistency, floor, response_tx });
                 link.send(Incoming::Read { xid: self.xid, request, consistency })
             }
         }
@@ -341,7 +351,7 @@ impl Client {
                 let outcome = self.view.reply(number, reply.zxid, number <= self.repeats_up_to);
                 self.check(outcome);
                 let Some(write) = self.writes.pop_front_if(|write| write.number == number) else {
-                    self.shared.verdicts.violated(
+                    self.shared.violations.violated(
                         "session view",
                         format_args!(
                             "client {} received a reply to write {}, which is not pending",
@@ -351,13 +361,13 @@ impl Client {
                     return;
                 };
                 self.shared.inspector.wrote(write.floor, reply.zxid.0);
-                let _ = write.answer.send(Ok(reply));
+                let _ = write.response_tx.send(Ok(reply));
             }
-            Outgoing::Read { xid, reply } if self.watch_xid == Some(xid) => self.watch_answered(&reply, link),
+            Outgoing::Read { xid, reply } if self.watch_xid == Some(xid) => self.on_watch_reply(&reply, link),
             Outgoing::Read { xid, reply } => {
                 let Some(read) = self.reads.remove(&xid) else { return };
                 self.check_read(&read, &reply);
-                let _ = read.answer.send(Ok(reply));
+                let _ = read.response_tx.send(Ok(reply));
             }
             Outgoing::Event(event) => {
                 let outcome = self.view.event(event.body.position);
@@ -373,7 +383,7 @@ impl Client {
                     let ago = sent.elapsed().as_micros() as u64;
                     let sent_us = self.shared.network.trace.now_us().saturating_sub(ago);
                     let timeout_us = session.timeout.as_micros() as u64;
-                    self.shared.inspector.heartbeat_answered(session.id, sent_us, timeout_us);
+                    self.shared.inspector.heartbeat_acknowledged(session.id, sent_us, timeout_us);
                 }
                 if let Some(watcher) = &mut self.watcher
                     && self.watch_xid.is_none()
@@ -395,7 +405,7 @@ impl Client {
         }
     }
 
-    fn watch_answered(&mut self, reply: &ReadReply, link: &mut Link) {
+    fn on_watch_reply(&mut self, reply: &ReadReply, link: &mut Link) {
         let outcome = self.view.sees(reply.zxid);
         self.check(outcome);
         self.watch_xid = None;
@@ -407,10 +417,10 @@ impl Client {
             Err(error) if error.kind == ErrorKind::WatchGap => {
                 watcher.gap(reply.zxid);
                 self.view.event_gap();
-                self.leave_watch(link);
+                self.register_watch(link);
             }
             Err(error) => {
-                self.shared.verdicts.violated("watch", format_args!("client {}: {error}", self.node));
+                self.shared.violations.violated("watch", format_args!("client {}: {error}", self.node));
             }
         }
     }

@@ -20,11 +20,11 @@ use quorate_storage::files::{Fault, File, Files, MemoryFiles};
 use quorate_storage::log_store::{Pace, WriterMode};
 use tokio::sync::Notify;
 
-use super::life::Life;
+use super::incarnation::Incarnation;
 
 /// The disk contents, which outlive a process.
 #[derive(Clone, Default)]
-pub struct Platter {
+pub struct DiskContents {
     files: MemoryFiles,
     checkpoints: MemoryCheckpoints,
 }
@@ -32,7 +32,7 @@ pub struct Platter {
 /// Crashes a process at a chosen disk operation.
 #[derive(Debug)]
 pub struct Tripwire {
-    life: Life,
+    incarnation: Incarnation,
     /// Notified when the tripwire fires.
     tripped: Arc<Notify>,
     /// The number of disk operations until the crash. 0 disables the tripwire.
@@ -44,9 +44,9 @@ pub struct Tripwire {
 
 impl Tripwire {
     /// Creates a disarmed tripwire.
-    pub fn new(life: Life, tripped: Arc<Notify>) -> Tripwire {
+    pub fn new(incarnation: Incarnation, tripped: Arc<Notify>) -> Tripwire {
         Tripwire {
-            life,
+            incarnation,
             tripped,
             countdown: AtomicU64::new(0),
             takes_effect: Mutex::new(false),
@@ -68,7 +68,7 @@ impl Tripwire {
     /// Runs a mutating disk operation. Returns the error from `dead` if the process has crashed or crashes at
     /// this operation.
     fn pass<T, E>(&self, dead: impl Fn() -> E, act: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
-        if !self.life.is_alive() {
+        if !self.incarnation.is_alive() {
             return Err(dead());
         }
         self.operations.fetch_add(1, Ordering::Relaxed);
@@ -80,7 +80,7 @@ impl Tripwire {
         if *self.takes_effect.lock().unwrap_or_else(PoisonError::into_inner) {
             drop(act());
         }
-        self.life.end();
+        self.incarnation.end();
         self.tripped.notify_one();
         Err(dead())
     }
@@ -98,14 +98,14 @@ impl Tripwire {
 
     /// Fails if the process has crashed. Reads use this check and do not count towards the tripwire.
     fn check(&self) -> io::Result<()> {
-        if self.life.is_alive() {
+        if self.incarnation.is_alive() {
             return Ok(());
         }
         Err(io::Error::other("the simulated process has crashed"))
     }
 }
 
-impl Platter {
+impl DiskContents {
     /// Returns the disk for one incarnation of a process.
     ///
     /// Each group of log writes takes a random time of at most `slowest`. One group in thirty takes ten times
@@ -117,21 +117,21 @@ impl Platter {
         slowest: Duration,
         random: fastrand::Rng,
     ) -> Disk {
-        let life = wire.life.clone();
+        let incarnation = wire.incarnation.clone();
         let random = Mutex::new(random);
         let slowest = slowest.as_micros() as u64;
         let pace = Pace {
-            spawn: Arc::new(move |task| life.spawn(task)),
+            spawn: Arc::new(move |task| incarnation.spawn(task)),
             pause: Arc::new(move || {
                 let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
                 let factor = if random.u32(..30) == 0 { 10 } else { 1 };
                 Duration::from_micros(random.u64(..=slowest) * factor)
             }),
         };
-        let checkpoints = LivingCheckpoints { store: self.checkpoints.clone(), wire: wire.clone() };
+        let checkpoints = CrashableCheckpoints { store: self.checkpoints.clone(), wire: wire.clone() };
         let checkpoints: Arc<dyn CheckpointStore> = Arc::new(checkpoints);
         Disk {
-            files: Arc::new(LivingFiles { files: self.files.clone(), wire: wire.clone() }),
+            files: Arc::new(CrashableFiles { files: self.files.clone(), wire: wire.clone() }),
             checkpoints: Arc::new(move |_| Ok(checkpoints.clone())),
             writer: WriterMode::Task(pace),
             work: WorkMode::Inline,
@@ -151,18 +151,18 @@ impl Platter {
     }
 }
 
-struct LivingFiles {
+struct CrashableFiles {
     files: MemoryFiles,
     wire: Arc<Tripwire>,
 }
 
-impl LivingFiles {
+impl CrashableFiles {
     fn wrap(&self, file: Arc<dyn File>) -> Arc<dyn File> {
-        Arc::new(LivingFile { file, wire: self.wire.clone() })
+        Arc::new(CrashableFile { file, wire: self.wire.clone() })
     }
 }
 
-impl Files for LivingFiles {
+impl Files for CrashableFiles {
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         self.wire.pass_io(|| self.files.create_directory(path))
     }
@@ -198,12 +198,12 @@ impl Files for LivingFiles {
     }
 }
 
-struct LivingFile {
+struct CrashableFile {
     file: Arc<dyn File>,
     wire: Arc<Tripwire>,
 }
 
-impl File for LivingFile {
+impl File for CrashableFile {
     fn length(&self) -> io::Result<u64> {
         self.wire.check()?;
         self.file.length()
@@ -223,18 +223,18 @@ impl File for LivingFile {
     }
 }
 
-struct LivingCheckpoints {
+struct CrashableCheckpoints {
     store: MemoryCheckpoints,
     wire: Arc<Tripwire>,
 }
 
-impl LivingCheckpoints {
+impl CrashableCheckpoints {
     fn check(&self) -> Result<(), CheckpointError> {
         self.wire.check().map_err(|_| CheckpointError::Stopped)
     }
 }
 
-impl CheckpointStore for LivingCheckpoints {
+impl CheckpointStore for CrashableCheckpoints {
     fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
         self.check()?;
         self.store.meta()
@@ -259,27 +259,27 @@ impl CheckpointStore for LivingCheckpoints {
 
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError> {
         let begun = self.wire.pass_checkpoint(|| self.store.begin_replacement())?;
-        Ok(Box::new(LivingReplacement { begun, wire: self.wire.clone() }))
+        Ok(Box::new(CrashableReplacement { begun, wire: self.wire.clone() }))
     }
 }
 
-struct LivingReplacement {
+struct CrashableReplacement {
     begun: Box<dyn Replacement>,
     wire: Arc<Tripwire>,
 }
 
-impl Replacement for LivingReplacement {
+impl Replacement for CrashableReplacement {
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError> {
         self.begun.add(key, value)
     }
 
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        let LivingReplacement { begun, wire } = self;
+        let CrashableReplacement { begun, wire } = self;
         wire.pass_checkpoint(|| begun.seal(meta))
     }
 
     fn finish(self: Box<Self>) -> Result<(), CheckpointError> {
-        let LivingReplacement { begun, wire } = *self;
+        let CrashableReplacement { begun, wire } = *self;
         wire.pass_checkpoint(|| begun.finish())
     }
 }
@@ -293,35 +293,35 @@ pub fn data_dir(member: u64) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn mounted() -> (Platter, Arc<Tripwire>, Disk, Life) {
-        let platter = Platter::default();
-        let life = Life::begin(1);
-        let wire = Arc::new(Tripwire::new(life.clone(), Arc::default()));
+    fn mounted() -> (DiskContents, Arc<Tripwire>, Disk, Incarnation) {
+        let media = DiskContents::default();
+        let incarnation = Incarnation::begin(1);
+        let wire = Arc::new(Tripwire::new(incarnation.clone(), Arc::default()));
         let segments = SegmentSizes { segment_bytes: 1 << 16, growth_bytes: 1 << 12 };
-        let disk = platter.mount(&wire, segments, Duration::ZERO, fastrand::Rng::with_seed(1));
-        (platter, wire, disk, life)
+        let disk = media.mount(&wire, segments, Duration::ZERO, fastrand::Rng::with_seed(1));
+        (media, wire, disk, incarnation)
     }
 
     #[test]
-    fn a_process_that_crashed_reaches_its_disk_no_more() {
-        let (_, _, disk, life) = mounted();
+    fn a_crashed_process_cannot_access_its_disk() {
+        let (_, _, disk, incarnation) = mounted();
         disk.files.create_directory(Path::new("/d")).expect("the process is alive");
         let file = disk.files.create(Path::new("/d/f")).expect("the process is alive");
-        life.end();
+        incarnation.end();
         assert!(file.write_at(0, b"x").is_err());
         assert!(disk.files.create(Path::new("/d/g")).is_err());
         assert!(disk.files.open(Path::new("/d/f")).is_err());
     }
 
     #[test]
-    fn the_wire_crashes_the_process_at_the_operation_it_was_set_to() {
+    fn the_tripwire_crashes_the_process_at_the_chosen_operation() {
         for takes_effect in [false, true] {
-            let (platter, wire, disk, life) = mounted();
+            let (media, wire, disk, incarnation) = mounted();
             disk.files.create_directory(Path::new("/d")).expect("the process is alive");
             wire.set(2, takes_effect);
             let file = disk.files.create(Path::new("/d/f")).expect("the first operation succeeds");
-            assert!(file.write_at(0, b"x").is_err() && !life.is_alive());
-            let seen = platter.files.contents(Path::new("/d/f")).unwrap_or_default();
+            assert!(file.write_at(0, b"x").is_err() && !incarnation.is_alive());
+            let seen = media.files.contents(Path::new("/d/f")).unwrap_or_default();
             assert_eq!(seen, if takes_effect { b"x".to_vec() } else { Vec::new() });
         }
     }

@@ -19,14 +19,14 @@ use quorate_transport::peer::PeerTransport;
 use tokio::sync::Notify;
 
 use super::clock::Clock;
-use super::disk::{Platter, Tripwire, data_dir};
+use super::disk::{DiskContents, Tripwire, data_dir};
+use super::incarnation::{Incarnation, Node};
 use super::invariants::Inspector;
-use super::life::{Life, Node};
 use super::linked_cluster::LinkedCluster;
-use super::network::{Network, Reachable};
+use super::network::{Endpoint, Network};
 use super::socket::Sockets;
 use super::transport::{Transport, address};
-use super::verdicts::Verdicts;
+use super::violations::Violations;
 
 /// State shared by all hosts.
 #[derive(Clone)]
@@ -36,7 +36,7 @@ pub struct Shared {
     /// Checks invariants on every applied entry.
     pub inspector: Inspector,
     /// Collects invariant violations.
-    pub verdicts: Verdicts,
+    pub violations: Violations,
 }
 
 /// The cluster configuration, generated from the seed.
@@ -60,12 +60,12 @@ pub struct Setup {
 impl Setup {
     /// Returns the configuration of an initial member, or of a joining member if `join` is set.
     pub fn config(&self, member: Node, join: bool) -> Config {
-        let founders: Vec<String> =
+        let initial_members: Vec<String> =
             (1..=self.members).map(|id| format!("{id}={}/{id}:7400", address(id))).collect();
         let settings = Settings {
             member_id: Some(member),
             data_dir: Some(data_dir(member)),
-            initial_cluster: Some(founders.join(",")),
+            initial_cluster: Some(initial_members.join(",")),
             cluster_name: Some("simulation".into()),
             join: Some(join),
             client_listen: Some(format!("{member}:7400")),
@@ -90,7 +90,7 @@ pub struct Host {
     config: Config,
     segments: SegmentSizes,
     disk_slowest: Duration,
-    platter: Platter,
+    media: DiskContents,
     running: Option<Running>,
     tripped: Arc<Notify>,
     random: fastrand::Rng,
@@ -111,7 +111,7 @@ struct Loss {
 
 /// The running incarnation of a member.
 struct Running {
-    life: Life,
+    incarnation: Incarnation,
     wire: Arc<Tripwire>,
     rooms: Arc<Mutex<Option<Member>>>,
 }
@@ -126,8 +126,8 @@ impl Host {
         mut random: fastrand::Rng,
         tripped: Arc<Notify>,
     ) -> Host {
-        let is_founder = config.replica.member.0 <= setup.members;
-        let upgraded_after = if setup.is_mixed && is_founder { random.u64(..3) } else { 0 };
+        let is_initial_member = config.replica.member.0 <= setup.members;
+        let upgraded_after = if setup.is_mixed && is_initial_member { random.u64(..3) } else { 0 };
         Host {
             node: config.replica.member.0,
             clock,
@@ -136,7 +136,7 @@ impl Host {
             lost: Arc::default(),
             segments: setup.segments,
             disk_slowest: setup.disk_slowest,
-            platter: Platter::default(),
+            media: DiskContents::default(),
             running: None,
             tripped,
             random,
@@ -151,62 +151,70 @@ impl Host {
         if self.running.is_some() {
             return;
         }
-        let life = Life::begin(self.node);
-        let wire = Arc::new(Tripwire::new(life.clone(), self.tripped.clone()));
+        let incarnation = Incarnation::begin(self.node);
+        let wire = Arc::new(Tripwire::new(incarnation.clone(), self.tripped.clone()));
         let rooms = Arc::new(Mutex::new(None));
         let is_released = self.crashes < self.upgraded_after;
         let network = self.shared.network.clone();
-        let grpc = Arc::new(Transport { network: network.clone(), life: life.clone(), is_released });
+        let grpc =
+            Arc::new(Transport { network: network.clone(), incarnation: incarnation.clone(), is_released });
         let transport: Arc<dyn PeerTransport> = match is_released {
             true => grpc,
-            false => Arc::new(FrameTransport::over(Arc::new(Sockets { network, life: life.clone() }), grpc)),
+            false => Arc::new(FrameTransport::over(
+                Arc::new(Sockets { network, incarnation: incarnation.clone() }),
+                grpc,
+            )),
         };
         let platform = Platform {
             environment: Environment::new(self.clock.clone()),
             transport,
             switch: PeerSwitch::default(),
-            disk: self.platter.mount(&wire, self.segments, self.disk_slowest, self.random.fork()),
-            observer: Some(self.shared.inspector.observer(life.clone())),
+            disk: self.media.mount(&wire, self.segments, self.disk_slowest, self.random.fork()),
+            observer: Some(self.shared.inspector.observer(incarnation.clone())),
         };
         self.shared.network.trace.note(format_args!("start {}", self.node));
-        let reachable =
-            Reachable { life: life.clone(), peers: platform.switch.clone(), clients: None, is_released };
+        let reachable = Endpoint {
+            incarnation: incarnation.clone(),
+            peers: platform.switch.clone(),
+            clients: None,
+            is_released,
+        };
         self.shared.network.listen(reachable);
         let boot = Boot {
             config: self.config.clone(),
             platform,
-            life: life.clone(),
+            incarnation: incarnation.clone(),
             shared: self.shared.clone(),
             rooms: rooms.clone(),
             lost: self.lost.clone(),
             is_released,
         };
         let booting = boot.run();
-        life.spawn(booting);
-        self.running = Some(Running { life, wire, rooms });
+        incarnation.spawn(booting);
+        self.running = Some(Running { incarnation, wire, rooms });
     }
 
     /// Crashes the member with a power loss: unsynced writes are lost or torn.
     pub fn crash(&mut self) {
-        let Some(Running { life, wire, rooms }) = self.running.take() else { return };
-        life.end();
+        let Some(Running { incarnation, wire, rooms }) = self.running.take() else { return };
+        incarnation.end();
         self.crashes += 1;
         self.operations += wire.operations();
         self.shared.network.trace.note(format_args!("crash {}", self.node));
         let random = &mut self.random;
         // One crash in three loses all unsynced data, as a power loss does on most disks.
         let spared = [0, 50, 90][random.usize(..3)];
-        self.platter.crash(|| random.u32(..100) < spared);
+        self.media.crash(|| random.u32(..100) < spared);
         let Some(Member { replica, tasks, .. }) = lock(&rooms).take() else { return };
         drop(tasks);
         // The replica can no longer reach the disk or the network. Shutting it down only frees its memory.
-        self.shared.network.carry(async move { replica.shut_down().await });
+        self.shared.network.spawn_detached(async move { replica.shut_down().await });
     }
 
     /// Crashes the member and replaces its disk with an empty one.
     pub fn lose_disk(&mut self) {
         self.crash();
-        self.platter = Platter::default();
+        self.media = DiskContents::default();
         self.lost.is_lost.store(true, Ordering::Relaxed);
     }
 
@@ -216,7 +224,7 @@ impl Host {
     }
 
     /// Returns true if the member has detected the loss of its disk and failed to start.
-    pub fn has_refused(&self) -> bool {
+    pub fn has_detected_loss(&self) -> bool {
         self.lost.is_noticed.load(Ordering::Relaxed)
     }
 
@@ -229,12 +237,12 @@ impl Host {
 
     /// Returns true if the tripwire has crashed the member. The caller must then call [`Host::crash`].
     pub fn has_tripped(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| !running.life.is_alive())
+        self.running.as_ref().is_some_and(|running| !running.incarnation.is_alive())
     }
 
     /// Returns true if the member was started and has not crashed.
     pub fn is_running(&self) -> bool {
-        self.running.as_ref().is_some_and(|running| running.life.is_alive())
+        self.running.as_ref().is_some_and(|running| running.incarnation.is_alive())
     }
 
     /// Returns true if the member has finished starting: its log is open and it accepts clients.
@@ -242,11 +250,11 @@ impl Host {
         self.is_running() && self.with_rooms(|_| ()).is_some()
     }
 
-    /// Calls `look` with the components of the member. Returns `None` if it has not finished starting.
-    pub fn with_rooms<T>(&self, look: impl FnOnce(&Member) -> T) -> Option<T> {
+    /// Calls `inspect` with the components of the member. Returns `None` if it has not finished starting.
+    pub fn with_rooms<T>(&self, inspect: impl FnOnce(&Member) -> T) -> Option<T> {
         let running = self.running.as_ref()?;
         let rooms = lock(&running.rooms);
-        rooms.as_ref().map(look)
+        rooms.as_ref().map(inspect)
     }
 
     /// Returns true if the member considers itself the leader.
@@ -261,7 +269,7 @@ impl Host {
     }
 
     /// Returns true if the incrementally updated digest equals the digest recomputed from all records.
-    pub fn digest_is_true(&self) -> bool {
+    pub fn is_digest_consistent(&self) -> bool {
         self.with_rooms(|rooms| rooms.local.with_state(|state| state.recompute_digest() == state.digest()))
             .unwrap_or(true)
     }
@@ -276,7 +284,7 @@ impl Host {
 struct Boot {
     config: Config,
     platform: Platform,
-    life: Life,
+    incarnation: Incarnation,
     shared: Shared,
     rooms: Arc<Mutex<Option<Member>>>,
     lost: Arc<Loss>,
@@ -286,15 +294,15 @@ struct Boot {
 impl Boot {
     /// Starts the member like `server::serve`, but without listeners. Returns when the member stops.
     async fn run(self) {
-        let Boot { config, platform, life, shared, rooms: slot, lost, is_released } = self;
-        let node = life.node();
+        let Boot { config, platform, incarnation, shared, rooms: slot, lost, is_released } = self;
+        let node = incarnation.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
             let founded = bootstrap(&config, &platform).await?;
             Member::start(&config, &platform, founded, Metrics::new()).await
         };
         let mut rooms = match opened.await {
-            _ if !life.is_alive() => return,
+            _ if !incarnation.is_alive() => return,
             Ok(rooms) => rooms,
             Err(ServerError::Founding(FoundingError::DiskLost { .. })) if is_lost => {
                 shared.network.trace.note(format_args!("{node} failed to start: its disk was lost"));
@@ -303,12 +311,12 @@ impl Boot {
             }
             Err(error) => {
                 // The disk is intact, so the member must be able to start.
-                shared.verdicts.violated("member failed to start", format_args!("{node}: {error}"));
+                shared.violations.violated("member failed to start", format_args!("{node}: {error}"));
                 return;
             }
         };
         if is_lost {
-            shared.verdicts.violated(
+            shared.violations.violated(
                 "lost disk",
                 format_args!("member {node} joined the cluster although its disk was lost"),
             );
@@ -316,8 +324,8 @@ impl Boot {
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
         rooms.tasks.push(TaskGuard::spawn("links", rooms.backend.links.clone().run_links(linked)));
         let replica = rooms.replica.clone();
-        shared.network.listen(Reachable {
-            life: life.clone(),
+        shared.network.listen(Endpoint {
+            incarnation: incarnation.clone(),
             peers: platform.switch.clone(),
             clients: Some(rooms.backend.coordinator.clone()),
             is_released,
@@ -325,8 +333,8 @@ impl Boot {
         shared.network.trace.note(format_args!("open {node}"));
         *lock(&slot) = Some(rooms);
         let reason = replica.failed().await;
-        if life.is_alive() {
-            shared.verdicts.violated("member stopped unexpectedly", format_args!("{node}: {reason}"));
+        if incarnation.is_alive() {
+            shared.violations.violated("member stopped unexpectedly", format_args!("{node}: {reason}"));
         }
     }
 }

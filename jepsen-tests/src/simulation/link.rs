@@ -16,19 +16,19 @@ use quorate_state::sessions::outbox::Outgoing;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use super::life::Node;
+use super::incarnation::Node;
 use super::network::Network;
 
 /// The maximum number of messages in flight in one direction.
-const UNDER_WAY: usize = 256;
+const MAX_IN_FLIGHT: usize = 256;
 /// The maximum number of messages taken from the outbox at once, as in the gRPC frontend.
 const FRAME_MESSAGES: usize = 256;
 /// How long a client waits for a connection.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The member's response to a connection request.
 #[derive(Clone, Copy, Debug)]
-pub struct Greeting {
+pub struct Handshake {
     /// The session that was opened or resumed.
     pub attachment: Attachment,
     /// The last zxid that the member has applied.
@@ -37,11 +37,11 @@ pub struct Greeting {
 
 /// The reason why a connection attempt failed.
 #[derive(Debug)]
-pub enum NoLink {
+pub enum ConnectError {
     /// The attempt timed out, or the connection was reset.
-    Broken,
+    ConnectionLost,
     /// The member rejected the connection.
-    Refused(Error),
+    Rejected(Error),
 }
 
 /// A message from a member to its client.
@@ -73,58 +73,60 @@ pub async fn connect(
     client: Node,
     member: Node,
     hello: Connect,
-) -> Result<(Link, Greeting), NoLink> {
-    let (greet, greeted) = oneshot::channel();
-    let (up, up_received) = mpsc::channel(UNDER_WAY);
-    let (down_sent, down_under_way) = mpsc::channel(UNDER_WAY);
-    let way = network.clone();
-    network.carry(async move {
-        if way.arrive(client, member, way.arrival()).await.is_err() {
+) -> Result<(Link, Handshake), ConnectError> {
+    let (handshake_tx, handshake_rx) = oneshot::channel();
+    let (up, up_received) = mpsc::channel(MAX_IN_FLIGHT);
+    let (down_sent, down_in_flight) = mpsc::channel(MAX_IN_FLIGHT);
+    let net = network.clone();
+    network.spawn_detached(async move {
+        if net.arrive(client, member, net.arrival()).await.is_err() {
             return;
         }
-        let Some((life, coordinator)) = way.find(member).and_then(|found| Some((found.life, found.clients?)))
+        let Some((incarnation, coordinator)) =
+            net.find(member).and_then(|found| Some((found.incarnation, found.clients?)))
         else {
             return;
         };
-        let serving = life.clone();
-        life.spawn(async move {
+        let serving = incarnation.clone();
+        incarnation.spawn(async move {
             let outcome = coordinator.connect(hello).await;
             if !serving.is_alive() {
                 return;
             }
-            let at = way.arrival();
-            let (told, connection) = match outcome {
+            let at = net.arrival();
+            let (response, connection) = match outcome {
                 Ok(connection) => (
-                    Ok(Greeting { attachment: connection.attachment, zxid: connection.zxid }),
+                    Ok(Handshake { attachment: connection.attachment, zxid: connection.zxid }),
                     Some(connection),
                 ),
                 Err(error) => (Err(error), None),
             };
-            let back = way.clone();
-            way.carry(async move {
+            let back = net.clone();
+            net.spawn_detached(async move {
                 if back.arrive(member, client, at).await.is_ok() {
-                    let _ = greet.send(told);
+                    let _ = handshake_tx.send(response);
                 }
             });
             if let Some(connection) = connection {
-                let serving = Serving { network: way, life: serving, client, member, first_arrival: at };
+                let serving =
+                    Serving { network: net, incarnation: serving, client, member, first_arrival: at };
                 serving.run(connection, up_received, down_sent).await;
             }
         });
     });
-    match timeout(PATIENCE, greeted).await {
-        Ok(Ok(Ok(greeting))) => {
-            network.trace.note(format_args!("c{client} at {member} {:?}", greeting.attachment));
+    match timeout(CONNECT_TIMEOUT, handshake_rx).await {
+        Ok(Ok(Ok(handshake))) => {
+            network.trace.note(format_args!("c{client} at {member} {:?}", handshake.attachment));
             let up_last = Instant::now();
-            let (arrived, down) = mpsc::channel(UNDER_WAY);
-            network.carry(deliver(network.clone(), member, client, down_under_way, arrived));
-            Ok((Link { network: network.clone(), up, up_last, down }, greeting))
+            let (arrived, down) = mpsc::channel(MAX_IN_FLIGHT);
+            network.spawn_detached(deliver(network.clone(), member, client, down_in_flight, arrived));
+            Ok((Link { network: network.clone(), up, up_last, down }, handshake))
         }
         Ok(Ok(Err(error))) => {
             network.trace.note(format_args!("c{client} rejected by {member}: {error}"));
-            Err(NoLink::Refused(error))
+            Err(ConnectError::Rejected(error))
         }
-        Ok(Err(_)) | Err(_) => Err(NoLink::Broken),
+        Ok(Err(_)) | Err(_) => Err(ConnectError::ConnectionLost),
     }
 }
 
@@ -158,18 +160,18 @@ async fn deliver(
     network: Network,
     member: Node,
     client: Node,
-    mut under_way: mpsc::Receiver<(Instant, Down)>,
+    mut in_flight: mpsc::Receiver<(Instant, Down)>,
     arrived: mpsc::Sender<Down>,
 ) {
     let delivering = async {
         loop {
             let (at, down) = tokio::select! {
                 biased;
-                received = under_way.recv() => match received {
+                received = in_flight.recv() => match received {
                     Some(received) => received,
                     None => return,
                 },
-                () = network.given_up(member, client) => return,
+                () = network.timed_out(member, client) => return,
             };
             if network.arrive(member, client, at).await.is_err() || arrived.send(down).await.is_err() {
                 return;
@@ -186,7 +188,7 @@ async fn deliver(
 /// The member's end of a client connection.
 struct Serving {
     network: Network,
-    life: super::life::Life,
+    incarnation: super::incarnation::Incarnation,
     client: Node,
     member: Node,
     first_arrival: Instant,
@@ -205,7 +207,7 @@ impl Serving {
                 let received = tokio::select! {
                     biased;
                     received = up.recv() => received,
-                    () = self.network.given_up(self.client, self.member) => None,
+                    () = self.network.timed_out(self.client, self.member) => None,
                 };
                 let Some((at, up)) = received else {
                     // The client has disconnected. The member detects that after a network delay.
@@ -233,7 +235,7 @@ impl Serving {
             let mut last = self.first_arrival;
             loop {
                 let taken = outbox.take(FRAME_MESSAGES).await;
-                if !self.life.is_alive() {
+                if !self.incarnation.is_alive() {
                     return;
                 }
                 last = last.max(self.network.arrival());

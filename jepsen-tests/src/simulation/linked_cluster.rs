@@ -15,7 +15,7 @@ use quorate_discovery::{Discovery, Links};
 use quorate_proto::v1;
 use tokio::time::sleep;
 
-use super::life::Node;
+use super::incarnation::Node;
 use super::network::Network;
 
 /// The name of the link.

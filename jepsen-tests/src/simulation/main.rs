@@ -46,7 +46,7 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
             outcome.applies,
         );
         println!("faults: {}", outcome.faults);
-        println!("checked by {}", outcome.judged.join(", "));
+        println!("checked by {}", outcome.checked_by.join(", "));
         outcome.violations.iter().for_each(|violation| println!("VIOLATED {violation}"));
     }
     if outcome.violations.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

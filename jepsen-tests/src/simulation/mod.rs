@@ -12,10 +12,10 @@
 //! ```
 //!
 //! - [`runner`]: many seeds, each in its own process; [`one`]: one seed, in this process;
-//! - [`life`], [`host`], [`disk`], [`clock`]: hosts; [`network`], [`socket`], [`transport`], [`link`]:
+//! - [`incarnation`], [`host`], [`disk`], [`clock`]: hosts; [`network`], [`socket`], [`transport`], [`link`]:
 //!   connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
-//! - [`invariants`], [`verdicts`]: safety checks; [`trace`]: a hash of all events;
+//! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events;
 //! - [`breaks`]: injected bugs, which test the simulation itself.
 //!
 //! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
@@ -28,8 +28,8 @@ pub mod client;
 pub mod clock;
 pub mod disk;
 pub mod host;
+pub mod incarnation;
 pub mod invariants;
-pub mod life;
 pub mod link;
 pub mod linked_cluster;
 pub mod main;
@@ -39,6 +39,6 @@ pub mod runner;
 pub mod socket;
 pub mod trace;
 pub mod transport;
-pub mod verdicts;
+pub mod violations;
 pub mod watcher;
 pub mod workload;

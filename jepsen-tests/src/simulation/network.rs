@@ -15,20 +15,20 @@ use quorate_transport::peer::PeerSwitch;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::life::{Life, Node};
+use super::incarnation::{Incarnation, Node};
 use super::socket::Connections;
 use super::trace::Trace;
 
 /// How long a connection survives on a cut link. This models keep-alives every 2 s with a 2 s timeout.
-const GIVEN_UP: Duration = Duration::from_secs(4);
+const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The connection was reset. The message may or may not have arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Broken;
+pub struct ConnectionLost;
 
 /// The current latency and reset rate of the network.
 #[derive(Clone, Copy, Debug)]
-pub struct Weather {
+pub struct Conditions {
     /// The maximum delay of a normal message.
     pub delay_max: Duration,
     /// The maximum delay of a slow message.
@@ -36,26 +36,26 @@ pub struct Weather {
     /// One message in this many is slow.
     pub slow_one_in: u32,
     /// One message in this many resets its connection. 0 disables resets.
-    pub break_one_in: u32,
+    pub reset_one_in: u32,
 }
 
-impl Weather {
+impl Conditions {
     /// Returns the conditions of a healthy local network.
-    pub fn calm() -> Weather {
-        Weather {
+    pub fn normal() -> Conditions {
+        Conditions {
             delay_max: Duration::from_millis(3),
             slow_max: Duration::from_millis(30),
             slow_one_in: 50,
-            break_one_in: 0,
+            reset_one_in: 0,
         }
     }
 }
 
 /// A member process that listens on the network.
 #[derive(Clone)]
-pub struct Reachable {
+pub struct Endpoint {
     /// The incarnation that listens. The endpoint is unreachable once it has crashed.
-    pub life: Life,
+    pub incarnation: Incarnation,
     /// Handles requests from peers.
     pub peers: PeerSwitch,
     /// Handles requests from clients. `None` until the member has started.
@@ -70,7 +70,7 @@ pub struct Network {
     inner: Arc<Mutex<Inner>>,
     cuts: watch::Sender<u64>,
     /// Owns the tasks that deliver messages in flight, so that they survive a crash of the sender.
-    wire: Life,
+    wire: Incarnation,
     /// The simulation's event trace.
     pub trace: Trace,
     /// The TCP connections between members.
@@ -79,10 +79,10 @@ pub struct Network {
 
 struct Inner {
     random: fastrand::Rng,
-    weather: Weather,
+    conditions: Conditions,
     cut: BTreeSet<(Node, Node)>,
-    detours: BTreeMap<(Node, Node), Duration>,
-    reachable: BTreeMap<Node, Reachable>,
+    extra_delays: BTreeMap<(Node, Node), Duration>,
+    reachable: BTreeMap<Node, Endpoint>,
 }
 
 impl fmt::Debug for Network {
@@ -96,23 +96,23 @@ impl Network {
     pub fn new(random: fastrand::Rng, trace: Trace) -> Network {
         let inner = Inner {
             random,
-            weather: Weather::calm(),
+            conditions: Conditions::normal(),
             cut: BTreeSet::new(),
-            detours: BTreeMap::new(),
+            extra_delays: BTreeMap::new(),
             reachable: BTreeMap::new(),
         };
         Network {
             inner: Arc::new(Mutex::new(inner)),
             cuts: watch::Sender::new(0),
-            wire: Life::begin(0),
+            wire: Incarnation::begin(0),
             trace,
             connections: Connections::default(),
         }
     }
 
     /// Sets the latency and the reset rate.
-    pub fn set_weather(&self, weather: Weather) {
-        self.lock().weather = weather;
+    pub fn set_conditions(&self, conditions: Conditions) {
+        self.lock().conditions = conditions;
     }
 
     /// Cuts the link from `from` to `to`. The reverse direction is unaffected.
@@ -122,7 +122,7 @@ impl Network {
     }
 
     /// Heals the link from `from` to `to`.
-    pub fn mend(&self, from: Node, to: Node) {
+    pub fn heal_link(&self, from: Node, to: Node) {
         self.lock().cut.remove(&(from, to));
         self.cuts.send_modify(|count| *count += 1);
     }
@@ -134,19 +134,19 @@ impl Network {
     }
 
     /// Adds a fixed delay to messages from `from` to `to`. The reverse direction is unaffected.
-    pub fn lengthen(&self, from: Node, to: Node, by: Duration) {
-        self.lock().detours.insert((from, to), by);
+    pub fn add_delay(&self, from: Node, to: Node, by: Duration) {
+        self.lock().extra_delays.insert((from, to), by);
     }
 
     /// Registers a process at its address, replacing any earlier registration.
-    pub fn listen(&self, reachable: Reachable) {
-        let node = reachable.life.node();
+    pub fn listen(&self, reachable: Endpoint) {
+        let node = reachable.incarnation.node();
         self.lock().reachable.insert(node, reachable);
     }
 
     /// Returns the process at an address, unless it has crashed.
-    pub fn find(&self, node: Node) -> Option<Reachable> {
-        self.lock().reachable.get(&node).filter(|found| found.life.is_alive()).cloned()
+    pub fn find(&self, node: Node) -> Option<Endpoint> {
+        self.lock().reachable.get(&node).filter(|found| found.incarnation.is_alive()).cloned()
     }
 
     /// Returns the addresses of all members that were ever started.
@@ -155,17 +155,17 @@ impl Network {
     }
 
     /// Spawns a task that belongs to no process, so that no crash aborts it.
-    pub fn carry(&self, task: impl Future<Output = ()> + Send + 'static) {
+    pub fn spawn_detached(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.wire.spawn(task);
     }
 
     /// Returns a random arrival time for a message sent now.
     pub fn arrival(&self) -> Instant {
         let mut inner = self.lock();
-        let weather = inner.weather;
-        let is_slow = inner.random.u32(..weather.slow_one_in.max(1)) == 0;
-        let most = if is_slow { weather.slow_max } else { weather.delay_max };
-        let micros = inner.random.u64(..=most.as_micros() as u64);
+        let conditions = inner.conditions;
+        let is_slow = inner.random.u32(..conditions.slow_one_in.max(1)) == 0;
+        let delay_max = if is_slow { conditions.slow_max } else { conditions.delay_max };
+        let micros = inner.random.u64(..=delay_max.as_micros() as u64);
         Instant::now() + Duration::from_micros(micros)
     }
 
@@ -173,28 +173,28 @@ impl Network {
     ///
     /// # Errors
     /// Fails if the connection is reset or times out first.
-    pub async fn arrive(&self, from: Node, to: Node, at: Instant) -> Result<(), Broken> {
-        let detour = self.lock().detours.get(&(from, to)).copied().unwrap_or_default();
-        sleep_until(at + detour).await;
-        let breaks = {
+    pub async fn arrive(&self, from: Node, to: Node, at: Instant) -> Result<(), ConnectionLost> {
+        let extra_delay = self.lock().extra_delays.get(&(from, to)).copied().unwrap_or_default();
+        sleep_until(at + extra_delay).await;
+        let is_reset = {
             let mut inner = self.lock();
-            let one_in = inner.weather.break_one_in;
+            let one_in = inner.conditions.reset_one_in;
             one_in > 0 && inner.random.u32(..one_in) == 0
         };
-        if breaks {
-            return Err(Broken);
+        if is_reset {
+            return Err(ConnectionLost);
         }
         if !self.is_cut(from, to) {
             return Ok(());
         }
         let mut cuts = self.cuts.subscribe();
-        let deadline = Instant::now() + GIVEN_UP;
+        let deadline = Instant::now() + KEEPALIVE_TIMEOUT;
         loop {
             tokio::select! {
                 biased;
                 changed = cuts.changed() => {
                     if changed.is_err() {
-                        return Err(Broken);
+                        return Err(ConnectionLost);
                     }
                     if !self.is_cut(from, to) {
                         // Add a delay so that held-back messages do not all arrive at the same instant.
@@ -202,13 +202,13 @@ impl Network {
                         return Ok(());
                     }
                 }
-                () = sleep_until(deadline) => return Err(Broken),
+                () = sleep_until(deadline) => return Err(ConnectionLost),
             }
         }
     }
 
     /// Resolves when a connection between two addresses times out because either direction stayed cut.
-    pub async fn given_up(&self, one: Node, other: Node) {
+    pub async fn timed_out(&self, one: Node, other: Node) {
         let mut cuts = self.cuts.subscribe();
         let mut since = None;
         loop {
@@ -223,7 +223,7 @@ impl Network {
                 Some(since) => tokio::select! {
                     biased;
                     changed = cuts.changed() => if changed.is_err() { return },
-                    () = sleep_until(since + GIVEN_UP) => return,
+                    () = sleep_until(since + KEEPALIVE_TIMEOUT) => return,
                 },
             }
         }

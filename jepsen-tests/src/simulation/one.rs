@@ -12,17 +12,17 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::chaos::{Chaos, Faults, Spare};
-use super::client::{Asker, Client};
+use super::client::{Client, ClientHandle};
 use super::clock::Clock;
 use super::host::{Host, Setup, Shared};
+use super::incarnation::Node;
 use super::invariants::Inspector;
-use super::life::Node;
 use super::linked_cluster::{create_link, current_version};
 use super::network::Network;
 use super::trace::Trace;
-use super::verdicts::{Diary, Verdicts};
+use super::violations::{Recorder, Violations};
 use super::watcher::Watcher;
-use super::workload::{Slot, prepare, probe};
+use super::workload::{Worker, prepare, probe};
 use crate::checkers::{
     Checker, Verdict, fencing, judge, linearizable, sequence, set, watch as watch_checker,
 };
@@ -31,12 +31,12 @@ use crate::history::Process;
 /// The network address of the first client.
 const CLIENTS: Node = 100;
 /// How long the cluster may take to bootstrap and to accept its first writes.
-const FOUNDED: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the cluster may take to recover after all faults are healed.
-const HEALED: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest pause between two operations of a mostly idle client.
-const QUIET: Duration = Duration::from_secs(20);
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(20);
 
 /// The result of simulating one seed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ pub struct Outcome {
     pub faults: Faults,
     /// The checkers that found the history valid.
     #[serde(rename = "judged")]
-    pub judged: Vec<String>,
+    pub checked_by: Vec<String>,
     /// The violations found. Empty if the seed passed.
     pub violations: Vec<String>,
     /// The last lines of the trace. Empty if the seed passed.
@@ -87,12 +87,12 @@ pub fn run(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + S
 async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + Send>>) -> Outcome {
     let started = Instant::now();
     let trace = Trace::begin(trace_file);
-    let verdicts = Verdicts::new(trace.clone());
+    let violations = Violations::new(trace.clone());
     let mut random = fastrand::Rng::with_seed(seed);
     let network = Network::new(random.fork(), trace.clone());
-    let inspector = Inspector::new(verdicts.clone(), trace.clone());
+    let inspector = Inspector::new(violations.clone(), trace.clone());
     let shared =
-        Shared { network: network.clone(), inspector: inspector.clone(), verdicts: verdicts.clone() };
+        Shared { network: network.clone(), inspector: inspector.clone(), violations: violations.clone() };
     let setup = draw_setup(&mut random);
     trace.note(format_args!("{setup:?}"));
     let tripped = Arc::new(Notify::new());
@@ -101,21 +101,21 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
         Host::new(setup.config(node, false), &setup, shared.clone(), clock, random.fork(), tripped.clone())
     });
     let hosts = hosts.collect();
-    let diary = Diary::new(trace.clone());
-    let mut traffic = Traffic::draw(&mut random, &shared, &diary);
+    let recorder = Recorder::new(trace.clone());
+    let mut traffic = Traffic::draw(&mut random, &shared, &recorder);
     let spare = Spare { setup: setup.clone(), shared: shared.clone(), started };
-    let mut chaos = Chaos::new(hosts, spare, traffic.nodes.clone(), tripped, random.fork(), diary.clone());
-    let story = async {
-        tell(&mut chaos, &mut traffic, &shared, &setup, faults_for).await;
+    let mut chaos = Chaos::new(hosts, spare, traffic.nodes.clone(), tripped, random.fork(), recorder.clone());
+    let scenario = async {
+        run_scenario(&mut chaos, &mut traffic, &shared, &setup, faults_for).await;
     };
     tokio::select! {
         biased;
-        () = verdicts.any() => {}
-        () = story => {}
+        () = violations.any() => {}
+        () = scenario => {}
     }
-    let history = diary.history();
-    let mut judged = Vec::new();
-    if verdicts.found().is_empty() {
+    let history = recorder.history();
+    let mut checked_by = Vec::new();
+    if violations.found().is_empty() {
         let checkers: [Box<dyn Checker>; 5] = [
             Box::new(linearizable::Linearizable { initial: (0, 0) }),
             Box::new(sequence::Sequence),
@@ -125,19 +125,19 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
         ];
         for finding in judge(&checkers, &history) {
             match finding.verdict {
-                Verdict::Valid { .. } => judged.push(finding.checker),
+                Verdict::Valid { .. } => checked_by.push(finding.checker),
                 Verdict::Unknown { reason } => {
-                    verdicts.violated(&finding.checker, format_args!("inconclusive: {reason}"));
+                    violations.violated(&finding.checker, format_args!("inconclusive: {reason}"));
                 }
                 Verdict::Invalid { anomalies } => {
                     for anomaly in anomalies {
-                        verdicts.violated(&finding.checker, anomaly.what);
+                        violations.violated(&finding.checker, anomaly.what);
                     }
                 }
             }
         }
     }
-    let violations = verdicts.found();
+    let violations = violations.found();
     let (hash, events) = trace.hash();
     Outcome {
         seed,
@@ -148,7 +148,7 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
         disk_operations: chaos.hosts.iter().map(Host::operations).sum(),
         operations: history.pairs().len() as u64,
         faults: chaos.faults.clone(),
-        judged,
+        checked_by,
         last: if violations.is_empty() { Vec::new() } else { trace.last() },
         violations,
     }
@@ -173,26 +173,26 @@ fn draw_setup(random: &mut fastrand::Rng) -> Setup {
 struct Traffic {
     nodes: Vec<Node>,
     clients: JoinSet<()>,
-    slots: Vec<Slot>,
+    workers: Vec<Worker>,
     stop: watch::Sender<bool>,
     last_change: Arc<AtomicU64>,
-    told_last: watch::Sender<Option<u64>>,
-    judges: Vec<Slot>,
+    final_change: watch::Sender<Option<u64>>,
+    verifiers: Vec<Worker>,
 }
 
 impl Traffic {
-    fn draw(random: &mut fastrand::Rng, shared: &Shared, diary: &Diary) -> Traffic {
+    fn draw(random: &mut fastrand::Rng, shared: &Shared, recorder: &Recorder) -> Traffic {
         let (stop, stopped) = watch::channel(false);
-        let (told_last, last) = watch::channel(None);
+        let (final_change, last) = watch::channel(None);
         let last_change = Arc::new(AtomicU64::new(0));
         let mut traffic = Traffic {
             nodes: Vec::new(),
             clients: JoinSet::new(),
-            slots: Vec::new(),
+            workers: Vec::new(),
             stop,
             last_change: last_change.clone(),
-            told_last,
-            judges: Vec::new(),
+            final_change,
+            verifiers: Vec::new(),
         };
         let pause_max = Duration::from_millis(random.u64(20..400));
         let count = random.u64(3..=5);
@@ -202,28 +202,29 @@ impl Traffic {
             let node = CLIENTS + client;
             let first_process = (client as Process) * 10;
             let is_watching = client < 2;
-            let watcher = is_watching.then(|| Watcher::new(first_process + 9, diary.clone(), last.clone()));
-            let (client_task, asker) = Client::new(node, shared.clone(), random.fork(), watcher);
+            let watcher =
+                is_watching.then(|| Watcher::new(first_process + 9, recorder.clone(), last.clone()));
+            let (client_task, handle) = Client::new(node, shared.clone(), random.fork(), watcher);
             traffic.nodes.push(node);
             traffic.clients.spawn(client_task.run());
-            let slot = |process: Process, asker: Asker, random: fastrand::Rng| Slot {
+            let slot = |process: Process, handle: ClientHandle, random: fastrand::Rng| Worker {
                 process,
-                asker,
+                handle,
                 random,
-                diary: diary.clone(),
-                verdicts: shared.verdicts.clone(),
+                recorder: recorder.clone(),
+                violations: shared.violations.clone(),
                 stop: stopped.clone(),
                 last_change: last_change.clone(),
                 seen: Arc::default(),
-                pause_max: if client == quiet { QUIET } else { pause_max },
+                pause_max: if client == quiet { IDLE_PAUSE_MAX } else { pause_max },
             };
             if client == count {
                 // The last client creates the initial nodes and performs the final reads.
-                traffic.judges.push(slot(first_process, asker, random.fork()));
+                traffic.verifiers.push(slot(first_process, handle, random.fork()));
                 continue;
             }
             for index in 0..random.u32(1..=3) {
-                traffic.slots.push(slot(first_process + index, asker.clone(), random.fork()));
+                traffic.workers.push(slot(first_process + index, handle.clone(), random.fork()));
             }
         }
         traffic
@@ -232,28 +233,28 @@ impl Traffic {
 
 /// Runs the whole scenario: bootstraps the cluster, runs the workload under faults, heals the faults and
 /// checks recovery.
-async fn tell(
+async fn run_scenario(
     chaos: &mut Chaos,
     traffic: &mut Traffic,
     shared: &Shared,
     setup: &Setup,
     faults_for: Duration,
 ) {
-    let verdicts = &shared.verdicts;
+    let violations = &shared.violations;
     chaos.start_all_soon(Duration::from_secs(3));
-    let judge = traffic.judges.pop().expect("the last client is the verifier");
+    let verifier = traffic.verifiers.pop().expect("the last client is the verifier");
     {
-        let founded = prepare(&judge.asker);
+        let prepared = prepare(&verifier.handle);
         tokio::select! {
             biased;
-            () = founded => {}
-            () = chaos.run(FOUNDED, false) => {
-                verdicts.violated("bootstrap", "the initial writes timed out");
+            () = prepared => {}
+            () = chaos.run(BOOTSTRAP_TIMEOUT, false) => {
+                violations.violated("bootstrap", "the initial writes timed out");
                 return;
             }
         }
     }
-    if !each_member_serves(chaos, verdicts).await {
+    if !each_member_serves(chaos, violations).await {
         return;
     }
     // Members of release 0.1.0 do not support links.
@@ -263,35 +264,35 @@ async fn tell(
     if let Some(importer) = importer
         && !within(chaos, create_link(importer)).await
     {
-        verdicts.violated("imports", "the link cannot be created");
+        violations.violated("imports", "the link cannot be created");
         return;
     }
     let mut working = JoinSet::new();
-    for slot in traffic.slots.drain(..) {
+    for slot in traffic.workers.drain(..) {
         working.spawn(slot.run());
     }
     chaos.run(faults_for, true).await;
-    chaos.mend();
+    chaos.heal_all();
     let version_when_healed = current_version(&shared.network);
     traffic.stop.send_replace(true);
     let stuck = "an operation is still pending after all faults were healed";
     if !within(chaos, async { while working.join_next().await.is_some() {} }).await {
-        verdicts.violated("healing", stuck);
+        violations.violated("healing", stuck);
         return;
     }
-    let mut judge = judge;
+    let mut verifier = verifier;
     let finished = within(chaos, async {
-        judge.touch().await;
-        judge.read_all().await;
-        traffic.told_last.send_replace(Some(traffic.last_change.load(Ordering::Relaxed)));
-        drop(judge);
+        verifier.touch().await;
+        verifier.read_all().await;
+        traffic.final_change.send_replace(Some(traffic.last_change.load(Ordering::Relaxed)));
+        drop(verifier);
         while traffic.clients.join_next().await.is_some() {}
     });
     if !finished.await {
-        verdicts.violated("healing", "a client did not finish after all faults were healed");
+        violations.violated("healing", "a client did not finish after all faults were healed");
         return;
     }
-    let deadline = Instant::now() + HEALED;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let is_healed = |chaos: &Chaos| {
         chaos.is_replaced()
             && !chaos.is_between_members()
@@ -301,7 +302,7 @@ async fn tell(
         if Instant::now() >= deadline {
             let applied: Vec<u64> = chaos.hosts.iter().map(Host::applied).collect();
             let (replaced, between) = (chaos.is_replaced(), chaos.is_between_members());
-            verdicts.violated(
+            violations.violated(
                 "healing",
                 format_args!(
                     "the members do not converge: {applied:?}, lost disk replaced: {replaced}, \
@@ -318,17 +319,17 @@ async fn tell(
         }
     };
     if is_linked && !within(chaos, imported).await {
-        verdicts.violated("healing", "imports from the linked cluster do not resume");
+        violations.violated("healing", "imports from the linked cluster do not resume");
         return;
     }
     // During the faults the next leader change replaces a dropped connection. Now only a timeout can.
     chaos.drop_connection();
-    if !each_member_serves(chaos, verdicts).await {
+    if !each_member_serves(chaos, violations).await {
         return;
     }
     for host in &chaos.hosts {
-        if !host.digest_is_true() {
-            verdicts.violated(
+        if !host.is_digest_consistent() {
+            violations.violated(
                 "agreement",
                 format_args!("the recomputed digest of member {} differs from its stored digest", host.node),
             );
@@ -336,7 +337,7 @@ async fn tell(
         let agreed = host.with_rooms(|rooms| rooms.replica.agreed_members().0).unwrap_or_default();
         let is_lost = |id| chaos.hosts.iter().any(|other| other.node == id && other.is_lost());
         for member in agreed.iter().filter(|member| is_lost(member.id.0)) {
-            verdicts.violated(
+            violations.violated(
                 "members",
                 format_args!(
                     "replaced member {} is still in the membership of member {}",
@@ -349,8 +350,8 @@ async fn tell(
 
 /// Returns true if a write succeeds through every member. The workload alone would miss a stuck member,
 /// because clients fail over.
-async fn each_member_serves(chaos: &mut Chaos, verdicts: &Verdicts) -> bool {
-    let deadline = Instant::now() + HEALED;
+async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool {
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     for index in 0..chaos.hosts.len() {
         if chaos.hosts[index].is_lost() {
             continue;
@@ -360,14 +361,14 @@ async fn each_member_serves(chaos: &mut Chaos, verdicts: &Verdicts) -> bool {
             match chaos.hosts[index].with_rooms(|rooms| rooms.backend.coordinator.clone()) {
                 Some(coordinator) => break coordinator,
                 None if Instant::now() >= deadline => {
-                    verdicts.violated("healing", format_args!("member {node} did not finish starting"));
+                    violations.violated("healing", format_args!("member {node} did not finish starting"));
                     return false;
                 }
                 None => chaos.run(Duration::from_millis(100), false).await,
             }
         };
         if !within(chaos, probe(coordinator)).await {
-            verdicts.violated("healing", format_args!("a write through member {node} timed out"));
+            violations.violated("healing", format_args!("a write through member {node} timed out"));
             return false;
         }
     }
@@ -378,8 +379,8 @@ async fn each_member_serves(chaos: &mut Chaos, verdicts: &Verdicts) -> bool {
 async fn within(chaos: &mut Chaos, work: impl Future<Output = ()>) -> bool {
     tokio::select! {
         biased;
-        done = timeout(HEALED, work) => done.is_ok(),
-        () = chaos.run(2 * HEALED, false) => false,
+        done = timeout(RECOVERY_TIMEOUT, work) => done.is_ok(),
+        () = chaos.run(2 * RECOVERY_TIMEOUT, false) => false,
     }
 }
 

@@ -16,9 +16,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::one::Outcome;
 
 /// The wall-clock time limit for one seed.
-const HANGS_AFTER: Duration = Duration::from_secs(180);
+const SEED_TIMEOUT: Duration = Duration::from_secs(180);
 /// The interval for polling a child process.
-const LOOK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A set of seeds and the options for running them.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ pub struct Failure {
     /// The violations found, or the reason why the process failed.
     pub violations: Vec<String>,
     /// True if an invariant or a checker reported the failure, false if the process crashed or hung.
-    pub is_judged: bool,
+    pub is_checked: bool,
     /// The last lines of the trace.
     pub last: Vec<String>,
 }
@@ -91,9 +91,9 @@ pub fn run(batch: &Batch) -> Summary {
                 loop {
                     let index = next.fetch_add(1, Ordering::Relaxed) as usize;
                     let Some(seed) = batch.seeds.get(index) else { return };
-                    let judged = judge(batch, *seed);
+                    let result = run_seed(batch, *seed);
                     let mut summary = summary.lock().unwrap_or_else(PoisonError::into_inner);
-                    match judged {
+                    match result {
                         Ok(outcome) => summary.outcomes.push(outcome),
                         Err(failure) => {
                             bar.suspend(|| {
@@ -129,9 +129,9 @@ impl Summary {
 }
 
 /// Runs one seed. If the batch sets `twice`, runs it again and compares the traces.
-fn judge(batch: &Batch, seed: u64) -> Result<Outcome, Failure> {
-    let failed = |violations, last| Failure { seed, violations, is_judged: true, last };
-    let ended = |why| Failure { seed, violations: vec![why], is_judged: false, last: Vec::new() };
+fn run_seed(batch: &Batch, seed: u64) -> Result<Outcome, Failure> {
+    let failed = |violations, last| Failure { seed, violations, is_checked: true, last };
+    let ended = |why| Failure { seed, violations: vec![why], is_checked: false, last: Vec::new() };
     let outcome = child(batch, seed).map_err(ended)?;
     if !outcome.violations.is_empty() {
         return Err(failed(outcome.violations, outcome.last));
@@ -160,28 +160,28 @@ fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut running = command.spawn().map_err(|error| format!("{}: {error}", batch.program.display()))?;
     let output = drain(running.stdout.take());
-    let complaints = drain(running.stderr.take());
+    let stderr = drain(running.stderr.take());
     let started = Instant::now();
     let status = loop {
         match running.try_wait() {
             Ok(Some(status)) => break Some(status),
-            Ok(None) if started.elapsed() > HANGS_AFTER => {
+            Ok(None) if started.elapsed() > SEED_TIMEOUT => {
                 let _ = running.kill();
                 let _ = running.wait();
                 break None;
             }
-            Ok(None) => std::thread::sleep(LOOK),
+            Ok(None) => std::thread::sleep(POLL_INTERVAL),
             Err(error) => return Err(error.to_string()),
         }
     };
     let output = output.join().unwrap_or_default();
-    let complaints = complaints.join().unwrap_or_default();
+    let stderr = stderr.join().unwrap_or_default();
     if let Ok(outcome) = serde_json::from_str::<Outcome>(output.trim()) {
         return Ok(outcome);
     }
-    let last = complaints.lines().take(3).collect::<Vec<_>>().join(" | ");
+    let last = stderr.lines().take(3).collect::<Vec<_>>().join(" | ");
     match status {
-        None => Err(format!("hang: no outcome within {} s", HANGS_AFTER.as_secs())),
+        None => Err(format!("hang: no outcome within {} s", SEED_TIMEOUT.as_secs())),
         Some(status) => Err(format!("panic: the process ended with {status}: {last}")),
     }
 }
@@ -216,18 +216,19 @@ pub fn show(batch: &Batch, summary: &Summary) {
         sum(|outcome| outcome.disk_operations),
     );
     let mut faults = super::chaos::Faults::default();
-    let mut judged = std::collections::BTreeMap::<&str, u64>::new();
+    let mut checked_by = std::collections::BTreeMap::<&str, u64>::new();
     for outcome in &summary.outcomes {
         for (kind, count) in &outcome.faults.0 {
             *faults.0.entry(kind.clone()).or_default() += count;
         }
-        for checker in &outcome.judged {
-            *judged.entry(checker).or_default() += 1;
+        for checker in &outcome.checked_by {
+            *checked_by.entry(checker).or_default() += 1;
         }
     }
     println!("faults: {faults}");
-    let judged: Vec<String> = judged.iter().map(|(checker, seeds)| format!("{checker} {seeds}")).collect();
-    println!("seeds validated per checker: {}", judged.join(", "));
+    let checked_by: Vec<String> =
+        checked_by.iter().map(|(checker, seeds)| format!("{checker} {seeds}")).collect();
+    println!("seeds validated per checker: {}", checked_by.join(", "));
     if batch.twice {
         println!("each seed that passed gave the same trace in two processes");
     }
@@ -251,7 +252,7 @@ mod tests {
     use super::parse_seeds;
 
     #[test]
-    fn seeds_are_named_as_ranges_lists_or_one() {
+    fn seeds_parse_as_a_range_a_list_or_a_single_number() {
         assert_eq!(parse_seeds("2..5"), Ok(vec![2, 3, 4]));
         assert_eq!(parse_seeds("7"), Ok(vec![7]));
         assert_eq!(parse_seeds("1, 9"), Ok(vec![1, 9]));

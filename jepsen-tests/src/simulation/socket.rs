@@ -18,8 +18,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::life::{Life, Node};
-use super::network::{Network, Reachable};
+use super::incarnation::{Incarnation, Node};
+use super::network::{Endpoint, Network};
 use super::transport::node_at;
 
 /// The maximum segment size. Larger frames arrive in several segments.
@@ -79,34 +79,34 @@ pub struct Sockets {
     /// The simulated network.
     pub network: Network,
     /// The process that opens the connections.
-    pub life: Life,
+    pub incarnation: Incarnation,
 }
 
 impl fmt::Debug for Sockets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Sockets").field("node", &self.life.node()).finish_non_exhaustive()
+        f.debug_struct("Sockets").field("node", &self.incarnation.node()).finish_non_exhaustive()
     }
 }
 
 impl Connector for Sockets {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Box<dyn ByteStream>>> {
-        let (Sockets { network, life }, to) = (self.clone(), node_at(address));
+        let (Sockets { network, incarnation }, to) = (self.clone(), node_at(address));
         Box::pin(async move {
-            let (from, reset) = (life.node(), |_| io::ErrorKind::ConnectionReset);
+            let (from, reset) = (incarnation.node(), |_| io::ErrorKind::ConnectionReset);
             network.arrive(from, to, network.arrival()).await.map_err(reset)?;
             let target = network.find(to);
             network.arrive(to, from, network.arrival()).await.map_err(reset)?;
-            let target = target.filter(|_| life.is_alive()).ok_or(io::ErrorKind::ConnectionRefused)?;
+            let target = target.filter(|_| incarnation.is_alive()).ok_or(io::ErrorKind::ConnectionRefused)?;
             let connection = network.connections.open(from, to);
-            let (near_writer, far_reader) = direction(&network, &connection, &life, to);
-            let (far_writer, near_reader) = direction(&network, &connection, &target.life, from);
-            target.life.clone().spawn(accept(target, join(far_reader, far_writer)));
+            let (near_writer, far_reader) = direction(&network, &connection, &incarnation, to);
+            let (far_writer, near_reader) = direction(&network, &connection, &target.incarnation, from);
+            target.incarnation.clone().spawn(accept(target, join(far_reader, far_writer)));
             Ok(Box::new(join(near_reader, near_writer)) as Box<dyn ByteStream>)
         })
     }
 }
 
-async fn accept(target: Reachable, mut socket: impl ByteStream) {
+async fn accept(target: Endpoint, mut socket: impl ByteStream) {
     if target.is_released {
         // Release 0.1.0 serves only gRPC, so the dialing side falls back to `super::transport`.
         let _ = socket.write_all(&HTTP2_SETTINGS).await;
@@ -119,26 +119,34 @@ async fn accept(target: Reachable, mut socket: impl ByteStream) {
 fn direction(
     network: &Network,
     connection: &Arc<Connection>,
-    sender: &Life,
+    sender: &Incarnation,
     to: Node,
 ) -> (DuplexStream, DuplexStream) {
     let ((writer, outgoing), (incoming, reader)) = (duplex(SEGMENT_BYTES), duplex(SEGMENT_BYTES));
     let (segments, in_flight) = mpsc::channel(WINDOW_SEGMENTS);
     // A crash ends this task, which closes the connection after the segments that are in flight.
     sender.spawn(send(network.clone(), sender.clone(), outgoing, segments));
-    network.carry(deliver(network.clone(), connection.clone(), (sender.node(), to), in_flight, incoming));
+    network.spawn_detached(deliver(
+        network.clone(),
+        connection.clone(),
+        (sender.node(), to),
+        in_flight,
+        incoming,
+    ));
     (writer, reader)
 }
 
 async fn send(
     network: Network,
-    life: Life,
+    incarnation: Incarnation,
     mut outgoing: DuplexStream,
     segments: mpsc::Sender<(Instant, Vec<u8>)>,
 ) {
     let mut buffer = vec![0; SEGMENT_BYTES];
     while let Ok(length @ 1..) = outgoing.read(&mut buffer).await {
-        if !life.is_alive() || segments.send((network.arrival(), buffer[..length].to_vec())).await.is_err() {
+        if !incarnation.is_alive()
+            || segments.send((network.arrival(), buffer[..length].to_vec())).await.is_err()
+        {
             return;
         }
     }

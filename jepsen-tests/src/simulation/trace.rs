@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
 /// The number of most recent lines kept for the failure report.
-const KEPT: usize = 60;
+const RECENT_LINES: usize = 60;
 
 /// Collects a simulation's events. Cheap to clone.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub struct Trace {
 struct Inner {
     hasher: Xxh3,
     events: u64,
-    kept: VecDeque<String>,
+    recent: VecDeque<String>,
     file: Option<Box<dyn Write + Send>>,
 }
 
@@ -37,7 +37,7 @@ impl fmt::Debug for Trace {
 impl Trace {
     /// Starts a trace. Every line is also written to `file`, if given.
     pub fn begin(file: Option<Box<dyn Write + Send>>) -> Trace {
-        let inner = Inner { hasher: Xxh3::new(), events: 0, kept: VecDeque::new(), file };
+        let inner = Inner { hasher: Xxh3::new(), events: 0, recent: VecDeque::new(), file };
         Trace { inner: Arc::new(Mutex::new(inner)), started: Instant::now() }
     }
 
@@ -56,10 +56,10 @@ impl Trace {
         if let Some(file) = &mut inner.file {
             writeln!(file, "{line}").expect("the trace file is writable");
         }
-        if inner.kept.len() == KEPT {
-            inner.kept.pop_front();
+        if inner.recent.len() == RECENT_LINES {
+            inner.recent.pop_front();
         }
-        inner.kept.push_back(line);
+        inner.recent.push_back(line);
     }
 
     /// Returns the hash and the number of all events so far.
@@ -70,7 +70,7 @@ impl Trace {
 
     /// Returns the most recent events.
     pub fn last(&self) -> Vec<String> {
-        self.lock().kept.iter().cloned().collect()
+        self.lock().recent.iter().cloned().collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

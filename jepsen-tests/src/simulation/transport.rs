@@ -17,11 +17,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::life::{Life, Node};
+use super::incarnation::{Incarnation, Node};
 use super::network::Network;
 
 /// The maximum number of messages in flight in one direction of a stream.
-const UNDER_WAY: usize = 64;
+const MAX_IN_FLIGHT: usize = 64;
 
 /// The peer transport of one process.
 #[derive(Clone)]
@@ -29,14 +29,14 @@ pub struct Transport {
     /// The simulated network.
     pub network: Network,
     /// The process that sends. It can no longer send once it has crashed.
-    pub life: Life,
+    pub incarnation: Incarnation,
     /// Whether the member uses the peer protocol of release 0.1.0.
     pub is_released: bool,
 }
 
 /// Returns the error with which release 0.1.0 rejects a request type that was added later. A simulated 0.1.0
 /// member also gets this error when it sends such a request, so it treats all peers as 0.1.0.
-fn not_known_to_release(request: &[u8]) -> Option<PeerError> {
+fn unsupported_in_release(request: &[u8]) -> Option<PeerError> {
     use PeerRequest::{Confirm, Greet, LinkLags, ReplaceHealthy, Sessions};
     match decode::<PeerRequest>(request) {
         Ok((_, Greet(_) | ReplaceHealthy { .. } | Confirm(_) | LinkLags | Sessions(_))) => {
@@ -48,7 +48,7 @@ fn not_known_to_release(request: &[u8]) -> Option<PeerError> {
 
 impl fmt::Debug for Transport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Transport").field("node", &self.life.node()).finish_non_exhaustive()
+        f.debug_struct("Transport").field("node", &self.incarnation.node()).finish_non_exhaustive()
     }
 }
 
@@ -67,7 +67,7 @@ fn unreachable(why: &str) -> PeerError {
 }
 
 /// An item in flight in one direction of a stream.
-enum Parcel {
+enum Envelope {
     Message(Instant, Bytes),
     /// The sender closed the stream.
     End(Instant),
@@ -80,23 +80,24 @@ impl PeerTransport for Transport {
         &self,
         address: &str,
         request: Bytes,
-        patience: Duration,
+        call_timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         if self.is_released
-            && let Some(refusal) = not_known_to_release(&request)
+            && let Some(rejection) = unsupported_in_release(&request)
         {
-            return Box::pin(std::future::ready(Err(refusal)));
+            return Box::pin(std::future::ready(Err(rejection)));
         }
-        let (answer, answered) = oneshot::channel();
-        if self.life.is_alive() {
-            let task = call(self.network.clone(), self.life.node(), node_at(address), request, answer);
-            self.network.carry(task);
+        let (response, response_rx) = oneshot::channel();
+        if self.incarnation.is_alive() {
+            let task =
+                call(self.network.clone(), self.incarnation.node(), node_at(address), request, response);
+            self.network.spawn_detached(task);
         }
         Box::pin(async move {
-            match timeout(patience, answered).await {
-                Ok(Ok(answer)) => answer,
+            match timeout(call_timeout, response_rx).await {
+                Ok(Ok(response)) => response,
                 Ok(Err(_)) => Err(unreachable("connection reset")),
-                Err(_) => Err(PeerError::Timeout(patience)),
+                Err(_) => Err(PeerError::Timeout(call_timeout)),
             }
         })
     }
@@ -117,7 +118,7 @@ async fn call(
     from: Node,
     to: Node,
     request: Bytes,
-    answer: oneshot::Sender<Result<Bytes, PeerError>>,
+    response: oneshot::Sender<Result<Bytes, PeerError>>,
 ) {
     if network.arrive(from, to, network.arrival()).await.is_err() {
         return;
@@ -125,28 +126,28 @@ async fn call(
     let Some(target) = network.find(to) else {
         let back = network.arrival();
         if network.arrive(to, from, back).await.is_ok() {
-            let _ = answer.send(Err(unreachable("connection refused")));
+            let _ = response.send(Err(unreachable("connection refused")));
         }
         return;
     };
     network.trace.note(format_args!("{from}>{to} call {} {:016x}", request.len(), xxh3_64(&request)));
-    let life = target.life.clone();
-    life.spawn(async move {
-        let refusal = if target.is_released { not_known_to_release(&request) } else { None };
-        let result = match (refusal, target.peers.current()) {
-            (Some(refusal), Ok(_)) => Err(refusal),
+    let incarnation = target.incarnation.clone();
+    incarnation.spawn(async move {
+        let rejection = if target.is_released { unsupported_in_release(&request) } else { None };
+        let result = match (rejection, target.peers.current()) {
+            (Some(rejection), Ok(_)) => Err(rejection),
             (None, Ok(handler)) => handler.call(request).await,
             (_, Err(error)) => Err(error),
         };
-        if !target.life.is_alive() {
+        if !target.incarnation.is_alive() {
             return;
         }
         let back = network.arrival();
         let way = network.clone();
-        network.carry(async move {
+        network.spawn_detached(async move {
             if way.arrive(to, from, back).await.is_ok() {
                 way.trace.note(format_args!("{to}>{from} response {}", show(&result)));
-                let _ = answer.send(result);
+                let _ = response.send(result);
             }
         });
     });
@@ -165,9 +166,9 @@ async fn open_stream(
     kind: StreamKind,
     input: Outbound,
 ) -> Result<Inbound, PeerError> {
-    let Transport { network, life, .. } = transport;
-    let from = life.node();
-    if !life.is_alive() {
+    let Transport { network, incarnation, .. } = transport;
+    let from = incarnation.node();
+    if !incarnation.is_alive() {
         return Err(unreachable("this process has crashed"));
     }
     let broken = |_| unreachable("connection reset");
@@ -178,37 +179,42 @@ async fn open_stream(
     };
     let handler = target.peers.current()?;
     network.trace.note(format_args!("{from}>{to} opens {kind:?}"));
-    let (requests, requested) = mpsc::channel(UNDER_WAY);
-    let (answers, answered) = mpsc::channel(UNDER_WAY);
+    let (requests, requested) = mpsc::channel(MAX_IN_FLIGHT);
+    let (responses, responses_rx) = mpsc::channel(MAX_IN_FLIGHT);
     let outbound = input.map(Ok).boxed();
-    let sending = send(network.clone(), life.clone(), outbound, requests);
+    let sending = send(network.clone(), incarnation.clone(), outbound, requests);
     let sender = TaskGuard::spawn("stream's sender", sending);
     let incoming = receive(network.clone(), from, to, requested, None);
     let output = handler.stream(kind, incoming);
     // The target process sends the responses until it crashes.
-    target.life.spawn(send(network.clone(), target.life.clone(), output, answers));
-    Ok(receive(network, to, from, answered, Some(sender)))
+    target.incarnation.spawn(send(network.clone(), target.incarnation.clone(), output, responses));
+    Ok(receive(network, to, from, responses_rx, Some(sender)))
 }
 
 /// Sends the messages of one direction until the stream ends or the receiver is dropped.
-async fn send(network: Network, life: Life, mut messages: Inbound, parcels: mpsc::Sender<Parcel>) {
+async fn send(
+    network: Network,
+    incarnation: Incarnation,
+    mut messages: Inbound,
+    envelopes: mpsc::Sender<Envelope>,
+) {
     let mut last = Instant::now();
     loop {
         let message = tokio::select! {
             biased;
-            () = parcels.closed() => return,
+            () = envelopes.closed() => return,
             message = messages.next() => message,
         };
-        if !life.is_alive() {
+        if !incarnation.is_alive() {
             return;
         }
         last = last.max(network.arrival());
-        let (parcel, is_last) = match message {
-            Some(Ok(bytes)) => (Parcel::Message(last, bytes), false),
-            Some(Err(error)) => (Parcel::Failed(last, error), true),
-            None => (Parcel::End(last), true),
+        let (envelope, is_last) = match message {
+            Some(Ok(bytes)) => (Envelope::Message(last, bytes), false),
+            Some(Err(error)) => (Envelope::Failed(last, error), true),
+            None => (Envelope::End(last), true),
         };
-        if parcels.send(parcel).await.is_err() || is_last {
+        if envelopes.send(envelope).await.is_err() || is_last {
             return;
         }
     }
@@ -220,33 +226,33 @@ fn receive(
     network: Network,
     from: Node,
     to: Node,
-    parcels: mpsc::Receiver<Parcel>,
+    envelopes: mpsc::Receiver<Envelope>,
     guard: Option<TaskGuard>,
 ) -> Inbound {
-    let state = Some((network, parcels, guard));
+    let state = Some((network, envelopes, guard));
     Box::pin(futures_util::stream::unfold(state, move |state| async move {
-        let (network, mut parcels, guard) = state?;
-        let parcel = tokio::select! {
+        let (network, mut envelopes, guard) = state?;
+        let envelope = tokio::select! {
             biased;
-            parcel = parcels.recv() => parcel,
-            () = network.given_up(from, to) => None,
+            envelope = envelopes.recv() => envelope,
+            () = network.timed_out(from, to) => None,
         };
-        let Some(parcel) = parcel else {
+        let Some(envelope) = envelope else {
             return Some((Err(unreachable("connection reset")), None));
         };
-        let at = match &parcel {
-            Parcel::Message(at, _) | Parcel::End(at) | Parcel::Failed(at, _) => *at,
+        let at = match &envelope {
+            Envelope::Message(at, _) | Envelope::End(at) | Envelope::Failed(at, _) => *at,
         };
         if network.arrive(from, to, at).await.is_err() {
             return Some((Err(unreachable("connection reset")), None));
         }
-        match parcel {
-            Parcel::Message(_, bytes) => {
+        match envelope {
+            Envelope::Message(_, bytes) => {
                 network.trace.note(format_args!("{from}>{to} {} {:016x}", bytes.len(), xxh3_64(&bytes)));
-                Some((Ok(bytes), Some((network, parcels, guard))))
+                Some((Ok(bytes), Some((network, envelopes, guard))))
             }
-            Parcel::Failed(_, error) => Some((Err(error), None)),
-            Parcel::End(_) => None,
+            Envelope::Failed(_, error) => Some((Err(error), None)),
+            Envelope::End(_) => None,
         }
     }))
 }

@@ -5,7 +5,7 @@ use quorate_core::id::{Position, Zxid};
 use quorate_core::request::{ReadRequest, WatchId, WatchKind};
 use tokio::sync::watch;
 
-use super::verdicts::Diary;
+use super::violations::Recorder;
 use crate::history::{Kind, Operation, Process};
 
 /// The root of the watched subtree.
@@ -14,17 +14,17 @@ pub const WATCHED: &str = "/watched";
 /// One client's watch.
 pub struct Watcher {
     process: Process,
-    diary: Diary,
+    recorder: Recorder,
     since: Option<Position>,
     /// The zxid of the last change, set once the workload has finished.
     last_change: watch::Receiver<Option<u64>>,
-    has_heard_all: bool,
+    is_caught_up: bool,
 }
 
 impl Watcher {
     /// Creates an unregistered watch. It is finished once it has received all events up to `last_change`.
-    pub fn new(process: Process, diary: Diary, last_change: watch::Receiver<Option<u64>>) -> Watcher {
-        Watcher { process, diary, since: None, last_change, has_heard_all: false }
+    pub fn new(process: Process, recorder: Recorder, last_change: watch::Receiver<Option<u64>>) -> Watcher {
+        Watcher { process, recorder, since: None, last_change, is_caught_up: false }
     }
 
     /// Returns the request that registers the watch on a new connection.
@@ -41,16 +41,16 @@ impl Watcher {
         }
     }
 
-    fn begin(&mut self, behind: Zxid) {
-        self.since = Some(Position::after(behind));
-        let operation = Operation::Watch { since: Some(behind.0) };
-        self.diary.note(self.process, Kind::Ok, operation, None, None);
+    fn begin(&mut self, zxid: Zxid) {
+        self.since = Some(Position::after(zxid));
+        let operation = Operation::Watch { since: Some(zxid.0) };
+        self.recorder.note(self.process, Kind::Ok, operation, None, None);
     }
 
     /// Records a watch gap and resumes after `zxid`.
     pub fn gap(&mut self, zxid: Zxid) {
         self.since = Some(Position::after(zxid));
-        self.diary.note(self.process, Kind::Ok, Operation::Gap, Some(zxid.0), None);
+        self.recorder.note(self.process, Kind::Ok, Operation::Gap, Some(zxid.0), None);
     }
 
     /// Records a watch event in the history.
@@ -71,21 +71,21 @@ impl Watcher {
             number: number.unwrap_or(u64::MAX),
             ordinal: body.position.ordinal,
         };
-        self.diary.note(self.process, Kind::Ok, operation, Some(body.position.zxid.0), None);
+        self.recorder.note(self.process, Kind::Ok, operation, Some(body.position.zxid.0), None);
     }
 
     /// Records that all events up to `through` have been delivered.
     pub fn delivered(&mut self, through: Position) {
         self.since = self.since.max(Some(through));
         let last = *self.last_change.borrow();
-        if !self.has_heard_all && last.is_some_and(|last| through.zxid.0 >= last) {
-            self.has_heard_all = true;
-            self.diary.note(self.process, Kind::Ok, Operation::Caught, None, None);
+        if !self.is_caught_up && last.is_some_and(|last| through.zxid.0 >= last) {
+            self.is_caught_up = true;
+            self.recorder.note(self.process, Kind::Ok, Operation::Caught, None, None);
         }
     }
 
     /// Returns true if the watch has received the events for all changes of the workload.
-    pub fn has_heard_all(&self) -> bool {
-        self.has_heard_all
+    pub fn is_caught_up(&self) -> bool {
+        self.is_caught_up
     }
 }

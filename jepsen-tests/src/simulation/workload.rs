@@ -20,8 +20,8 @@ use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::client::{Asker, Lost};
-use super::verdicts::{Diary, Verdicts};
+use super::client::{ClientHandle, NoReply};
+use super::violations::{Recorder, Violations};
 use super::watcher::WATCHED;
 use crate::history::{Kind, Operation, Process};
 
@@ -40,17 +40,17 @@ const PAIR: [&str; 2] = ["/pair-a", "/pair-b"];
 
 /// A worker that runs one operation at a time on a client's session.
 #[derive(Clone)]
-pub struct Slot {
+pub struct Worker {
     /// The worker's process id in the history.
     pub process: Process,
     /// The client whose session the worker uses.
-    pub asker: Asker,
+    pub handle: ClientHandle,
     /// The source of the worker's random choices.
     pub random: fastrand::Rng,
     /// Records the worker's operations.
-    pub diary: Diary,
+    pub recorder: Recorder,
     /// Collects unexpected responses as violations.
-    pub verdicts: Verdicts,
+    pub violations: Violations,
     /// Becomes true when the worker must stop.
     pub stop: watch::Receiver<bool>,
     /// The zxid of the last change to a watched node.
@@ -68,11 +68,13 @@ enum Ended {
     Unknown,
 }
 
-impl From<Lost> for Ended {
-    fn from(lost: Lost) -> Ended {
+impl From<NoReply> for Ended {
+    fn from(lost: NoReply) -> Ended {
         match lost {
-            Lost::Unknown => Ended::Unknown,
-            Lost::NotDone => Ended::Fail("not applied: the session was resumed with a new epoch".into()),
+            NoReply::Unknown => Ended::Unknown,
+            NoReply::NotApplied => {
+                Ended::Fail("not applied: the session was resumed with a new epoch".into())
+            }
         }
     }
 }
@@ -105,7 +107,7 @@ fn number_of(name: &str) -> Option<u64> {
 }
 
 /// Creates the nodes that the workers use, retrying each write until it gets a reply.
-pub async fn prepare(asker: &Asker) {
+pub async fn prepare(handle: &ClientHandle) {
     let mut nodes: Vec<(String, &str)> = vec![
         (SEQUENCE.into(), ""),
         (SET.into(), ""),
@@ -119,7 +121,7 @@ pub async fn prepare(asker: &Asker) {
     nodes.extend((0..REGISTERS).map(|key| (register(key), "0")));
     nodes.extend((0..WATCHED_NODES).map(|node| (format!("{WATCHED}/{node}"), "0")));
     for (path, data) in nodes {
-        while asker.write(Command::Create(create(path.clone(), data, CreateMode::Persistent))).await.is_err()
+        while handle.write(Command::Create(create(path.clone(), data, CreateMode::Persistent))).await.is_err()
         {
         }
     }
@@ -133,18 +135,18 @@ pub async fn probe(coordinator: Coordinator) {
 }
 
 /// Reads every register through one member, as calls without a session.
-pub async fn read_through(coordinator: Coordinator, diary: Diary, process: Process) {
+pub async fn read_through(coordinator: Coordinator, recorder: Recorder, process: Process) {
     for key in 0..REGISTERS {
-        let asked = Operation::Read { key, value: None };
-        diary.note(process, Kind::Invoke, asked.clone(), None, None);
+        let invocation = Operation::Read { key, value: None };
+        recorder.note(process, Kind::Invoke, invocation.clone(), None, None);
         match coordinator.read(&[], &get(register(key)), Consistency::Linearizable).await {
             Ok(ReadReply { zxid, result: Ok(ReadResult::Data { data, stat }) }) => {
                 let value = number(data.as_ref()).map(|value| (value, stat.version));
-                diary.note(process, Kind::Ok, Operation::Read { key, value }, Some(zxid.0), None);
+                recorder.note(process, Kind::Ok, Operation::Read { key, value }, Some(zxid.0), None);
             }
             other => {
                 let why = format!("{other:?}");
-                return diary.note(process, Kind::Fail, asked, None, Some(why));
+                return recorder.note(process, Kind::Fail, invocation, None, Some(why));
             }
         }
     }
@@ -154,7 +156,7 @@ fn register(key: u32) -> String {
     format!("/register-{key}")
 }
 
-impl Slot {
+impl Worker {
     /// Runs random operations until `stop` is set.
     pub async fn run(mut self) {
         while !*self.stop.borrow() {
@@ -202,24 +204,24 @@ impl Slot {
 
     /// Deletes lock contender nodes that were left behind because a delete got no response.
     async fn clear_lock(&mut self) {
-        let Ok(reply) = self.asker.read(list(LOCK, false), Consistency::Linearizable).await else { return };
+        let Ok(reply) = self.handle.read(list(LOCK, false), Consistency::Linearizable).await else { return };
         if let Ok(ReadResult::Children { children, .. }) = reply.result {
             for child in children {
                 let path = format!("{LOCK}/{}", child.name);
-                drop(self.asker.write(Command::Delete { path, version: -1 }).await);
+                drop(self.handle.write(Command::Delete { path, version: -1 }).await);
             }
         }
     }
 
     fn begin(&self, operation: Operation) {
-        self.diary.note(self.process, Kind::Invoke, operation, None, None);
+        self.recorder.note(self.process, Kind::Invoke, operation, None, None);
     }
 
-    fn end(&self, asked: Operation, ended: Ended) {
+    fn end(&self, invocation: Operation, ended: Ended) {
         match ended {
-            Ended::Ok(operation, zxid) => self.diary.note(self.process, Kind::Ok, operation, zxid, None),
-            Ended::Fail(why) => self.diary.note(self.process, Kind::Fail, asked, None, Some(why)),
-            Ended::Unknown => self.diary.note(self.process, Kind::Info, asked, None, None),
+            Ended::Ok(operation, zxid) => self.recorder.note(self.process, Kind::Ok, operation, zxid, None),
+            Ended::Fail(why) => self.recorder.note(self.process, Kind::Fail, invocation, None, Some(why)),
+            Ended::Unknown => self.recorder.note(self.process, Kind::Info, invocation, None, None),
         }
     }
 
@@ -227,28 +229,28 @@ impl Slot {
     /// violation.
     fn written(
         &self,
-        answer: Result<WriteReply, Lost>,
+        response: Result<WriteReply, NoReply>,
         expected: &[ErrorKind],
     ) -> Result<(WriteResult, u64), Ended> {
-        let reply = answer?;
+        let reply = response?;
         match reply.result {
             Ok(result) => Ok((result, reply.zxid.0)),
             Err(error) => {
                 if !expected.contains(&error.kind) {
-                    self.verdicts.violated("unexpected error", format_args!("a write failed: {error}"));
+                    self.violations.violated("unexpected error", format_args!("a write failed: {error}"));
                 }
                 Err(Ended::Fail(error.to_string()))
             }
         }
     }
 
-    fn was_read(&self, answer: Result<ReadReply, Lost>) -> Result<(ReadResult, u64), Ended> {
-        let reply = answer?;
+    fn was_read(&self, response: Result<ReadReply, NoReply>) -> Result<(ReadResult, u64), Ended> {
+        let reply = response?;
         match reply.result {
             Ok(result) => Ok((result, reply.zxid.0)),
             Err(error) => {
                 if !error.kind.is_retryable() {
-                    self.verdicts.violated("unexpected error", format_args!("a read failed: {error}"));
+                    self.violations.violated("unexpected error", format_args!("a read failed: {error}"));
                 }
                 Err(Ended::Fail(error.to_string()))
             }
@@ -261,14 +263,14 @@ impl Slot {
     }
 
     async fn read_key(&mut self, key: u32, consistency: Consistency) {
-        let asked = Operation::Read { key, value: None };
+        let invocation = Operation::Read { key, value: None };
         // A session-consistent read may be stale, so it is left out of the linearizability history.
-        let is_judged = consistency == Consistency::Linearizable;
-        if is_judged {
-            self.begin(asked.clone());
+        let is_checked = consistency == Consistency::Linearizable;
+        if is_checked {
+            self.begin(invocation.clone());
         }
-        let answer = self.asker.read(get(register(key)), consistency).await;
-        let ended = match self.was_read(answer) {
+        let response = self.handle.read(get(register(key)), consistency).await;
+        let ended = match self.was_read(response) {
             Ok((ReadResult::Data { data, stat }, zxid)) => {
                 self.seen.lock().unwrap_or_else(PoisonError::into_inner)[key as usize] = stat.version;
                 let value = number(data.as_ref()).map(|value| (value, stat.version));
@@ -277,8 +279,8 @@ impl Slot {
             Ok(_) => Ended::Unknown,
             Err(ended) => ended,
         };
-        if is_judged {
-            self.end(asked, ended);
+        if is_checked {
+            self.end(invocation, ended);
         }
     }
 
@@ -288,59 +290,59 @@ impl Slot {
 
     async fn write_register(&mut self) {
         let (key, value) = (self.random.u32(..REGISTERS), self.tag());
-        let asked = Operation::Write { key, value, version: None };
-        self.begin(asked.clone());
-        let answer = self.asker.write(set(register(key), value.to_string(), -1)).await;
-        let ended = match self.written(answer, &[]) {
+        let invocation = Operation::Write { key, value, version: None };
+        self.begin(invocation.clone());
+        let response = self.handle.write(set(register(key), value.to_string(), -1)).await;
+        let ended = match self.written(response, &[]) {
             Ok((WriteResult::DataSet(stat), zxid)) => {
                 Ended::Ok(Operation::Write { key, value, version: Some(stat.version) }, Some(zxid))
             }
             Ok(_) => Ended::Unknown,
             Err(ended) => ended,
         };
-        self.end(asked, ended);
+        self.end(invocation, ended);
     }
 
     async fn compare_and_set(&mut self) {
         let (key, value) = (self.random.u32(..REGISTERS), self.tag());
         let expected = self.seen.lock().unwrap_or_else(PoisonError::into_inner)[key as usize];
-        let asked = Operation::CompareAndSet { key, expected, value, applied: None };
-        let told = |applied| Operation::CompareAndSet { key, expected, value, applied };
-        self.begin(asked.clone());
-        let answer = self.asker.write(set(register(key), value.to_string(), expected)).await;
-        let ended = match answer {
+        let invocation = Operation::CompareAndSet { key, expected, value, applied: None };
+        let completed = |applied| Operation::CompareAndSet { key, expected, value, applied };
+        self.begin(invocation.clone());
+        let response = self.handle.write(set(register(key), value.to_string(), expected)).await;
+        let ended = match response {
             Ok(WriteReply { zxid, result: Err(error) }) if error.kind == ErrorKind::BadVersion => {
-                Ended::Ok(told(Some(false)), Some(zxid.0))
+                Ended::Ok(completed(Some(false)), Some(zxid.0))
             }
-            answer => match self.written(answer, &[]) {
-                Ok((_, zxid)) => Ended::Ok(told(Some(true)), Some(zxid)),
+            response => match self.written(response, &[]) {
+                Ok((_, zxid)) => Ended::Ok(completed(Some(true)), Some(zxid)),
                 Err(ended) => ended,
             },
         };
-        self.end(asked, ended);
+        self.end(invocation, ended);
     }
 
     async fn sequence(&mut self) {
         let tag = self.tag();
-        let asked = Operation::Sequence { tag, number: None };
-        self.begin(asked.clone());
+        let invocation = Operation::Sequence { tag, number: None };
+        self.begin(invocation.clone());
         let node = create(format!("{SEQUENCE}/n-"), tag.to_string(), CreateMode::PersistentSequential);
-        let answer = self.asker.write(Command::Create(node)).await;
-        let ended = match self.written(answer, &[]) {
+        let response = self.handle.write(Command::Create(node)).await;
+        let ended = match self.written(response, &[]) {
             Ok((WriteResult::Created { path, .. }, zxid)) => {
                 Ended::Ok(Operation::Sequence { tag, number: number_of(&path) }, Some(zxid))
             }
             Ok(_) => Ended::Unknown,
             Err(ended) => ended,
         };
-        self.end(asked, ended);
+        self.end(invocation, ended);
     }
 
     async fn read_sequence(&mut self) -> bool {
-        let asked = Operation::ReadSequence { nodes: None };
-        self.begin(asked.clone());
-        let answer = self.asker.read(list(SEQUENCE, true), Consistency::Linearizable).await;
-        let ended = match self.was_read(answer) {
+        let invocation = Operation::ReadSequence { nodes: None };
+        self.begin(invocation.clone());
+        let response = self.handle.read(list(SEQUENCE, true), Consistency::Linearizable).await;
+        let ended = match self.was_read(response) {
             Ok((ReadResult::Children { children, .. }, zxid)) => {
                 let nodes = children.iter().map(|child| {
                     let tag = number(child.data.as_ref()).unwrap_or(u64::MAX);
@@ -352,28 +354,28 @@ impl Slot {
             Err(ended) => ended,
         };
         let is_read = matches!(ended, Ended::Ok(..));
-        self.end(asked, ended);
+        self.end(invocation, ended);
         is_read
     }
 
     async fn add(&mut self) {
         let element = self.tag();
-        let asked = Operation::Add { element };
-        self.begin(asked.clone());
+        let invocation = Operation::Add { element };
+        self.begin(invocation.clone());
         let node = create(format!("{SET}/{element}"), "", CreateMode::Persistent);
-        let answer = self.asker.write(Command::Create(node)).await;
-        let ended = match self.written(answer, &[]) {
-            Ok((_, zxid)) => Ended::Ok(asked.clone(), Some(zxid)),
+        let response = self.handle.write(Command::Create(node)).await;
+        let ended = match self.written(response, &[]) {
+            Ok((_, zxid)) => Ended::Ok(invocation.clone(), Some(zxid)),
             Err(ended) => ended,
         };
-        self.end(asked, ended);
+        self.end(invocation, ended);
     }
 
     async fn read_set(&mut self) -> bool {
-        let asked = Operation::ReadSet { elements: None };
-        self.begin(asked.clone());
-        let answer = self.asker.read(list(SET, false), Consistency::Linearizable).await;
-        let ended = match self.was_read(answer) {
+        let invocation = Operation::ReadSet { elements: None };
+        self.begin(invocation.clone());
+        let response = self.handle.read(list(SET, false), Consistency::Linearizable).await;
+        let ended = match self.was_read(response) {
             Ok((ReadResult::Children { children, .. }, zxid)) => {
                 let elements = children.iter().map(|child| child.name.parse().unwrap_or(u64::MAX));
                 Ended::Ok(Operation::ReadSet { elements: Some(elements.collect()) }, Some(zxid))
@@ -382,7 +384,7 @@ impl Slot {
             Err(ended) => ended,
         };
         let is_read = matches!(ended, Ended::Ok(..));
-        self.end(asked, ended);
+        self.end(invocation, ended);
         is_read
     }
 
@@ -401,13 +403,13 @@ impl Slot {
                 // The failing check must roll back the write to the first node.
                 operations[1] = MultiOperation::Check { path: PAIR[1].into(), version: i32::MAX };
             }
-            let answer = self.asker.write(Command::Multi(operations)).await;
-            drop(self.written(answer, if fails { &[ErrorKind::BadVersion] } else { &[] }));
+            let response = self.handle.write(Command::Multi(operations)).await;
+            drop(self.written(response, if fails { &[ErrorKind::BadVersion] } else { &[] }));
             return;
         }
         let both = ReadRequest::Multi(PAIR.map(get).into());
-        let answer = self.asker.read(both, Consistency::Session).await;
-        if let Ok((ReadResult::Multi(results), zxid)) = self.was_read(answer)
+        let response = self.handle.read(both, Consistency::Session).await;
+        if let Ok((ReadResult::Multi(results), zxid)) = self.was_read(response)
             && let [
                 Ok(ReadResult::Data { data: one, stat: a }),
                 Ok(ReadResult::Data { data: other, stat: b }),
@@ -415,7 +417,7 @@ impl Slot {
             && (one, a.mzxid.max(Zxid(0))) != (other, b.mzxid.max(Zxid(0)))
             && (a.version, b.version) != (0, 0)
         {
-            self.verdicts.violated(
+            self.violations.violated(
                 "transaction",
                 format_args!("a partial transaction is visible at zxid {zxid}: {a:?} {b:?}"),
             );
@@ -429,44 +431,44 @@ impl Slot {
         } else {
             Command::Delete { path, version: -1 }
         };
-        let answer = self.asker.write(operation).await;
-        drop(self.written(answer, &[ErrorKind::NodeExists, ErrorKind::NoNode]));
+        let response = self.handle.write(operation).await;
+        drop(self.written(response, &[ErrorKind::NodeExists, ErrorKind::NoNode]));
     }
 
     async fn change(&mut self) {
         let (node, change) = (self.random.u32(..WATCHED_NODES), self.tag());
-        let asked = Operation::Change { node, number: change };
-        self.begin(asked.clone());
-        let answer = self.asker.write(set(format!("{WATCHED}/{node}"), change.to_string(), -1)).await;
-        let ended = match self.written(answer, &[]) {
+        let invocation = Operation::Change { node, number: change };
+        self.begin(invocation.clone());
+        let response = self.handle.write(set(format!("{WATCHED}/{node}"), change.to_string(), -1)).await;
+        let ended = match self.written(response, &[]) {
             Ok((_, zxid)) => {
                 self.last_change.fetch_max(zxid, Ordering::Relaxed);
-                Ended::Ok(asked.clone(), Some(zxid))
+                Ended::Ok(invocation.clone(), Some(zxid))
             }
             Err(ended) => ended,
         };
-        self.end(asked, ended);
+        self.end(invocation, ended);
     }
 
     /// Tries to acquire the lock. If it is granted immediately, performs guarded writes and releases it, and
     /// sometimes reuses the stale token afterwards. Returns true if the lock was acquired.
     async fn lock(&mut self) -> bool {
-        let asked = Operation::Acquire { token: None };
-        self.begin(asked.clone());
+        let invocation = Operation::Acquire { token: None };
+        self.begin(invocation.clone());
         let contender = create(format!("{LOCK}/c-"), "", CreateMode::EphemeralSequential);
-        let answer = self.asker.write(Command::Create(contender)).await;
-        let (path, token) = match self.written(answer, &[]) {
+        let response = self.handle.write(Command::Create(contender)).await;
+        let (path, token) = match self.written(response, &[]) {
             Ok((WriteResult::Created { path, stat }, _)) => (path, stat.czxid),
             Ok(_) => {
-                self.end(asked, Ended::Unknown);
+                self.end(invocation, Ended::Unknown);
                 return false;
             }
             Err(ended) => {
-                self.end(asked, ended);
+                self.end(invocation, ended);
                 return false;
             }
         };
-        let first = self.asker.read(list(LOCK, false), Consistency::Linearizable).await;
+        let first = self.handle.read(list(LOCK, false), Consistency::Linearizable).await;
         let is_held = match self.was_read(first) {
             Ok((ReadResult::Children { children, .. }, _)) => {
                 children.first().is_some_and(|child| path.ends_with(&format!("/{}", child.name)))
@@ -474,19 +476,19 @@ impl Slot {
             _ => false,
         };
         if !is_held {
-            self.end(asked, Ended::Fail("another client holds the lock".into()));
-            let answer = self.asker.write(Command::Delete { path, version: -1 }).await;
-            drop(self.written(answer, &[ErrorKind::NoNode]));
+            self.end(invocation, Ended::Fail("another client holds the lock".into()));
+            let response = self.handle.write(Command::Delete { path, version: -1 }).await;
+            drop(self.written(response, &[ErrorKind::NoNode]));
             return false;
         }
-        self.end(asked, Ended::Ok(Operation::Acquire { token: Some(token.0) }, Some(token.0)));
+        self.end(invocation, Ended::Ok(Operation::Acquire { token: Some(token.0) }, Some(token.0)));
         for _ in 0..self.random.u32(1..4) {
             self.use_lock(token).await;
         }
         let released = Operation::Release { token: token.0 };
         self.begin(released.clone());
-        let answer = self.asker.write(Command::Delete { path, version: -1 }).await;
-        let ended = match self.written(answer, &[ErrorKind::NoNode]) {
+        let response = self.handle.write(Command::Delete { path, version: -1 }).await;
+        let ended = match self.written(response, &[ErrorKind::NoNode]) {
             Ok((_, zxid)) => Ended::Ok(released.clone(), Some(zxid)),
             Err(ended) => ended,
         };
@@ -498,8 +500,8 @@ impl Slot {
     }
 
     async fn use_lock(&mut self, token: Zxid) {
-        let told = |accepted| Operation::UseLock { token: token.0, accepted };
-        self.begin(told(None));
+        let completed = |accepted| Operation::UseLock { token: token.0, accepted };
+        self.begin(completed(None));
         let guarded = vec![
             MultiOperation::Guard(Guard::Lock { path: LOCK.into(), token }),
             MultiOperation::SetData {
@@ -508,16 +510,16 @@ impl Slot {
                 version: -1,
             },
         ];
-        let answer = self.asker.write(Command::Multi(guarded)).await;
-        let ended = match answer {
+        let response = self.handle.write(Command::Multi(guarded)).await;
+        let ended = match response {
             Ok(WriteReply { zxid, result: Err(error) }) if error.kind == ErrorKind::GuardFailed => {
-                Ended::Ok(told(Some(false)), Some(zxid.0))
+                Ended::Ok(completed(Some(false)), Some(zxid.0))
             }
-            answer => match self.written(answer, &[]) {
-                Ok((_, zxid)) => Ended::Ok(told(Some(true)), Some(zxid)),
+            response => match self.written(response, &[]) {
+                Ok((_, zxid)) => Ended::Ok(completed(Some(true)), Some(zxid)),
                 Err(ended) => ended,
             },
         };
-        self.end(told(None), ended);
+        self.end(completed(None), ended);
     }
 }

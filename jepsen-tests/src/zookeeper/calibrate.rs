@@ -38,15 +38,15 @@ impl Calibration {
     }
 }
 
-/// Runs both workloads on a new ensemble, each for `length`, and writes the histories to `folder`.
+/// Runs both workloads on a new ensemble, each for `length`, and writes the histories to `directory`.
 ///
 /// # Errors
 /// Fails if ZooKeeper is not installed or does not become ready.
-pub async fn run(length: Duration, folder: &Path) -> Result<Calibration, RunError> {
-    std::fs::create_dir_all(folder)?;
+pub async fn run(length: Duration, directory: &Path) -> Result<Calibration, RunError> {
+    std::fs::create_dir_all(directory)?;
     let ensemble = Ensemble::start().await?;
-    let registers = work(&ensemble, length, &folder.join("register.jsonl"), Rc::new(Register)).await?;
-    let locks = work(&ensemble, length, &folder.join("lock.jsonl"), Rc::new(UnfencedLock)).await?;
+    let registers = work(&ensemble, length, &directory.join("register.jsonl"), Rc::new(Register)).await?;
+    let locks = work(&ensemble, length, &directory.join("lock.jsonl"), Rc::new(UnfencedLock)).await?;
     Ok(Calibration {
         stale_reads: Linearizable { initial: (0, 0) }.check(&registers),
         unfenced_lock: Fencing.check(&locks),
@@ -181,8 +181,9 @@ async fn acquire(arena: &Arena, session: &Session) -> quorate::Result<(String, u
 }
 
 async fn act(arena: &Arena, session: &Session, process: Process, token: u64) -> bool {
-    let told = |accepted| Operation::UseLock { token, accepted };
+    let completed = |accepted| Operation::UseLock { token, accepted };
     let write = session.set(RESOURCE, token.to_string(), -1);
-    let noted = arena.note(process, told(None), write, |made| (told(Some(true)), Some(made.zxid))).await;
+    let noted =
+        arena.note(process, completed(None), write, |made| (completed(Some(true)), Some(made.zxid))).await;
     matches!(noted, Noted::Ended)
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use crate::workloads::door::{Change, Made, Seen};
 
 /// How long one member may take to accept a session before the client tries the next.
-const ATTEMPT: Duration = Duration::from_secs(3);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(50);
 /// A reply of this many bytes or more is treated as invalid.
 const REPLY_MAX: i32 = 16 << 20;
@@ -47,21 +47,25 @@ struct Connection {
 }
 
 impl Client {
-    /// Opens a session, trying the endpoints round-robin from a random start until `patience` has elapsed.
-    pub async fn connect(endpoints: &[String], session: Duration, patience: Duration) -> Result<Client> {
+    /// Opens a session, trying the endpoints round-robin from a random start until `connect_timeout` has elapsed.
+    pub async fn connect(
+        endpoints: &[String],
+        session: Duration,
+        connect_timeout: Duration,
+    ) -> Result<Client> {
         let started = Instant::now();
         let first = fastrand::usize(..endpoints.len().max(1));
         let mut last = "no endpoints were given".to_owned();
         for endpoint in endpoints.iter().cycle().skip(first) {
-            match timeout(ATTEMPT, greet(endpoint, session)).await {
+            match timeout(ATTEMPT_TIMEOUT, handshake(endpoint, session)).await {
                 Ok(Ok(stream)) => {
                     let connection = Connection { stream: Some(stream), xid: 0, events: 0 };
                     return Ok(Client { connection: Arc::new(Mutex::new(connection)) });
                 }
                 Ok(Err(error)) => last = format!("{endpoint}: {error}"),
-                Err(_) => last = format!("{endpoint}: no response within {ATTEMPT:?}"),
+                Err(_) => last = format!("{endpoint}: no response within {ATTEMPT_TIMEOUT:?}"),
             }
-            if started.elapsed() > patience {
+            if started.elapsed() > connect_timeout {
                 break;
             }
             tokio::time::sleep(PAUSE).await;
@@ -87,14 +91,14 @@ impl Client {
     async fn get_data(&self, path: &str, watch: bool) -> Result<Seen> {
         let mut body = text(path);
         body.put_u8(watch.into());
-        let (zxid, mut reply) = self.ask(GET, body).await?;
+        let (zxid, mut reply) = self.call(GET, body).await?;
         let data = buffer(&mut reply)?;
         Ok(Seen { data, version: Stat::read(&mut reply)?.version, zxid })
     }
 
     /// Sets a node's data if its version matches. Version -1 matches any version.
     pub async fn set(&self, path: &str, data: String, version: i32) -> Result<Made> {
-        let (zxid, mut reply) = self.ask(SET, set_body(path, &data, version)).await?;
+        let (zxid, mut reply) = self.call(SET, set_body(path, &data, version)).await?;
         Ok(Made { path: path.into(), version: Stat::read(&mut reply)?.version, zxid })
     }
 
@@ -114,7 +118,7 @@ impl Client {
         body.extend_from_slice(&text("world"));
         body.extend_from_slice(&text("anyone"));
         body.put_i32(flags);
-        let (zxid, mut reply) = self.ask(CREATE, body).await?;
+        let (zxid, mut reply) = self.call(CREATE, body).await?;
         let path = String::from_utf8_lossy(&buffer(&mut reply)?).into_owned();
         Ok(Made { path, version: 0, zxid })
     }
@@ -123,14 +127,14 @@ impl Client {
     pub async fn delete(&self, path: &str) -> Result<()> {
         let mut body = text(path);
         body.put_i32(-1);
-        self.ask(DELETE, body).await.map(drop)
+        self.call(DELETE, body).await.map(drop)
     }
 
     /// Lists a node's children.
     pub async fn list(&self, path: &str) -> Result<(Vec<String>, u64)> {
         let mut body = text(path);
         body.put_u8(0);
-        let (zxid, mut reply) = self.ask(LIST, body).await?;
+        let (zxid, mut reply) = self.call(LIST, body).await?;
         let count = integer(&mut reply)?;
         let names = (0..count).map(|_| buffer(&mut reply));
         let names = names.map(|name| name.map(|name| String::from_utf8_lossy(&name).into_owned()));
@@ -139,7 +143,7 @@ impl Client {
 
     /// Waits until the connected member has applied everything committed before this call.
     pub async fn sync(&self, path: &str) -> Result<()> {
-        self.ask(SYNC, text(path)).await.map(drop)
+        self.call(SYNC, text(path)).await.map(drop)
     }
 
     /// Applies all changes atomically and returns the transaction's zxid.
@@ -162,7 +166,7 @@ impl Client {
         body.put_i32(-1);
         body.put_u8(1);
         body.put_i32(-1);
-        let (zxid, mut reply) = self.ask(MULTI, body).await?;
+        let (zxid, mut reply) = self.call(MULTI, body).await?;
         // If the transaction failed, every result is an error record.
         while reply.remaining() >= 9 {
             let kind = reply.get_i32();
@@ -179,7 +183,7 @@ impl Client {
                     let code = if inner != 0 { inner } else { code };
                     // Code 0 marks operations before the failed one, and −2 those after it.
                     if code != 0 && code != -2 {
-                        return Err(refused(code, zxid));
+                        return Err(error_from_code(code, zxid));
                     }
                 }
             }
@@ -189,10 +193,10 @@ impl Client {
 
     /// Closes the session.
     pub async fn close(self) -> Result<()> {
-        self.ask(CLOSE, BytesMut::new()).await.map(drop)
+        self.call(CLOSE, BytesMut::new()).await.map(drop)
     }
 
-    async fn ask(&self, kind: i32, body: BytesMut) -> Result<(u64, Bytes)> {
+    async fn call(&self, kind: i32, body: BytesMut) -> Result<(u64, Bytes)> {
         let mut connection = self.connection.lock().await;
         // Take the stream until the response is complete, so that a cancelled call cannot leave a half-read
         // stream behind.
@@ -211,11 +215,11 @@ impl Client {
                 if reply.remaining() < 16 {
                     return Err(std::io::ErrorKind::InvalidData.into());
                 }
-                let (answers, zxid, code) = (reply.get_i32(), reply.get_i64() as u64, reply.get_i32());
-                if answers == xid {
+                let (reply_xid, zxid, code) = (reply.get_i32(), reply.get_i64() as u64, reply.get_i32());
+                if reply_xid == xid {
                     return Ok((zxid, code, reply));
                 }
-                if answers != EVENT {
+                if reply_xid != EVENT {
                     return Err(std::io::ErrorKind::InvalidData.into());
                 }
                 connection.events += 1;
@@ -223,27 +227,27 @@ impl Client {
         };
         let (zxid, code, reply) = exchange.await.map_err(|_: std::io::Error| Error::OutcomeUnknown)?;
         connection.stream = Some(stream);
-        if code == 0 { Ok((zxid, reply)) } else { Err(refused(code, zxid)) }
+        if code == 0 { Ok((zxid, reply)) } else { Err(error_from_code(code, zxid)) }
     }
 }
 
-async fn greet(endpoint: &str, session: Duration) -> std::io::Result<TcpStream> {
+async fn handshake(endpoint: &str, session: Duration) -> std::io::Result<TcpStream> {
     let mut stream = TcpStream::connect(endpoint).await?;
     stream.set_nodelay(true)?;
-    let mut greeting = BytesMut::new();
-    greeting.put_i32(0);
-    greeting.put_i64(0);
-    greeting.put_i32(session.as_millis() as i32);
-    greeting.put_i64(0);
-    put_buffer(&mut greeting, &[0; 16]);
-    greeting.put_u8(0);
+    let mut connect_request = BytesMut::new();
+    connect_request.put_i32(0);
+    connect_request.put_i64(0);
+    connect_request.put_i32(session.as_millis() as i32);
+    connect_request.put_i64(0);
+    put_buffer(&mut connect_request, &[0; 16]);
+    connect_request.put_u8(0);
     let mut framed = BytesMut::new();
-    put_buffer(&mut framed, &greeting);
+    put_buffer(&mut framed, &connect_request);
     stream.write_all(&framed).await?;
-    let mut answer = frame(&mut stream).await?;
-    if answer.remaining() < 16 || {
-        answer.advance(4);
-        answer.get_i32()
+    let mut response = frame(&mut stream).await?;
+    if response.remaining() < 16 || {
+        response.advance(4);
+        response.get_i32()
     } <= 0
     {
         return Err(std::io::Error::other("no session was granted"));
@@ -278,7 +282,7 @@ impl Stat {
     }
 }
 
-fn refused(code: i32, zxid: u64) -> Error {
+fn error_from_code(code: i32, zxid: u64) -> Error {
     let kind = match code {
         -101 => ErrorKind::NoNode,
         -103 => ErrorKind::BadVersion,
@@ -336,7 +340,7 @@ mod tests {
     use crate::workloads::{Arena, Door, Workload, counter, register, set};
 
     /// Runs a mock server that returns canned replies and records the opcode of each request.
-    async fn serve(listener: TcpListener, asked: Rc<RefCell<Vec<i32>>>) -> std::io::Result<()> {
+    async fn serve(listener: TcpListener, opcodes: Rc<RefCell<Vec<i32>>>) -> std::io::Result<()> {
         loop {
             let (mut stream, _) = listener.accept().await?;
             frame(&mut stream).await?;
@@ -350,7 +354,7 @@ mod tests {
             stream.write_all(&framed).await?;
             while let Ok(mut request) = frame(&mut stream).await {
                 let (xid, kind) = (request.get_i32(), request.get_i32());
-                asked.borrow_mut().push(kind);
+                opcodes.borrow_mut().push(kind);
                 let mut reply = BytesMut::new();
                 reply.put_i32(xid);
                 reply.put_i64(7);
@@ -371,9 +375,9 @@ mod tests {
     }
 
     /// Returns the opcodes that a workload sends in its final phase.
-    fn asked_by(workload: impl Workload) -> Result<Vec<i32>, Box<dyn std::error::Error>> {
+    fn final_opcodes(workload: impl Workload) -> Result<Vec<i32>, Box<dyn std::error::Error>> {
         let recorder = Recorder::start(None)?;
-        let asked = Rc::new(RefCell::new(Vec::new()));
+        let opcodes = Rc::new(RefCell::new(Vec::new()));
         let finishing = async {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
             let arena = Arena {
@@ -386,21 +390,20 @@ mod tests {
                 rate: 1.0,
                 stop: Rc::new(Cell::new(false)),
             };
-            let member = tokio::task::spawn_local(serve(listener, asked.clone()));
+            let member = tokio::task::spawn_local(serve(listener, opcodes.clone()));
             let finished = workload.finish(arena).await;
             member.abort();
             finished.map_err(std::io::Error::other)
         };
         crate::run_local(finishing)?;
-        Ok(asked.take())
+        Ok(opcodes.take())
     }
 
     #[test]
-    fn what_must_be_fresh_is_read_behind_a_sync_and_registers_are_read_as_the_member_has_them()
-    -> Result<(), Box<dyn std::error::Error>> {
-        assert_eq!(asked_by(set::Set)?, [SYNC, LIST, CLOSE]);
-        assert_eq!(asked_by(counter::Counter)?, [SYNC, GET, CLOSE]);
-        assert_eq!(asked_by(register::Register)?, [GET, CLOSE]);
+    fn final_reads_sync_first_except_for_registers() -> Result<(), Box<dyn std::error::Error>> {
+        assert_eq!(final_opcodes(set::Set)?, [SYNC, LIST, CLOSE]);
+        assert_eq!(final_opcodes(counter::Counter)?, [SYNC, GET, CLOSE]);
+        assert_eq!(final_opcodes(register::Register)?, [GET, CLOSE]);
         Ok(())
     }
 }

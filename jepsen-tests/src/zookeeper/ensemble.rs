@@ -15,7 +15,7 @@ use crate::cluster::{ClusterError, Guard, PortBlock};
 const JAVA: &str = "/usr/bin/java";
 const CLASSES: &str = "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar";
 /// How long the servers may take to become ready.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 const SERVERS: u16 = 3;
 
 /// Three ZooKeeper servers, which are killed on drop.
@@ -26,7 +26,7 @@ pub struct Ensemble {
     // files.
     _guard: Guard,
     _ports: PortBlock,
-    _folder: TempDir,
+    _directory: TempDir,
 }
 
 impl Ensemble {
@@ -40,7 +40,7 @@ impl Ensemble {
             let what = "ZooKeeper is not installed: run `apt-get install zookeeper default-jre-headless`";
             return Err(ClusterError::Impossible(what.into()));
         }
-        let folder = tempfile::tempdir()
+        let directory = tempfile::tempdir()
             .map_err(|source| ClusterError::Files { path: std::env::temp_dir(), source })?;
         let ports = PortBlock::take()?;
         let mut guard = Guard::start(None, false)?;
@@ -53,17 +53,17 @@ impl Ensemble {
         let mut servers = Vec::new();
         for index in 0..SERVERS {
             let client = ports.member(index).0;
-            let child = serve(folder.path(), index + 1, client, &peers)
+            let child = serve(directory.path(), index + 1, client, &peers)
                 .map_err(|source| ClusterError::Spawn { program: JAVA.into(), source })?;
             guard.add(child.id())?;
             servers.push((format!("127.0.0.1:{client}"), child));
         }
-        let ensemble = Ensemble { servers, _guard: guard, _ports: ports, _folder: folder };
+        let ensemble = Ensemble { servers, _guard: guard, _ports: ports, _directory: directory };
         let started = Instant::now();
         while ensemble.followers().await.len() + 1 < ensemble.servers.len() {
-            if started.elapsed() > PATIENCE {
+            if started.elapsed() > STARTUP_TIMEOUT {
                 let (what, detail) = ("ZooKeeper is ready".into(), String::new());
-                return Err(ClusterError::TooLate { what, patience: PATIENCE, detail });
+                return Err(ClusterError::TooLate { what, patience: STARTUP_TIMEOUT, detail });
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }
@@ -79,7 +79,7 @@ impl Ensemble {
     pub async fn followers(&self) -> Vec<usize> {
         let mut followers = Vec::new();
         for (index, (endpoint, _)) in self.servers.iter().enumerate() {
-            if srvr(endpoint).await.is_ok_and(|answer| answer.contains("Mode: follower")) {
+            if srvr(endpoint).await.is_ok_and(|response| response.contains("Mode: follower")) {
                 followers.push(index);
             }
         }
@@ -90,8 +90,8 @@ impl Ensemble {
     ///
     /// # Errors
     /// Returns [`ClusterError::Signal`] if the signal cannot be sent.
-    pub fn pause(&self, index: usize, stands_still: bool) -> Result<(), ClusterError> {
-        let signal = if stands_still { Signal::STOP } else { Signal::CONT };
+    pub fn pause(&self, index: usize, is_paused: bool) -> Result<(), ClusterError> {
+        let signal = if is_paused { Signal::STOP } else { Signal::CONT };
         let pid = Pid::from_child(&self.servers[index].1);
         let failed = |error: rustix::io::Errno| ClusterError::Signal {
             member: index as u64 + 1,
@@ -111,11 +111,11 @@ impl Drop for Ensemble {
     }
 }
 
-fn serve(folder: &Path, number: u16, client: u16, peers: &str) -> std::io::Result<Child> {
-    let data = folder.join(format!("server-{number}"));
+fn serve(directory: &Path, number: u16, client: u16, peers: &str) -> std::io::Result<Child> {
+    let data = directory.join(format!("server-{number}"));
     std::fs::create_dir_all(&data)?;
     std::fs::write(data.join("myid"), number.to_string())?;
-    let configuration = folder.join(format!("zoo-{number}.cfg"));
+    let configuration = directory.join(format!("zoo-{number}.cfg"));
     let text = format!(
         "tickTime=1000\ninitLimit=20\nsyncLimit=10\ndataDir={}\nclientPort={client}\n\
          clientPortAddress=127.0.0.1\nmaxClientCnxns=0\nadmin.enableServer=false\n\
@@ -123,7 +123,7 @@ fn serve(folder: &Path, number: u16, client: u16, peers: &str) -> std::io::Resul
         data.display()
     );
     std::fs::write(&configuration, text)?;
-    let log = File::create(folder.join(format!("server-{number}.log")))?;
+    let log = File::create(directory.join(format!("server-{number}.log")))?;
     Command::new(JAVA)
         .args(["-Xmx256m", "-Dzookeeper.root.logger=WARN,CONSOLE", "-cp", CLASSES])
         .arg("org.apache.zookeeper.server.quorum.QuorumPeerMain")
@@ -135,12 +135,12 @@ fn serve(folder: &Path, number: u16, client: u16, peers: &str) -> std::io::Resul
 }
 
 async fn srvr(endpoint: &str) -> std::io::Result<String> {
-    let ask = async {
+    let request = async {
         let mut stream = TcpStream::connect(endpoint).await?;
         stream.write_all(b"srvr").await?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
     };
-    tokio::time::timeout(Duration::from_secs(2), ask).await.map_err(std::io::Error::other)?
+    tokio::time::timeout(Duration::from_secs(2), request).await.map_err(std::io::Error::other)?
 }

@@ -20,20 +20,20 @@ use quorate_storage::checkpoint::{CheckpointError, SledCheckpoints, load_state, 
 use tokio::time::{Instant, sleep};
 
 /// The timeout for detecting a fault, and for detecting its end.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const MIB: u64 = 1 << 20;
 /// The disk space that members of these clusters keep free.
 const RESERVE_MIB: u64 = 16;
 
 /// A Prometheus process that monitors a cluster with the shipped alerting rules, with all durations
 /// shortened.
-struct Watch {
+struct Prometheus {
     process: Child,
     address: String,
     _ports: PortBlock,
 }
 
-impl Drop for Watch {
+impl Drop for Prometheus {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.process.kill();
@@ -41,8 +41,8 @@ impl Drop for Watch {
     }
 }
 
-impl Watch {
-    fn start(cluster: &Cluster, folder: &Path) -> Result<Option<Watch>, Failure> {
+impl Prometheus {
+    fn start(cluster: &Cluster, directory: &Path) -> Result<Option<Prometheus>, Failure> {
         let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/alerts.yml");
         let mut rules = std::fs::read_to_string(rules)?;
         for times in ["for: 1m", "for: 2m", "for: 5m", "for: 10m"] {
@@ -51,7 +51,7 @@ impl Watch {
         for (span, short) in [("[5m]", "[10s]"), ("[10m]", "[20s]"), ("[15m]", "[20s]")] {
             rules = rules.replace(span, short);
         }
-        std::fs::write(folder.join("alerts.yml"), rules)?;
+        std::fs::write(directory.join("alerts.yml"), rules)?;
         let members: Vec<String> =
             cluster.ids().iter().map(|id| format!("'{}'", cluster.member(*id).http)).collect();
         let config = format!(
@@ -59,16 +59,16 @@ impl Watch {
              scrape_configs: [{{job_name: quorate, static_configs: [{{targets: [{}]}}]}}]\n",
             members.join(", ")
         );
-        std::fs::write(folder.join("prometheus.yml"), config)?;
+        std::fs::write(directory.join("prometheus.yml"), config)?;
         let ports = PortBlock::take()?;
         let address = format!("127.0.0.1:{}", ports.first());
-        let log = File::create(folder.join("prometheus.log"))?;
+        let log = File::create(directory.join("prometheus.log"))?;
         let mut command = Command::new("prometheus");
-        command.arg(format!("--config.file={}", folder.join("prometheus.yml").display()));
-        command.arg(format!("--storage.tsdb.path={}", folder.join("metrics").display()));
+        command.arg(format!("--config.file={}", directory.join("prometheus.yml").display()));
+        command.arg(format!("--storage.tsdb.path={}", directory.join("metrics").display()));
         command.arg(format!("--web.listen-address={address}"));
         match command.stdout(Stdio::null()).stderr(log).spawn() {
-            Ok(process) => Ok(Some(Watch { process, address, _ports: ports })),
+            Ok(process) => Ok(Some(Prometheus { process, address, _ports: ports })),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 println!("skipping the alert checks: prometheus is not in the PATH");
                 Ok(None)
@@ -79,30 +79,30 @@ impl Watch {
 
     /// Returns true if the alert is firing.
     async fn fires(&self, alert: &str) -> bool {
-        let Ok((200, answer)) = http_get(&self.address, "/api/v1/alerts").await else { return false };
+        let Ok((200, response)) = http_get(&self.address, "/api/v1/alerts").await else { return false };
         // In the JSON response, each alert starts with its labels, followed by its state.
-        answer.split("\"labels\"").any(|one| one.contains(alert) && one.contains("\"state\":\"firing\""))
+        response.split("\"labels\"").any(|one| one.contains(alert) && one.contains("\"state\":\"firing\""))
     }
 
     async fn wait_until(&self, alert: &str, fires: bool) {
         let began = Instant::now();
         while self.fires(alert).await != fires {
-            assert!(began.elapsed() < PATIENCE, "{alert} must {}fire", if fires { "" } else { "no longer " });
+            assert!(began.elapsed() < TIMEOUT, "{alert} must {}fire", if fires { "" } else { "no longer " });
             sleep(Duration::from_millis(200)).await;
         }
     }
 }
 
 /// Waits until `cluster check` exits with 1 and its output contains `what`.
-async fn wait_until_named(cluster: &Cluster, what: &str) -> Result<(), Failure> {
+async fn wait_until_reported(cluster: &Cluster, what: &str) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
         let output = cluster.quorate(&["cluster", "check"]).await?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
-        if said.contains(what) && output.status.code() == Some(1) {
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
+        if printed.contains(what) && output.status.code() == Some(1) {
             return Ok(());
         }
-        assert!(began.elapsed() < PATIENCE, "cluster check did not report {what:?}: {said}");
+        assert!(began.elapsed() < TIMEOUT, "cluster check did not report {what:?}: {printed}");
         sleep(Duration::from_millis(200)).await;
     }
 }
@@ -111,41 +111,41 @@ async fn wait_until_healthy(cluster: &Cluster) -> Result<(), Failure> {
     let began = Instant::now();
     loop {
         let output = cluster.quorate(&["cluster", "check"]).await?;
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
-            assert!(said.starts_with("healthy: 3 of 3 members answer"), "{said}");
+            assert!(printed.starts_with("healthy: 3 of 3 members answer"), "{printed}");
             return Ok(());
         }
-        assert!(began.elapsed() < PATIENCE, "still not healthy: {said}");
+        assert!(began.elapsed() < TIMEOUT, "still not healthy: {printed}");
         sleep(Duration::from_millis(200)).await;
     }
 }
 
 /// Issues a certificate for the members' client listeners that is valid for `days` days, replacing the
 /// previous one.
-fn certify(quorate: &Path, folder: &Path, days: &str) -> Result<[PathBuf; 2], Failure> {
+fn certify(quorate: &Path, directory: &Path, days: &str) -> Result<[PathBuf; 2], Failure> {
     let run = |arguments: &[&str]| -> Result<(), Failure> {
-        let output = Command::new(quorate).arg("tls").args(arguments).arg("--dir").arg(folder).output()?;
+        let output = Command::new(quorate).arg("tls").args(arguments).arg("--dir").arg(directory).output()?;
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    if !folder.join("ca.pem").exists() {
+    if !directory.join("ca.pem").exists() {
         run(&["create-ca"])?;
     }
     let name = format!("for-{days}-days");
     run(&["create-cert", "client", &name, "--days", days])?;
-    let places = ["cert.pem", "key.pem"].map(|file| folder.join(file));
+    let paths = ["cert.pem", "key.pem"].map(|file| directory.join(file));
     let made = [format!("{name}.pem"), format!("{name}-key.pem")];
-    for (made, place) in made.iter().zip(&places) {
-        std::fs::rename(folder.join(made), place)?;
+    for (made, target) in made.iter().zip(&paths) {
+        std::fs::rename(directory.join(made), target)?;
     }
-    Ok(places)
+    Ok(paths)
 }
 
 /// Fills a member's disk until less than twice the reserve is free. Returns the path of the filler file.
-fn fill(folder: &Path) -> Result<PathBuf, Failure> {
-    let ballast = folder.join("ballast");
-    let disk = rustix::fs::statvfs(folder).map_err(std::io::Error::from)?;
+fn fill(directory: &Path) -> Result<PathBuf, Failure> {
+    let ballast = directory.join("ballast");
+    let disk = rustix::fs::statvfs(directory).map_err(std::io::Error::from)?;
     let free = disk.f_bavail * disk.f_frsize;
     let mut file = File::create(&ballast)?;
     for _ in 0..(free / MIB).saturating_sub(RESERVE_MIB * 3 / 2) {
@@ -155,37 +155,37 @@ fn fill(folder: &Path) -> Result<PathBuf, Failure> {
 }
 
 #[test]
-fn each_fault_is_named_and_raises_its_alert_until_it_is_over() -> Result<(), Failure> {
+fn each_fault_is_reported_and_fires_its_alert_until_healed() -> Result<(), Failure> {
     if let Err(why) = namespaces::are_possible() {
         eprintln!("skipped: namespaces are unavailable ({why})");
         return Ok(());
     }
     run_local(async {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let quorate = jepsen_tests::cluster::Binaries::find()?.quorate;
-        let [certificate, key] = certify(&quorate, folder.path(), "3")?;
+        let [certificate, key] = certify(&quorate, directory.path(), "3")?;
         let options = Options { network: true, ..Options::members(3) }.disk_mb(256);
         let options = options.flag("--client-tls", "both");
         let options =
             options.flag("--tls-certificate", certificate.display()).flag("--tls-key", key.display());
         let options = options.flag("--tls-client-auth", "none");
         let mut cluster = Cluster::start(options).await?;
-        let watch = Watch::start(&cluster, folder.path())?;
+        let prometheus = Prometheus::start(&cluster, directory.path())?;
         let raised = async |alert: &str, fires: bool| {
-            if let Some(watch) = &watch {
-                watch.wait_until(alert, fires).await;
+            if let Some(prometheus) = &prometheus {
+                prometheus.wait_until(alert, fires).await;
             }
         };
 
-        wait_until_named(&cluster, "its certificate ends").await?;
+        wait_until_reported(&cluster, "its certificate ends").await?;
         raised("QuorateCertificateEnds", true).await;
-        certify(&quorate, folder.path(), "90")?;
+        certify(&quorate, directory.path(), "90")?;
         raised("QuorateCertificateEnds", false).await;
         wait_until_healthy(&cluster).await?;
 
         let leader = cluster.leader().await?;
         cluster.kill(leader)?;
-        wait_until_named(&cluster, &format!("member {leader} does not answer")).await?;
+        wait_until_reported(&cluster, &format!("member {leader} does not answer")).await?;
         for alert in ["QuorateMemberDown", "QuorateQuorumAtRisk"] {
             raised(alert, true).await;
         }
@@ -199,14 +199,14 @@ fn each_fault_is_named_and_raises_its_alert_until_it_is_over() -> Result<(), Fai
             cluster.network()?.set(alone, other, Weather::cut());
             cluster.network()?.set(other, alone, Weather::cut());
         }
-        wait_until_named(&cluster, &format!("member {alone} does not follow the leader")).await?;
+        wait_until_reported(&cluster, &format!("member {alone} does not follow the leader")).await?;
         raised("QuorateMemberWithoutQuorum", true).await;
         cluster.calm(&[])?;
         raised("QuorateMemberWithoutQuorum", false).await;
         wait_until_healthy(&cluster).await?;
 
         let ballast = fill(&cluster.member(alone).data_dir)?;
-        wait_until_named(&cluster, &format!("member {alone}: its disk has")).await?;
+        wait_until_reported(&cluster, &format!("member {alone}: its disk has")).await?;
         raised("QuorateDiskNearlyFull", true).await;
         std::fs::remove_file(ballast)?;
         raised("QuorateDiskNearlyFull", false).await;
@@ -223,17 +223,17 @@ async fn wait_until_checkpointed(http: &str) {
     let (began, first) = (Instant::now(), time().await);
     // Before the first checkpoint, the metric holds the member's start time.
     while time().await == first {
-        assert!(began.elapsed() < PATIENCE, "{http} did not write a checkpoint");
+        assert!(began.elapsed() < TIMEOUT, "{http} did not write a checkpoint");
         sleep(Duration::from_millis(100)).await;
     }
 }
 
 /// Adds a node that no other member has to a stopped member's checkpoint, simulating disk corruption or a
 /// bug.
-fn falsify(data_dir: &Path) -> Result<(), CheckpointError> {
-    let place = data_dir.join("checkpoint");
-    let store = SledCheckpoints::open(&place)?;
-    let (mut state, mut meta) = load_state(&store, &place, 0)?.expect("the member has written a checkpoint");
+fn corrupt_checkpoint(data_dir: &Path) -> Result<(), CheckpointError> {
+    let target = data_dir.join("checkpoint");
+    let store = SledCheckpoints::open(&target)?;
+    let (mut state, mut meta) = load_state(&store, &target, 0)?.expect("the member has written a checkpoint");
     let create =
         Create { path: "/false".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
     let change =
@@ -244,33 +244,33 @@ fn falsify(data_dir: &Path) -> Result<(), CheckpointError> {
 }
 
 #[test]
-fn a_member_with_other_data_is_stopped_and_raises_its_alert() -> Result<(), Failure> {
+fn a_diverged_member_is_reported_and_fires_its_alert() -> Result<(), Failure> {
     run_local(async {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let mut cluster = Cluster::start(Options::members(3).flag("--checkpoint-seconds", 1)).await?;
-        let watch = Watch::start(&cluster, folder.path())?;
+        let prometheus = Prometheus::start(&cluster, directory.path())?;
         let leader = cluster.leader().await?;
         let follower =
             cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         wait_until_checkpointed(&cluster.member(follower).http).await;
         cluster.kill(follower)?;
-        falsify(&cluster.member(follower).data_dir).expect("the checkpoint is writable");
+        corrupt_checkpoint(&cluster.member(follower).data_dir).expect("the checkpoint is writable");
         cluster.launch(follower)?;
         let differs = format!("member {follower} holds other data than the majority");
-        wait_until_named(&cluster, &differs).await?;
+        wait_until_reported(&cluster, &differs).await?;
         // Repeat the digest comparison, in case Prometheus had not yet scraped the member before the first
         // one.
         let began = Instant::now();
-        while let Some(watch) = &watch
-            && !watch.fires("QuorateMembersDiffer").await
+        while let Some(prometheus) = &prometheus
+            && !prometheus.fires("QuorateMembersDiffer").await
         {
-            assert!(began.elapsed() < PATIENCE, "the QuorateMembersDiffer alert did not fire");
-            wait_until_named(&cluster, &differs).await?;
+            assert!(began.elapsed() < TIMEOUT, "the QuorateMembersDiffer alert did not fire");
+            wait_until_reported(&cluster, &differs).await?;
         }
         // The leader would stop the diverged member within a minute. Kill it now instead.
         cluster.kill(follower)?;
-        if let Some(watch) = &watch {
-            watch.wait_until("QuorateMembersDiffer", false).await;
+        if let Some(prometheus) = &prometheus {
+            prometheus.wait_until("QuorateMembersDiffer", false).await;
         }
         Ok(())
     })

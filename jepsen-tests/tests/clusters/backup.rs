@@ -13,8 +13,8 @@ use jepsen_tests::scenarios::Failure;
 use quorate::Client;
 use tokio::time::{Instant, sleep};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const MOMENTS: u64 = 10;
+const TIMEOUT: Duration = Duration::from_secs(60);
+const RESTORE_POINTS: u64 = 10;
 /// The number of writes between two sampled restore points.
 const WRITES: u64 = 100;
 
@@ -22,11 +22,11 @@ const WRITES: u64 = 100;
 struct Archiver(Child);
 
 impl Archiver {
-    fn start(cluster: &Cluster, place: &str) -> Result<Archiver, Failure> {
+    fn start(cluster: &Cluster, location: &str) -> Result<Archiver, Failure> {
         let endpoints = cluster.endpoints().join(",");
         let mut command = Command::new(Binaries::find()?.quorate);
         command.args(["--endpoints", &endpoints, "-o", "json"]);
-        command.args(["backup", "run", "--to", place, "--every", "200ms"]);
+        command.args(["backup", "run", "--to", location, "--every", "200ms"]);
         Ok(Archiver(command.stdout(Stdio::null()).spawn()?))
     }
 }
@@ -43,17 +43,17 @@ fn quorate(arguments: &[&str]) -> Result<Output, Failure> {
     Ok(Command::new(Binaries::find()?.quorate).args(arguments).output()?)
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
 /// A point in the cluster's history: the last zxid and the state digest.
-struct Moment {
+struct RestorePoint {
     zxid: u64,
     digest: String,
 }
 
-async fn moment(cluster: &Cluster) -> Result<Moment, Failure> {
+async fn restore_point(cluster: &Cluster) -> Result<RestorePoint, Failure> {
     let began = Instant::now();
     loop {
         let mut seen = Vec::new();
@@ -65,55 +65,57 @@ async fn moment(cluster: &Cluster) -> Result<Moment, Failure> {
         }
         seen.dedup();
         if let ([(zxid, digest)], true) = (&seen[..], cluster.running().len() > 1) {
-            return Ok(Moment { zxid: *zxid, digest: digest.clone() });
+            return Ok(RestorePoint { zxid: *zxid, digest: digest.clone() });
         }
-        assert!(began.elapsed() < PATIENCE, "the members did not converge: {seen:?}");
+        assert!(began.elapsed() < TIMEOUT, "the members did not converge: {seen:?}");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Waits for the backup's first snapshot. Every later point in time must be restorable.
-async fn wait_for_snapshot(place: &Path) {
+async fn wait_for_snapshot(location: &Path) {
     let began = Instant::now();
-    let is_there = || {
-        let mut files = std::fs::read_dir(place).into_iter().flatten().flatten();
+    let exists = || {
+        let mut files = std::fs::read_dir(location).into_iter().flatten().flatten();
         files.any(|file| file.path().extension().is_some_and(|end| end == "qsnap"))
     };
-    while !is_there() {
-        assert!(began.elapsed() < PATIENCE, "the backup did not write a snapshot");
+    while !exists() {
+        assert!(began.elapsed() < TIMEOUT, "the backup did not write a snapshot");
         sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn restored(place: &str, at: &str, file: &Path) -> Result<serde_json::Value, Failure> {
+async fn restored(location: &str, at: &str, file: &Path) -> Result<serde_json::Value, Failure> {
     let began = Instant::now();
     let file = file.display().to_string();
     loop {
-        let output = quorate(&["backup", "restore", "--from", place, "--at", at, "--snapshot", &file])?;
+        let output = quorate(&["backup", "restore", "--from", location, "--at", at, "--snapshot", &file])?;
         if output.status.success() {
             let shown = quorate(&["-o", "json", "snapshot", "inspect", &file])?;
             std::fs::remove_file(&file)?;
-            return Ok(serde_json::from_slice(&shown.stdout).unwrap_or_else(|_| panic!("{}", said(&shown))));
+            return Ok(
+                serde_json::from_slice(&shown.stdout).unwrap_or_else(|_| panic!("{}", output_text(&shown)))
+            );
         }
         // The latest changes may not have reached the backup yet.
-        assert!(said(&output).contains("does not reach"), "{}", said(&output));
-        assert!(began.elapsed() < PATIENCE, "{}", said(&output));
+        assert!(output_text(&output).contains("does not reach"), "{}", output_text(&output));
+        assert!(began.elapsed() < TIMEOUT, "{}", output_text(&output));
         sleep(Duration::from_millis(100)).await;
     }
 }
 
 #[test]
-fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failure> {
+fn any_point_in_time_is_restorable_despite_kills() -> Result<(), Failure> {
     run_local(async {
-        let folder = tempfile::tempdir()?;
-        let place = folder.path().join("backup").display().to_string();
+        let directory = tempfile::tempdir()?;
+        let location = directory.path().join("backup").display().to_string();
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/app", "").await?;
-        let mut archiver = Archiver::start(&cluster, &place)?;
-        wait_for_snapshot(Path::new(&place)).await;
-        let mut moments = Vec::new();
-        for round in 0..MOMENTS {
+        let mut archiver = Archiver::start(&cluster, &location)?;
+        wait_for_snapshot(Path::new(&location)).await;
+        let mut points = Vec::new();
+        for round in 0..RESTORE_POINTS {
             let writes = (0..WRITES).map(|number| {
                 let (path, data) = (format!("/app/{}", number % 7), format!("{round} {number}"));
                 let client = client.clone();
@@ -125,11 +127,11 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
                 }
             });
             futures_util::future::join_all(writes).await;
-            moments.push(moment(&cluster).await?);
+            points.push(restore_point(&cluster).await?);
             match round {
                 2 | 6 => {
                     drop(archiver);
-                    archiver = Archiver::start(&cluster, &place)?;
+                    archiver = Archiver::start(&cluster, &location)?;
                 }
                 4 => {
                     let leader = cluster.leader().await?;
@@ -141,9 +143,9 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
                 _ => {}
             }
         }
-        let file = folder.path().join("restored");
-        for Moment { zxid, digest } in &moments {
-            let found = restored(&place, &zxid.to_string(), &file).await?;
+        let file = directory.path().join("restored");
+        for RestorePoint { zxid, digest } in &points {
+            let found = restored(&location, &zxid.to_string(), &file).await?;
             assert_eq!(
                 (found["zxid"].as_u64(), found["digest"].as_str()),
                 (Some(*zxid), Some(digest.as_str()))
@@ -152,19 +154,27 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
 
         // A second concurrent backup to the same location must fail without writing anything.
         let endpoints = cluster.endpoints().join(",");
-        let second = quorate(&["--endpoints", &endpoints, "backup", "run", "--once", "--to", &place])?;
-        assert!(second.status.code() == Some(4) && said(&second).contains("writes to"), "{}", said(&second));
+        let second = quorate(&["--endpoints", &endpoints, "backup", "run", "--once", "--to", &location])?;
+        assert!(
+            second.status.code() == Some(4) && output_text(&second).contains("writes to"),
+            "{}",
+            output_text(&second)
+        );
         drop(archiver);
-        let verified = quorate(&["backup", "verify", "--from", &place])?;
-        assert!(verified.status.success() && said(&verified).starts_with("whole"), "{}", said(&verified));
-        assert!(!said(&verified).contains("gaps"), "{}", said(&verified));
+        let verified = quorate(&["backup", "verify", "--from", &location])?;
+        assert!(
+            verified.status.success() && output_text(&verified).starts_with("whole"),
+            "{}",
+            output_text(&verified)
+        );
+        assert!(!output_text(&verified).contains("gaps"), "{}", output_text(&verified));
 
         // Restore one subtree into the running cluster.
-        let before = moments[5].zxid.to_string();
+        let before = points[5].zxid.to_string();
         client.set("/app/3", "spoilt").await?;
-        let back = ["backup", "restore", "--from", &place, "--at", &before, "--subtree", "/app"];
+        let back = ["backup", "restore", "--from", &location, "--at", &before, "--subtree", "/app"];
         let output = quorate(&[&["--endpoints", &endpoints][..], &back].concat())?;
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         assert_eq!(client.get("/app/3").await?.data.as_deref(), Some(&b"5 94"[..]));
         client.close().await?;
         Ok(())
@@ -172,24 +182,25 @@ fn any_moment_can_be_restored_whoever_was_killed_meanwhile() -> Result<(), Failu
 }
 
 #[test]
-fn what_cannot_be_restored_is_said_in_a_line_and_nothing_is_overwritten() -> Result<(), Failure> {
+fn invalid_backups_and_restores_fail_without_overwriting() -> Result<(), Failure> {
     run_local(async {
-        let folder = tempfile::tempdir()?;
-        let place = folder.path().join("backup");
-        let place = place.display().to_string();
+        let directory = tempfile::tempdir()?;
+        let location = directory.path().join("backup");
+        let location = location.display().to_string();
         let cluster = Cluster::start(Options::members(1)).await?;
         let endpoints = cluster.endpoints().join(",");
-        let run =
-            |place: &str| quorate(&["--endpoints", &endpoints, "backup", "run", "--once", "--to", place]);
+        let run = |location: &str| {
+            quorate(&["--endpoints", &endpoints, "backup", "run", "--once", "--to", location])
+        };
         for number in 0..3 {
             quorate(&["--endpoints", &endpoints, "create", &format!("/{number}")])?;
-            let output = run(&place)?;
-            assert!(output.status.success(), "{}", said(&output));
+            let output = run(&location)?;
+            assert!(output.status.success(), "{}", output_text(&output));
         }
         let restore =
-            |further: &[&str]| quorate(&[&["backup", "restore", "--from", &place], further].concat());
-        let full = folder.path().display().to_string();
-        let new = folder.path().join("new").display().to_string();
+            |further: &[&str]| quorate(&[&["backup", "restore", "--from", &location], further].concat());
+        let full = directory.path().display().to_string();
+        let new = directory.path().join("new").display().to_string();
         for (further, code, words) in [
             (["--data-dir", &full, "--at", "1"], 4, "is not empty"),
             (["--data-dir", &new, "--at", "2001-01-01 00:00:00"], 3, "does not reach back to"),
@@ -197,24 +208,36 @@ fn what_cannot_be_restored_is_said_in_a_line_and_nothing_is_overwritten() -> Res
             (["--data-dir", &new, "--at", "tomorrow"], 2, "a time in UTC"),
         ] {
             let output = restore(&further)?;
-            assert!(output.status.code() == Some(code) && said(&output).contains(words), "{}", said(&output));
+            assert!(
+                output.status.code() == Some(code) && output_text(&output).contains(words),
+                "{}",
+                output_text(&output)
+            );
         }
         let output = run(&full)?;
         assert!(
-            output.status.code() == Some(4) && said(&output).contains("other files"),
+            output.status.code() == Some(4) && output_text(&output).contains("other files"),
             "{}",
-            said(&output)
+            output_text(&output)
         );
         let other = Cluster::start(Options::members(1)).await?;
         let elsewhere = other.endpoints().join(",");
-        let output = quorate(&["--endpoints", &elsewhere, "backup", "run", "--once", "--to", &place])?;
-        assert!(output.status.code() == Some(4) && said(&output).contains("of cluster"), "{}", said(&output));
+        let output = quorate(&["--endpoints", &elsewhere, "backup", "run", "--once", "--to", &location])?;
+        assert!(
+            output.status.code() == Some(4) && output_text(&output).contains("of cluster"),
+            "{}",
+            output_text(&output)
+        );
 
         // Restore the data directory of a new cluster's first member.
         let output = restore(&["--data-dir", &new, "--", "--member-id", "1"])?;
-        assert!(output.status.success() && said(&output).contains("Restored"), "{}", said(&output));
+        assert!(
+            output.status.success() && output_text(&output).contains("Restored"),
+            "{}",
+            output_text(&output)
+        );
 
-        let mut files: Vec<_> = std::fs::read_dir(&place)?
+        let mut files: Vec<_> = std::fs::read_dir(&location)?
             .map(|file| file.expect("the backup directory is readable").path())
             .collect();
         files.sort();
@@ -227,41 +250,49 @@ fn what_cannot_be_restored_is_said_in_a_line_and_nothing_is_overwritten() -> Res
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;
         std::fs::write(needed, bytes)?;
-        let output = quorate(&["backup", "verify", "--from", &place])?;
-        assert!(output.status.code() == Some(1) && said(&output).contains("is damaged"), "{}", said(&output));
+        let output = quorate(&["backup", "verify", "--from", &location])?;
+        assert!(
+            output.status.code() == Some(1) && output_text(&output).contains("is damaged"),
+            "{}",
+            output_text(&output)
+        );
         std::fs::remove_file(needed)?;
         let output = restore(&["--snapshot", &new.replace("new", "file")])?;
-        assert!(output.status.code() == Some(1) && said(&output).contains("a gap"), "{}", said(&output));
+        assert!(
+            output.status.code() == Some(1) && output_text(&output).contains("a gap"),
+            "{}",
+            output_text(&output)
+        );
         Ok(())
     })
 }
 
 #[test]
-fn a_backup_that_comes_too_late_for_the_log_begins_with_a_new_snapshot() -> Result<(), Failure> {
+fn a_backup_takes_a_new_snapshot_after_the_log_was_purged() -> Result<(), Failure> {
     run_local(async {
         let options = Options::members(1).flag("--checkpoint-seconds", 1).flag("--checkpoint-log-mb", 1);
         let cluster = Cluster::start(options).await?;
-        let folder = tempfile::tempdir()?;
-        let place = folder.path().join("backup").display().to_string();
+        let directory = tempfile::tempdir()?;
+        let location = directory.path().join("backup").display().to_string();
         let back_up = || async {
-            let output = cluster.quorate(&["backup", "run", "--once", "--to", &place]).await?;
-            assert!(output.status.success(), "{}", said(&output));
+            let output = cluster.quorate(&["backup", "run", "--once", "--to", &location]).await?;
+            assert!(output.status.success(), "{}", output_text(&output));
             Ok::<(), Failure>(())
         };
         back_up().await?;
-        let look = || async { status(&cluster.member(1).client).await.map_err(Failure::Broken) };
+        let member_status = || async { status(&cluster.member(1).client).await.map_err(Failure::Broken) };
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/large", "").await?;
-        let (stored, began) = (look().await?.applied_index, Instant::now());
-        while look().await?.purged_index <= stored {
+        let (stored, began) = (member_status().await?.applied_index, Instant::now());
+        while member_status().await?.purged_index <= stored {
             client.set("/large", vec![b'x'; 500_000]).await?;
-            assert!(began.elapsed() < PATIENCE, "the log was not purged");
+            assert!(began.elapsed() < TIMEOUT, "the log was not purged");
         }
         let late = client.create("/late", "").await?.stat.czxid;
         // Run the backup again after the log was purged, as a nightly job would.
         back_up().await?;
         back_up().await?;
-        restored(&place, &late.0.to_string(), &folder.path().join("restored")).await?;
+        restored(&location, &late.0.to_string(), &directory.path().join("restored")).await?;
         Ok(())
     })
 }

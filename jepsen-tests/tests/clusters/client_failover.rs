@@ -160,9 +160,9 @@ fn long_running_commands_survive_an_outage_that_outlasts_their_timeouts() -> Res
         cluster.kill(1)?;
         // The first command times out during the outage, which sets the outage's length. The second one
         // outlasts it.
-        let mut refused = Cli::start(&endpoints, "--timeout 5s get /")?;
+        let mut rejected = Cli::start(&endpoints, "--timeout 5s get /")?;
         let mut waiting = Cli::start(&endpoints, "--timeout 60s create /a back")?;
-        assert_eq!(refused.exit().await.code(), Some(5));
+        assert_eq!(rejected.exit().await.code(), Some(5));
         cluster.restart(1).await?;
 
         assert!(waiting.exit().await.success(), "{}", waiting.read("stderr"));

@@ -17,8 +17,7 @@ async fn holder(cluster: &Cluster) -> quorate::Result<Client> {
 }
 
 #[test]
-fn a_close_waits_for_members_that_stand_still_and_is_unknown_if_they_do_not_come_back() -> Result<(), Failure>
-{
+fn close_waits_for_paused_members_or_reports_an_unknown_outcome() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let witness = Client::builder().endpoints(cluster.endpoints()).connect().await?;

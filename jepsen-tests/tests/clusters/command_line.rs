@@ -13,11 +13,11 @@ use quorate::Client;
 use crate::relay::relay;
 
 /// The timeout for every wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Encodes a text as a particular editor would save it.
 type Save = fn(&str) -> Vec<u8>;
 /// The maximum number of nodes that one transaction deletes.
-const WHOLE_MAX: usize = 100_000;
+const ATOMIC_DELETE_MAX: usize = 100_000;
 
 fn command(cluster: &Cluster, arguments: &[&str]) -> Result<Command, Failure> {
     let mut command = Command::new(Binaries::find()?.quorate);
@@ -64,21 +64,21 @@ fn bytes_and_files_pass_unchanged() -> Result<(), Failure> {
         let empty = quorate(&cluster, &["txn", "-"], b"# nothing\n")?;
         assert_eq!(empty.status.code(), Some(2), "{}", String::from_utf8_lossy(&empty.stderr));
         let wrong = quorate(&cluster, &["-o", "json", "get"], b"")?;
-        let said: serde_json::Value =
+        let printed: serde_json::Value =
             serde_json::from_slice(&wrong.stderr).expect("usage errors are printed as JSON");
-        assert_eq!(said["error"]["kind"], "usage");
+        assert_eq!(printed["error"]["kind"], "usage");
         Ok(())
     })
 }
 
 #[test]
-fn a_subtree_that_is_too_large_for_one_transaction_goes_in_parts() -> Result<(), Failure> {
+fn a_subtree_too_large_for_one_transaction_is_deleted_in_batches() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(1)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/big", "").await?;
         client.create("/big/deep", "").await?;
-        for part in 0..=WHOLE_MAX / 10_000 {
+        for part in 0..=ATOMIC_DELETE_MAX / 10_000 {
             let mut transaction = client.transaction();
             for number in 0..10_000 {
                 transaction = transaction.create(&format!("/big/deep/{part}-{number}"), "");
@@ -95,7 +95,7 @@ fn a_subtree_that_is_too_large_for_one_transaction_goes_in_parts() -> Result<(),
 }
 
 #[test]
-fn a_killed_instance_that_starts_again_waits_for_its_own_remains() -> Result<(), Failure> {
+fn a_restarted_instance_waits_for_its_old_registration_to_expire() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(1)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
@@ -106,7 +106,7 @@ fn a_killed_instance_that_starts_again_waits_for_its_own_remains() -> Result<(),
                 let service = client.registry().service("orders").await?;
                 match service.entry("a").map(|entry| entry.registered.0).filter(|zxid| *zxid > than) {
                     Some(zxid) => return Ok::<u64, Failure>(zxid),
-                    None => assert!(started.elapsed() < PATIENCE, "the instance was not registered"),
+                    None => assert!(started.elapsed() < TIMEOUT, "the instance was not registered"),
                 }
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -124,14 +124,14 @@ fn a_killed_instance_that_starts_again_waits_for_its_own_remains() -> Result<(),
 }
 
 #[test]
-fn a_snapshot_may_begin_later_than_an_answer_comes() -> Result<(), Failure> {
+fn a_snapshot_may_start_later_than_the_request_timeout() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(1)).await?;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let slow = listener.local_addr()?.to_string();
         let relaying = relay(listener, cluster.member(1).client.clone(), Duration::from_secs(2));
-        let folder = tempfile::tempdir()?;
-        let file = folder.path().join("snapshot").display().to_string();
+        let directory = tempfile::tempdir()?;
+        let file = directory.path().join("snapshot").display().to_string();
         let run = |arguments: Vec<String>| {
             let slow = slow.clone();
             tokio::task::spawn_blocking(move || {
@@ -141,8 +141,8 @@ fn a_snapshot_may_begin_later_than_an_answer_comes() -> Result<(), Failure> {
             })
         };
         let ended = |error: tokio::task::JoinError| Failure::Broken(error.to_string());
-        let answered = run(vec!["get".into(), "/".into()]).await.map_err(ended)??;
-        assert_eq!(answered.status.code(), Some(5), "{answered:?}");
+        let read = run(vec!["get".into(), "/".into()]).await.map_err(ended)??;
+        assert_eq!(read.status.code(), Some(5), "{read:?}");
         let saved = run(vec!["snapshot".into(), "save".into(), file]).await.map_err(ended)??;
         assert!(saved.status.success(), "{saved:?}");
         relaying.abort();

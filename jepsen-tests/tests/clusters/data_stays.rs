@@ -11,8 +11,8 @@ use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode};
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
@@ -29,59 +29,60 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
 }
 
 /// Waits until a member's boot counter has reached `starts` and the cluster has recorded it.
-async fn wait_counted(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Failure> {
+async fn wait_for_boot_count(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Failure> {
     let file = cluster.member(id).data_dir.join("starts");
     let counted = async {
         while !std::fs::read_to_string(&file).unwrap_or_default().contains(&format!("latest {starts} ")) {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    timeout(PATIENCE, counted).await.expect("the boot counter is written to disk");
+    timeout(TIMEOUT, counted).await.expect("the boot counter is written to disk");
     // The member proposes its boot counter immediately, so this write commits after it.
     let client = Client::builder().endpoints([cluster.member(id).client.clone()]).connect().await?;
     client.set("/paid", "nothing").await?;
     client.close().await?;
-    cluster.wait_digests_agree(PATIENCE).await?;
+    cluster.wait_digests_agree(TIMEOUT).await?;
     Ok(())
 }
 
-async fn expect_refusal(cluster: &mut Cluster, id: u64, words: &[&str]) -> Result<(), Failure> {
-    let status = cluster.reap(id, PATIENCE).await?;
-    let said = cluster.member(id).log_tail(12);
+async fn expect_startup_failure(cluster: &mut Cluster, id: u64, words: &[&str]) -> Result<(), Failure> {
+    let status = cluster.reap(id, TIMEOUT).await?;
+    let printed = cluster.member(id).log_tail(12);
     assert!(!status.success(), "member {id} should have failed, but exited with {status}");
     for word in words {
-        assert!(said.contains(word), "member {id} did not log {word:?}:\n{said}");
+        assert!(printed.contains(word), "member {id} did not log {word:?}:\n{printed}");
     }
     Ok(())
 }
 
 #[test]
-fn an_older_copy_of_a_disk_has_no_vote() -> Result<(), Failure> {
+fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/paid", "nothing").await?;
-        wait_counted(&cluster, 3, 1).await?;
-        cluster.terminate(3, PATIENCE).await?;
+        wait_for_boot_count(&cluster, 3, 1).await?;
+        cluster.terminate(3, TIMEOUT).await?;
         let (disk, kept) = (cluster.member(3).data_dir.clone(), cluster.folder().join("copy"));
         copy(&disk, &kept).expect("the data directory can be copied");
         cluster.restart(3).await?;
-        wait_counted(&cluster, 3, 2).await?;
+        wait_for_boot_count(&cluster, 3, 2).await?;
 
         // Only members 1 and 3 store the next write. Member 2 has already recorded member 3's second boot.
-        cluster.terminate(2, PATIENCE).await?;
+        cluster.terminate(2, TIMEOUT).await?;
         client.set("/paid", "5").await?;
-        cluster.terminate(3, PATIENCE).await?;
-        cluster.terminate(1, PATIENCE).await?;
+        cluster.terminate(3, TIMEOUT).await?;
+        cluster.terminate(1, TIMEOUT).await?;
         cluster.wipe(3)?;
         copy(&kept, &disk).expect("the copy can be restored");
         cluster.launch(2)?;
         cluster.launch(3)?;
-        expect_refusal(&mut cluster, 3, &["older copy", "start 2", "quorate cluster replace"]).await?;
+        expect_startup_failure(&mut cluster, 3, &["older copy", "start 2", "quorate cluster replace"])
+            .await?;
         // The rejection is persistent: the member also fails to start when no peer is running.
         cluster.kill(2)?;
         cluster.launch(3)?;
-        expect_refusal(&mut cluster, 3, &["older copy"]).await?;
+        expect_startup_failure(&mut cluster, 3, &["older copy"]).await?;
 
         cluster.launch(1)?;
         cluster.restart(2).await?;
@@ -100,12 +101,12 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         let backup = cluster.folder().join("backup").display().to_string();
         assert!(cluster.quorate(&["snapshot", "save", &backup]).await?.status.success());
         for id in 1..=3 {
-            cluster.terminate(id, PATIENCE).await?;
+            cluster.terminate(id, TIMEOUT).await?;
         }
         cluster.wipe(1)?;
-        let folder = cluster.member(1).data_dir.display().to_string();
+        let directory = cluster.member(1).data_dir.display().to_string();
         // Restore without addresses. The member publishes its own once it is running.
-        let restore = ["snapshot", "restore", "--data-dir", &folder, &backup, "--", "--member-id", "1"];
+        let restore = ["snapshot", "restore", "--data-dir", &directory, &backup, "--", "--member-id", "1"];
         let restored = cluster.quorate(&restore).await?;
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));
         cluster.restart(1).await?;
@@ -120,14 +121,14 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         );
         for id in [2, 3] {
             cluster.launch(id)?;
-            expect_refusal(&mut cluster, id, &["restored from a backup", &status.cluster_id]).await?;
+            expect_startup_failure(&mut cluster, id, &["restored from a backup", &status.cluster_id]).await?;
         }
         Ok(())
     })
 }
 
 #[test]
-fn what_one_member_has_left_becomes_a_new_cluster() -> Result<(), Failure> {
+fn recover_creates_a_cluster_from_the_last_surviving_member() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
@@ -137,7 +138,7 @@ fn what_one_member_has_left_becomes_a_new_cluster() -> Result<(), Failure> {
         }
         client.create("/mine", "").mode(CreateMode::Ephemeral).await?;
         // Wait until member 3 has all acknowledged writes. It will be the only survivor.
-        cluster.wait_digests_agree(PATIENCE).await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
         for id in 1..=3 {
             cluster.kill(id)?;
         }
@@ -153,21 +154,21 @@ fn what_one_member_has_left_becomes_a_new_cluster() -> Result<(), Failure> {
                 .args(further)
                 .output()
                 .expect("quorated can be started");
-            let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            (output.status.success(), said)
+            let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            (output.status.success(), printed)
         };
-        let (is_done, said) = recover(&[&moved, "--dry-run"]);
+        let (is_done, printed) = recover(&[&moved, "--dry-run"]);
         assert!(
-            is_done && said.contains("Member 3 of cluster") && said.contains("UTC, transaction"),
-            "{said}"
+            is_done && printed.contains("Member 3 of cluster") && printed.contains("UTC, transaction"),
+            "{printed}"
         );
-        let (is_done, said) = recover(&[&new, "--dry-run"]);
-        assert!(!is_done && said.contains("no member of a cluster has its data here"), "{said}");
+        let (is_done, printed) = recover(&[&new, "--dry-run"]);
+        assert!(!is_done && printed.contains("no member of a cluster has its data here"), "{printed}");
         let into = ["--data-dir", &new, "--member-id", "1"];
-        let (is_done, said) = recover(&[&[&moved[..]][..], &into].concat());
-        assert!(is_done && said.contains("What only the lost members had is gone"), "{said}");
-        let (is_done, said) = recover(&[&[&moved[..]][..], &into].concat());
-        assert!(!is_done && said.contains("empty"), "nothing is overwritten: {said}");
+        let (is_done, printed) = recover(&[&[&moved[..]][..], &into].concat());
+        assert!(is_done && printed.contains("What only the lost members had is gone"), "{printed}");
+        let (is_done, printed) = recover(&[&[&moved[..]][..], &into].concat());
+        assert!(!is_done && printed.contains("empty"), "nothing is overwritten: {printed}");
 
         cluster.restart(1).await?;
         let alone = Client::builder().endpoints([cluster.member(1).client.clone()]).connect().await?;
@@ -176,20 +177,20 @@ fn what_one_member_has_left_becomes_a_new_cluster() -> Result<(), Failure> {
         alone.close().await?;
         // A member of the old cluster reappears and must be rejected.
         cluster.launch(2)?;
-        expect_refusal(&mut cluster, 2, &["restored from a backup"]).await?;
+        expect_startup_failure(&mut cluster, 2, &["restored from a backup"]).await?;
         Ok(())
     })
 }
 
 #[test]
-fn members_that_all_come_back_elsewhere_find_each_other() -> Result<(), Failure> {
+fn members_reconnect_after_all_addresses_change() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/a", "kept").await?;
         client.close().await?;
         for id in 1..=3 {
-            cluster.terminate(id, PATIENCE).await?;
+            cluster.terminate(id, TIMEOUT).await?;
         }
         cluster.relocate(&[1, 2, 3]);
         for id in 1..=3 {
@@ -200,22 +201,22 @@ fn members_that_all_come_back_elsewhere_find_each_other() -> Result<(), Failure>
         assert_eq!(client.get("/a").await?.data.as_deref(), Some(&b"kept"[..]));
 
         // Move a single member. It announces its new address to the others.
-        cluster.terminate(3, PATIENCE).await?;
+        cluster.terminate(3, TIMEOUT).await?;
         cluster.relocate(&[3]);
         cluster.restart(3).await?;
-        let told = async {
+        let published = async {
             loop {
                 let status = admin::status(&cluster.member(1).client).await.map_err(Failure::Broken)?;
                 if status.members[2].client_address == cluster.member(3).client {
                     return Ok::<(), Failure>(());
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PATIENCE, told).await.expect("the membership contains the new address of member 3")?;
+        timeout(TIMEOUT, published).await.expect("the membership contains the new address of member 3")?;
         client.set("/a", "again").await?;
         client.close().await?;
-        cluster.wait_digests_agree(PATIENCE).await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
         Ok(())
     })
 }

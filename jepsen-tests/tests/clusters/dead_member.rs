@@ -8,7 +8,7 @@ use quorate::Client;
 const WRITES: usize = 300;
 
 #[test]
-fn a_dead_member_is_not_tried_without_a_pause() -> Result<(), RunError> {
+fn the_leader_backs_off_from_a_dead_member() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let leader = cluster.leader().await?;

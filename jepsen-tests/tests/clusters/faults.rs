@@ -6,7 +6,7 @@ use jepsen_tests::run_local;
 use jepsen_tests::workloads::Door;
 
 fn is_valid(workload: &str, nemesis: &str) -> Result<(), RunError> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let plan = Plan {
         workload: workload.into(),
         nemesis: vec![nemesis.into()],
@@ -18,7 +18,7 @@ fn is_valid(workload: &str, nemesis: &str) -> Result<(), RunError> {
         door: Door::Grpc,
         long: Default::default(),
     };
-    let outcome = run_local(run(&plan, &folder.path().join("run")))?;
+    let outcome = run_local(run(&plan, &directory.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults > 0, "{}: {outcome:#?}", plan.command());
     Ok(())
 }
@@ -35,11 +35,11 @@ fn lists_stay_strictly_serializable_while_leaders_are_isolated() -> Result<(), R
 }
 
 #[test]
-fn a_member_whose_fsync_fails_stops_by_its_own_message() -> Result<(), RunError> {
+fn a_member_whose_fsync_fails_exits_with_an_error_message() -> Result<(), RunError> {
     is_valid("register", "failing-fsync")
 }
 
 #[test]
-fn a_damaged_log_is_refused_and_its_member_replaced() -> Result<(), RunError> {
+fn a_corrupt_log_is_rejected_and_its_member_replaced() -> Result<(), RunError> {
     is_valid("exactly-once", "bit-rot")
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use jepsen_tests::cluster::Binaries;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the ids of the `serve` processes that are children of `parent`.
 fn members_of(parent: u32) -> Vec<u32> {
@@ -28,13 +28,13 @@ fn serves(id: &u32) -> bool {
 fn wait_for(what: &str, mut holds: impl FnMut() -> bool) {
     let started = Instant::now();
     while !holds() {
-        assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out after {TIMEOUT:?} waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
 #[test]
-fn members_end_with_a_harness_that_was_killed() {
+fn members_exit_when_the_harness_is_killed() {
     // Build the binaries first if necessary, because a build would exceed the timeout below.
     Binaries::find().expect("the binaries are built");
     let mut harness = Command::new(env!("CARGO_BIN_EXE_jepsen-tests"))

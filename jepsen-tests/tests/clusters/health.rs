@@ -42,7 +42,7 @@ async fn wait_until_healthy(endpoints: &str) -> Result<(), Failure> {
 }
 
 /// Waits until `cluster check` fails with `cause` for `member`, and reports no problem on any other member.
-async fn wait_until_named(endpoints: &str, member: u64, cause: &str) -> Result<(), Failure> {
+async fn wait_until_reported(endpoints: &str, member: u64, cause: &str) -> Result<(), Failure> {
     wait_for_check(endpoints, 1, |findings| {
         let mut problems = findings.iter().filter(|finding| finding["severity"] != "note");
         problems.clone().all(|finding| finding["member"] == member)
@@ -69,7 +69,7 @@ fn socket(cluster: &Cluster, member: u64) -> String {
 }
 
 #[test]
-fn a_frozen_leader_is_named_when_it_is_the_first_endpoint() -> Result<(), Failure> {
+fn a_frozen_leader_is_reported_when_it_is_the_first_endpoint() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let frozen = cluster.leader().await?;
@@ -77,7 +77,7 @@ fn a_frozen_leader_is_named_when_it_is_the_first_endpoint() -> Result<(), Failur
         let endpoints = format!("{},{}", cluster.member(frozen).client, cluster.member(other).client);
         wait_until_healthy(&endpoints).await?;
         cluster.pause(frozen)?;
-        wait_until_named(&endpoints, frozen, "unreachable").await?;
+        wait_until_reported(&endpoints, frozen, "unreachable").await?;
         let finding = format!(
             r#"quorate_cluster_findings{{cause="unreachable",member="{frozen}",severity="critical"}} 1"#
         );
@@ -91,14 +91,14 @@ fn a_frozen_leader_is_named_when_it_is_the_first_endpoint() -> Result<(), Failur
 }
 
 #[test]
-fn a_removed_member_that_still_runs_says_so() -> Result<(), Failure> {
+fn a_running_member_reports_that_it_was_removed() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(4)).await?;
         let removed = cluster.leader().await? % 4 + 1;
         let remaining = socket(&cluster, removed % 4 + 1);
         wait_until_healthy(&remaining).await?;
         assert!(cluster.quorate(&["cluster", "remove", &removed.to_string()]).await?.status.success());
-        wait_until_named(&cluster.member(removed).client, removed, "removed").await?;
+        wait_until_reported(&cluster.member(removed).client, removed, "removed").await?;
         wait_until_healthy(&remaining).await
     })
 }

@@ -10,7 +10,7 @@ use jepsen_tests::simulation::host::{Host, Setup, Shared};
 use jepsen_tests::simulation::invariants::Inspector;
 use jepsen_tests::simulation::network::Network;
 use jepsen_tests::simulation::trace::Trace;
-use jepsen_tests::simulation::verdicts::Verdicts;
+use jepsen_tests::simulation::violations::Violations;
 use quorate_consensus::Replica;
 use quorate_consensus::startup::SegmentSizes;
 use quorate_coordination::Coordinator;
@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// Longer than an election (under 1 s), but shorter than the request timeout (2 s) and the connection timeout
 /// (4 s).
-const SOON: Duration = Duration::from_millis(1_500);
+const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 struct Cluster {
     hosts: Vec<Host>,
@@ -37,10 +37,13 @@ impl Cluster {
     async fn start() -> Cluster {
         let mut random = fastrand::Rng::with_seed(1);
         let trace = Trace::begin(None);
-        let verdicts = Verdicts::new(trace.clone());
+        let violations = Violations::new(trace.clone());
         let network = Network::new(random.fork(), trace.clone());
-        let shared =
-            Shared { network: network.clone(), inspector: Inspector::new(verdicts.clone(), trace), verdicts };
+        let shared = Shared {
+            network: network.clone(),
+            inspector: Inspector::new(violations.clone(), trace),
+            violations,
+        };
         let setup = Setup {
             members: 3,
             checkpoint_bytes: 1 << 12,
@@ -101,20 +104,20 @@ async fn reads_and_heartbeats_at_a_follower_wait_no_longer_than_the_election() {
     let (_, replica) = cluster.follower();
     replica.read_barrier().await.expect("there is a leader");
     cluster.freeze_leader();
-    let asked = Instant::now();
+    let started = Instant::now();
     let read = replica.read_barrier();
     let touch = async {
         replica.touch(Vec::new()).await.expect_err("the frozen leader does not respond");
-        asked.elapsed()
+        started.elapsed()
     };
     let (read, touched_after) = tokio::join!(read, touch);
     read.expect("the read completes under the new leader");
-    assert!(touched_after < SOON, "{touched_after:?}");
-    assert!(asked.elapsed() < SOON, "{:?}", asked.elapsed());
+    assert!(touched_after < FAILOVER_TIMEOUT, "{touched_after:?}");
+    assert!(started.elapsed() < FAILOVER_TIMEOUT, "{:?}", started.elapsed());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_without_a_quorum_gives_up_its_own_heartbeats() {
+async fn session_heartbeats_time_out_on_a_leader_without_a_quorum() {
     let cluster = Cluster::start().await;
     let MemberId(frozen) = cluster.freeze_leader();
     let leader =
@@ -125,7 +128,7 @@ async fn a_leader_without_a_quorum_gives_up_its_own_heartbeats() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_way_to_a_frozen_leader_delays_no_writes_to_the_next_one() {
+async fn a_full_queue_to_a_frozen_leader_does_not_delay_failover() {
     let cluster = Cluster::start().await;
     let (coordinator, replica) = cluster.follower();
     replica.read_barrier().await.expect("there is a leader");
@@ -139,7 +142,7 @@ async fn a_full_way_to_a_frozen_leader_delays_no_writes_to_the_next_one() {
     }
     let mut leadership = replica.leadership();
     let next = leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != frozen));
-    timeout(SOON, next).await.expect("a new leader is elected").expect("the member is running");
+    timeout(FAILOVER_TIMEOUT, next).await.expect("a new leader is elected").expect("the member is running");
     let all = async {
         while let Some(written) = writes.join_next().await {
             written.expect("no write fails")
@@ -149,7 +152,7 @@ async fn a_full_way_to_a_frozen_leader_delays_no_writes_to_the_next_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_lags_for_good_does_not_keep_the_others_logs() {
+async fn a_permanently_lagging_follower_does_not_block_log_purging() {
     let cluster = Cluster::start().await;
     let leads = |host: &&Host| host.leads();
     let leader = cluster.hosts.iter().find(leads).expect("the cluster has a leader");
@@ -158,7 +161,7 @@ async fn a_follower_that_lags_for_good_does_not_keep_the_others_logs() {
     let (coordinator, replica) = rooms.expect("the member has started");
     // The follower receives entries promptly, but its acknowledgements reach the leader several checkpoints
     // later.
-    cluster.network.lengthen(late.node, leader.node, Duration::from_millis(1_800));
+    cluster.network.add_delay(late.node, leader.node, Duration::from_millis(1_800));
     let mut writes = JoinSet::new();
     for number in 0..2_000 {
         cluster.write(&mut writes, &coordinator, number);

@@ -24,19 +24,19 @@ fn a_tree_moves_from_one_cluster_to_another_and_back() -> Result<(), Failure> {
         for index in 0..200 {
             client.create(&format!("/moved/{index}"), format!("number {index}")).await?;
         }
-        let door = source.zookeeper_endpoints().join(",");
+        let frontend = source.zookeeper_endpoints().join(",");
 
-        let imported = quorate(&target, &["import", "zookeeper", "--from", &door, "--path", "/moved"])?;
-        let said = String::from_utf8_lossy(&imported.stdout);
+        let imported = quorate(&target, &["import", "zookeeper", "--from", &frontend, "--path", "/moved"])?;
+        let printed = String::from_utf8_lossy(&imported.stdout);
         assert!(imported.status.success(), "{}", String::from_utf8_lossy(&imported.stderr));
-        assert!(said.contains("\"created\":201") && said.contains("\"equal\":true"), "{said}");
+        assert!(printed.contains("\"created\":201") && printed.contains("\"equal\":true"), "{printed}");
         let moved = Client::builder().endpoints(target.endpoints()).connect().await?;
         assert_eq!(moved.get("/moved/7").await?.data.as_deref(), Some(&b"number 7"[..]));
 
         client.delete("/moved/7").await?;
-        let exported = quorate(&target, &["export", "zookeeper", "--to", &door, "--path", "/moved"])?;
-        let said = String::from_utf8_lossy(&exported.stdout);
-        assert!(said.contains("\"created\":1,") && said.contains("\"equal\":true"), "{said}");
+        let exported = quorate(&target, &["export", "zookeeper", "--to", &frontend, "--path", "/moved"])?;
+        let printed = String::from_utf8_lossy(&exported.stdout);
+        assert!(printed.contains("\"created\":1,") && printed.contains("\"equal\":true"), "{printed}");
         assert_eq!(client.get("/moved/7").await?.data.as_deref(), Some(&b"number 7"[..]));
         Ok(())
     })

@@ -4,7 +4,7 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, linked};
 
 #[test]
-fn calls_stay_near_and_go_elsewhere_only_when_they_must() -> Result<(), Failure> {
+fn calls_prefer_the_local_cluster_and_fail_over_when_needed() -> Result<(), Failure> {
     let measured = run_local(linked::run(2))?;
     println!("{measured}");
     Ok(())

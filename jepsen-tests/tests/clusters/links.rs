@@ -14,31 +14,32 @@ use tokio::time::sleep;
 use crate::relay::relay;
 
 /// The timeout for every wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a CLI command and returns its JSON output, or its JSON error if it fails.
-async fn ask(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
+async fn run_json(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
     let words: Vec<&str> = ["-o", "json"].into_iter().chain(arguments.split(' ')).collect();
     let output = cluster.quorate(&words).await?;
-    let said = if output.status.success() { output.stdout } else { output.stderr };
-    serde_json::from_slice(&said)
-        .map_err(|error| Failure::Broken(format!("{arguments}: {error}: {}", String::from_utf8_lossy(&said))))
+    let printed = if output.status.success() { output.stdout } else { output.stderr };
+    serde_json::from_slice(&printed).map_err(|error| {
+        Failure::Broken(format!("{arguments}: {error}: {}", String::from_utf8_lossy(&printed)))
+    })
 }
 
 /// Repeats a CLI command until its output satisfies the predicate.
 async fn wait(
     cluster: &Cluster,
     arguments: &str,
-    is_right: impl Fn(&Value) -> bool,
+    is_expected: impl Fn(&Value) -> bool,
 ) -> Result<Value, Failure> {
     let began = Instant::now();
     loop {
-        let answer = ask(cluster, arguments).await?;
-        if is_right(&answer) {
-            return Ok(answer);
+        let response = run_json(cluster, arguments).await?;
+        if is_expected(&response) {
+            return Ok(response);
         }
-        if began.elapsed() > PATIENCE {
-            return Err(Failure::Broken(format!("{arguments}: {answer}")));
+        if began.elapsed() > TIMEOUT {
+            return Err(Failure::Broken(format!("{arguments}: {response}")));
         }
         sleep(Duration::from_millis(100)).await;
     }
@@ -51,27 +52,27 @@ fn ids(service: &Value) -> Vec<&str> {
 }
 
 async fn register(cluster: &Cluster, id: &str) -> Result<(), Failure> {
-    ask(cluster, &format!("service register orders {id} --address 10.0.0.1 --port 80 --lasting"))
+    run_json(cluster, &format!("service register orders {id} --address 10.0.0.1 --port 80 --lasting"))
         .await
         .map(drop)
 }
 
 #[test]
-fn a_wrong_link_says_what_to_do() -> Result<(), Failure> {
+fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
     run_local(async {
         let (east, west) =
             (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
         let (own, there) = (east.member(1).client.clone(), west.member(1).client.clone());
-        ask(&east, &format!("link create west --endpoints {there} --as east")).await?;
+        run_json(&east, &format!("link create west --endpoints {there} --as east")).await?;
         wait(&east, "link show west", |link| link["state"] == "connected").await?;
-        for (name, endpoint, said) in [
+        for (name, endpoint, printed) in [
             ("self", &own, "quorate link remove self"),
             ("again", &there, "the link west leads to this cluster, too"),
         ] {
-            ask(&east, &format!("link create {name} --endpoints {endpoint} --as east")).await?;
+            run_json(&east, &format!("link create {name} --endpoints {endpoint} --as east")).await?;
             let link = wait(&east, &format!("link show {name}"), |link| link["state"] == "refused").await?;
-            assert!(link["problem"].as_str().is_some_and(|problem| problem.contains(said)), "{link}");
-            ask(&east, &format!("link remove {name}")).await?;
+            assert!(link["problem"].as_str().is_some_and(|problem| problem.contains(printed)), "{link}");
+            run_json(&east, &format!("link remove {name}")).await?;
         }
         // A service that is too large for a node must not block the import of other services.
         for number in 0..80 {
@@ -79,29 +80,32 @@ fn a_wrong_link_says_what_to_do() -> Result<(), Failure> {
             let register = format!(
                 "service register large l-{number} --address 10.0.0.1 --port 80 --lasting --meta m={large}"
             );
-            ask(&west, &register).await?;
+            run_json(&west, &register).await?;
         }
         register(&west, "small").await?;
         for service in ["large", "orders"] {
-            ask(&west, &format!("service export {service} --to east")).await?;
+            run_json(&west, &format!("service export {service} --to east")).await?;
         }
         wait(&east, "service show orders", |service| ids(service) == ["small.west"]).await?;
-        let is_told =
+        let is_reported =
             |link: &Value| link["problem"].as_str().is_some_and(|why| why.contains("large is not imported"));
-        assert_eq!(wait(&east, "link show west", is_told).await?["state"], "connected");
+        assert_eq!(wait(&east, "link show west", is_reported).await?["state"], "connected");
 
-        for (command, said) in [
+        for (command, printed) in [
             (format!("link create west --endpoints {there} --as east"), "--replace"),
             ("link create north --endpoints nowhere --as east".into(), "HOST:PORT"),
             (format!("link create north --endpoints {there} --as north"), "a name of its own"),
             ("link remove north".into(), "quorate link list"),
         ] {
-            let refused = ask(&east, &command).await?;
-            assert!(refused["error"]["message"].as_str().is_some_and(|why| why.contains(said)), "{refused}");
+            let rejected = run_json(&east, &command).await?;
+            assert!(
+                rejected["error"]["message"].as_str().is_some_and(|why| why.contains(printed)),
+                "{rejected}"
+            );
         }
         // A different cluster at the same address must not be mistaken for the linked one.
         let third = Cluster::start(Options::members(1)).await?;
-        ask(&third, "service export orders --to east").await?;
+        run_json(&third, "service export orders --to east").await?;
         register(&third, "stranger").await?;
         drop(west);
         let listener = tokio::net::TcpListener::bind(&there).await?;
@@ -111,7 +115,7 @@ fn a_wrong_link_says_what_to_do() -> Result<(), Failure> {
             link["problem"].as_str().is_some_and(|problem| problem.contains("another cluster answers")),
             "{link}"
         );
-        ask(&east, &format!("link create west --endpoints {there} --as east --replace")).await?;
+        run_json(&east, &format!("link create west --endpoints {there} --as east --replace")).await?;
         wait(&east, "service show orders", |service| ids(service) == ["stranger.west"]).await?;
         relaying.abort();
         Ok(())
@@ -119,19 +123,19 @@ fn a_wrong_link_says_what_to_do() -> Result<(), Failure> {
 }
 
 #[test]
-fn clocks_that_differ_are_told_and_change_nothing() -> Result<(), Failure> {
+fn clock_skew_is_reported_and_does_not_affect_imports() -> Result<(), Failure> {
     run_local(async {
         let east = Cluster::start(Options::members(1)).await?;
         let mut west = Cluster::start(Options { faults: true, ..Options::members(1) }).await?;
-        ask(&west, "service export orders --to east").await?;
-        ask(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
+        run_json(&west, "service export orders --to east").await?;
+        run_json(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
         wait(&east, "link show west", |link| link["state"] == "connected").await?;
         west.faults(1)?.jump(24 * 3600)?;
-        let is_told = |link: &Value| link["problem"].as_str().is_some_and(|why| why.contains("clock"));
-        wait(&east, "link show west", is_told).await?;
+        let is_reported = |link: &Value| link["problem"].as_str().is_some_and(|why| why.contains("clock"));
+        wait(&east, "link show west", is_reported).await?;
         register(&west, "later").await?;
         wait(&east, "service show orders", |service| ids(service) == ["later.west"]).await?;
-        let link = ask(&east, "link show west").await?;
+        let link = run_json(&east, "link show west").await?;
         assert_eq!((&link["state"], &link["stale_services"]), (&"connected".into(), &0.into()), "{link}");
 
         // The lag is measured with the importing cluster's clock.
@@ -145,18 +149,18 @@ fn clocks_that_differ_are_told_and_change_nothing() -> Result<(), Failure> {
 #[test]
 fn over_tls_a_cluster_imports_what_its_certificate_may_see() -> Result<(), Failure> {
     run_local(async {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let broken = |error: quorate_authority::AuthorityError| Failure::Broken(error.to_string());
-        let (authority, believed) = Authority::create("tests", 1).map_err(broken)?;
+        let (authority, ca_pair) = Authority::create("tests", 1).map_err(broken)?;
         let hosts = vec!["127.0.0.1".to_owned()];
         let member =
             authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).map_err(broken)?;
         let write = |name: &str, text: String| {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text).map(|()| path.display().to_string())
         };
         let own = write("member.pem", format!("{}{}", member.certificate, member.key))?;
-        let ca = write("ca.pem", believed.certificate)?;
+        let ca = write("ca.pem", ca_pair.certificate)?;
         let options = || {
             let options = Options::members(1).flag("--tls-certificate", &own).flag("--tls-key", &own);
             options.flag("--tls-client-ca", &ca).flag("--client-tls", "both")
@@ -165,17 +169,19 @@ fn over_tls_a_cluster_imports_what_its_certificate_may_see() -> Result<(), Failu
         for id in ["open", "hidden"] {
             register(&west, id).await?;
         }
-        ask(&west, "acl set /quorate/registry/default/orders/instances/hidden x509:CN=nobody:cdrwa").await?;
-        ask(&west, "service export orders --to east").await?;
+        run_json(&west, "acl set /quorate/registry/default/orders/instances/hidden x509:CN=nobody:cdrwa")
+            .await?;
+        run_json(&west, "service export orders --to east").await?;
         let there = &west.member(1).client;
-        ask(&east, &format!("link create west --endpoints https://{there} --as east --tls-ca {ca}")).await?;
+        run_json(&east, &format!("link create west --endpoints https://{there} --as east --tls-ca {ca}"))
+            .await?;
         wait(&east, "service show orders", |service| ids(service) == ["open.west"]).await?;
         // With a CA that did not sign the remote certificates, the link must fail.
         let (_, foreign) = Authority::create("foreign", 1).map_err(broken)?;
         let foreign = write("foreign.pem", foreign.certificate)?;
         let replace =
             format!("link create west --endpoints https://{there} --as east --tls-ca {foreign} --replace");
-        ask(&east, &replace).await?;
+        run_json(&east, &replace).await?;
         let link = wait(&east, "link show west", |link| link["state"] == "silent").await?;
         assert!(link["problem"].as_str().is_some_and(|problem| problem.contains("certificate")), "{link}");
         Ok(())
@@ -183,26 +189,26 @@ fn over_tls_a_cluster_imports_what_its_certificate_may_see() -> Result<(), Failu
 }
 
 #[test]
-fn a_restored_cluster_is_followed_as_it_is() -> Result<(), Failure> {
+fn imports_follow_a_cluster_that_was_restored_to_an_older_state() -> Result<(), Failure> {
     run_local(async {
-        let folder = tempfile::tempdir()?;
+        let directory = tempfile::tempdir()?;
         let (east, mut west) =
             (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
         for revision in 1..=3 {
-            ask(&west, &format!("config put orders.timeout {revision}s")).await?;
+            run_json(&west, &format!("config put orders.timeout {revision}s")).await?;
         }
         register(&west, "old").await?;
-        let file = folder.path().join("snapshot").display().to_string();
-        ask(&west, &format!("snapshot save {file}")).await?;
-        ask(&west, "config put orders.timeout 4s").await?;
+        let file = directory.path().join("snapshot").display().to_string();
+        run_json(&west, &format!("snapshot save {file}")).await?;
+        run_json(&west, "config put orders.timeout 4s").await?;
         register(&west, "new").await?;
-        ask(&west, "service export orders --to east").await?;
-        ask(&west, "config export orders --to east").await?;
-        ask(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
+        run_json(&west, "service export orders --to east").await?;
+        run_json(&west, "config export orders --to east").await?;
+        run_json(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await?;
         wait(&east, "service show orders", |service| ids(service) == ["new.west", "old.west"]).await?;
         wait(&east, "config get orders.timeout", |value| value["revision"] == 4).await?;
-        let refused = ask(&east, "config put orders.timeout 9s").await?;
-        assert_eq!(refused["error"]["kind"], "no_auth", "{refused}");
+        let rejected = run_json(&east, "config put orders.timeout 9s").await?;
+        assert_eq!(rejected["error"]["kind"], "no_auth", "{rejected}");
 
         west.kill(1)?;
         west.wipe(1)?;
@@ -213,19 +219,19 @@ fn a_restored_cluster_is_followed_as_it_is() -> Result<(), Failure> {
             .output()?;
         assert!(restored.status.success(), "{restored:?}");
         west.restart(1).await?;
-        ask(&west, "service export orders --to east").await?;
-        ask(&west, "config export orders --to east").await?;
+        run_json(&west, "service export orders --to east").await?;
+        run_json(&west, "config export orders --to east").await?;
         wait(&east, "service show orders", |service| ids(service) == ["old.west"]).await?;
         let history = wait(&east, "config history orders.timeout", |value| {
             value.as_array().is_some_and(|revisions| revisions.len() == 3)
         });
         assert_eq!(history.await?[2]["data"], "3s");
-        assert_eq!(ask(&east, "link show west").await?["problem"], Value::Null);
+        assert_eq!(run_json(&east, "link show west").await?["problem"], Value::Null);
 
         // After the link is removed, the mirrored configuration remains and becomes writable.
-        ask(&east, "link remove west").await?;
+        run_json(&east, "link remove west").await?;
         wait(&east, "service show orders", |service| ids(service).is_empty()).await?;
-        assert_eq!(ask(&east, "config put orders.timeout 9s").await?["revision"], 4);
+        assert_eq!(run_json(&east, "config put orders.timeout 9s").await?["revision"], 4);
         Ok(())
     })
 }

@@ -9,7 +9,7 @@ use jepsen_tests::run_local;
 use jepsen_tests::workloads::Door;
 
 fn check(nemesis: &str) -> Result<(), RunError> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let plan = Plan {
         workload: "probes".into(),
         nemesis: vec![nemesis.into()],
@@ -22,7 +22,7 @@ fn check(nemesis: &str) -> Result<(), RunError> {
         // The probes' sessions time out after 4 s.
         long: LongFaults { fault_ms: 6_000, bound_ms: Some(30_000) },
     };
-    let outcome = run_local(run(&plan, &folder.path().join("run")))?;
+    let outcome = run_local(run(&plan, &directory.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults == 2, "{}: {outcome:#?}", plan.command());
     Ok(())
 }
@@ -38,7 +38,7 @@ fn a_dropped_connection_is_replaced() -> Result<(), RunError> {
 }
 
 #[test]
-fn a_member_with_a_hung_fsync_is_named_and_writes_resume() -> Result<(), RunError> {
+fn a_member_with_a_hung_fsync_is_reported_and_writes_resume() -> Result<(), RunError> {
     check("hung-fsync")
 }
 

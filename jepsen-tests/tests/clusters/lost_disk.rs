@@ -8,17 +8,17 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, lost_disk};
 use quorate::Client;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn a_lost_disk_is_refused_and_replaced() -> Result<(), Failure> {
+fn a_member_with_a_lost_disk_is_rejected_and_replaced() -> Result<(), Failure> {
     let measured = run_local(lost_disk::run())?;
     println!("{measured}");
     Ok(())
 }
 
 #[test]
-fn a_learner_whose_disk_is_lost_begins_anew() -> Result<(), RunError> {
+fn a_learner_with_a_lost_disk_rejoins_under_its_id() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let client =
@@ -31,7 +31,7 @@ fn a_learner_whose_disk_is_lost_begins_anew() -> Result<(), RunError> {
         assert!(cluster.quorate(&add).await?.status.success(), "the learner is added");
         cluster.wait_ready(4).await?;
         client.set("/n", "1").await.expect("the write succeeds");
-        cluster.wait_digests_agree(PATIENCE).await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
         // A learner has never voted, so it may rejoin under the same id. The leader still remembers its old
         // log position.
         cluster.kill(4)?;
@@ -40,7 +40,7 @@ fn a_learner_whose_disk_is_lost_begins_anew() -> Result<(), RunError> {
         let promoted = cluster.quorate(&["cluster", "promote", "4"]).await?;
         assert!(promoted.status.success(), "{}", String::from_utf8_lossy(&promoted.stderr));
         client.set("/n", "2").await.expect("the write succeeds");
-        cluster.wait_digests_agree(PATIENCE).await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
         Ok(())
     })
 }

@@ -8,10 +8,10 @@ use jepsen_tests::run_local;
 use quorate::{Client, CreateMode, EventKind};
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn an_observer_serves_clients_and_neither_leads_nor_counts() -> Result<(), RunError> {
+fn an_observer_serves_clients_but_neither_leads_nor_votes() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let voters =
@@ -48,7 +48,7 @@ fn an_observer_serves_clients_and_neither_leads_nor_counts() -> Result<(), RunEr
         cluster.restart(first).await?;
         cluster.restart(second).await?;
         there.set("/n", "5").await.expect("the write succeeds");
-        cluster.wait_digests_agree(PATIENCE).await?;
+        cluster.wait_digests_agree(TIMEOUT).await?;
 
         there.close().await.expect("the session closes");
         cluster.take_out(4).await?;

@@ -18,7 +18,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 /// The timeout for every wait in these tests. It allows for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Environment variable that makes this test binary run a gRPC service at the given address.
 const SERVE_AT: &str = "QUORATE_TEST_SERVE_AT";
 
@@ -46,18 +46,18 @@ fn ids(follower: &ServiceFollower) -> Vec<String> {
 }
 
 /// Waits until a followed service satisfies the predicate.
-async fn until(follower: &mut ServiceFollower, what: &str, wanted: impl Fn(&ServiceFollower) -> bool) {
+async fn until(follower: &mut ServiceFollower, what: &str, predicate: impl Fn(&ServiceFollower) -> bool) {
     let waiting = async {
-        while !wanted(follower) {
+        while !predicate(follower) {
             follower.changed().await.expect("the session is alive");
         }
     };
-    let waited = timeout(PATIENCE, waiting).await;
+    let waited = timeout(TIMEOUT, waiting).await;
     assert!(waited.is_ok(), "timed out waiting until {what}: {:?}", follower.current().entries());
 }
 
 #[test]
-fn instances_outlive_a_rolling_restart_and_go_with_their_owner() {
+fn instances_survive_a_rolling_restart_and_end_with_their_session() {
     run(async {
         let mut cluster = cluster().await;
         let owner = client(&cluster).await;
@@ -76,7 +76,7 @@ fn instances_outlive_a_rolling_restart_and_go_with_their_owner() {
             })
             .collect();
         for id in cluster.ids() {
-            cluster.terminate(id, PATIENCE).await.expect("the member stops");
+            cluster.terminate(id, TIMEOUT).await.expect("the member stops");
             cluster.restart(id).await.expect("the member restarts");
             cluster.wait_ready(id).await.expect("the member becomes ready");
             // No instance was lost or added, either in the tree or in the subscriber's view.
@@ -89,8 +89,8 @@ fn instances_outlive_a_rolling_restart_and_go_with_their_owner() {
             }
         }
         // A duplicate id is rejected, but a higher generation replaces the instance.
-        let refused = reader.registry().register("orders", Instance::new("i-0", "10.0.0.2", 1)).await;
-        assert_eq!(refused.expect_err("a duplicate id is rejected").kind(), ErrorKind::NodeExists);
+        let rejected = reader.registry().register("orders", Instance::new("i-0", "10.0.0.2", 1)).await;
+        assert_eq!(rejected.expect_err("a duplicate id is rejected").kind(), ErrorKind::NodeExists);
         let newer = Instance { generation: 1, ..Instance::new("i-0", "10.0.0.2", 1) };
         let newer =
             reader.registry().register("orders", newer).await.expect("a higher generation is accepted");
@@ -102,7 +102,7 @@ fn instances_outlive_a_rolling_restart_and_go_with_their_owner() {
 }
 
 #[test]
-fn a_draining_instance_is_removed_when_its_window_ends_also_by_a_new_leader() {
+fn a_new_leader_removes_a_draining_instance_when_its_window_ends() {
     run(async {
         let mut cluster = cluster().await;
         let client = client(&cluster).await;
@@ -221,7 +221,7 @@ impl Drop for Process {
 }
 
 #[test]
-fn a_killed_instance_is_called_no_more_after_its_first_failures() {
+fn a_killed_instance_is_ejected_after_its_first_failures() {
     run(async {
         let cluster = cluster().await;
         let client = client(&cluster).await;
@@ -239,7 +239,7 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, waiting).await.expect("all three instances are connected");
+        timeout(TIMEOUT, waiting).await.expect("all three instances are connected");
 
         // Run eight callers, and count the failed calls before and after the killed instance is ejected.
         let (sent, failed) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
@@ -249,9 +249,9 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
                 tokio::spawn(async move {
                     let mut health = HealthClient::new(channel);
                     loop {
-                        let answer = health.check(HealthCheckRequest::default()).await;
+                        let response = health.check(HealthCheckRequest::default()).await;
                         sent.fetch_add(1, Ordering::Relaxed);
-                        failed.fetch_add(u64::from(answer.is_err()), Ordering::Relaxed);
+                        failed.fetch_add(u64::from(response.is_err()), Ordering::Relaxed);
                     }
                 })
             })
@@ -263,7 +263,7 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                 }
             };
-            timeout(PATIENCE, waiting).await.expect("the calls complete");
+            timeout(TIMEOUT, waiting).await.expect("the calls complete");
         };
         calls(3000).await;
         assert_eq!(failed.load(Ordering::Relaxed), 0);
@@ -273,7 +273,7 @@ fn a_killed_instance_is_called_no_more_after_its_first_failures() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, waiting).await.expect("the killed instance is ejected");
+        timeout(TIMEOUT, waiting).await.expect("the killed instance is ejected");
         calls(16).await;
         let at_ejection = failed.load(Ordering::Relaxed);
         calls(5000).await;

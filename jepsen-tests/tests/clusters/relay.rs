@@ -7,21 +7,21 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-/// Forwards connections to `target`, and delays the start of each response stream by `held`. Runs until
+/// Forwards connections to `target`, and delays the start of each response stream by `delay`. Runs until
 /// aborted.
-pub fn relay(listener: TcpListener, target: String, held: Duration) -> JoinHandle<()> {
+pub fn relay(listener: TcpListener, target: String, delay: Duration) -> JoinHandle<()> {
     spawn_local(async move {
         while let Ok((caller, _)) = listener.accept().await {
             let target = target.clone();
             spawn_local(async move {
                 let member = TcpStream::connect(target).await?;
-                let (mut asked, mut answer) = caller.into_split();
-                let (mut answered, mut ask) = member.into_split();
+                let (mut from_client, mut to_client) = caller.into_split();
+                let (mut from_member, mut to_member) = member.into_split();
                 let back = async {
-                    sleep(held).await;
-                    copy(&mut answered, &mut answer).await
+                    sleep(delay).await;
+                    copy(&mut from_member, &mut to_client).await
                 };
-                tokio::try_join!(copy(&mut asked, &mut ask), back)
+                tokio::try_join!(copy(&mut from_client, &mut to_member), back)
             });
         }
     })

@@ -8,7 +8,7 @@ use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
 use jepsen_tests::workloads::Door;
 
 #[test]
-fn an_upgrade_loses_nothing_and_has_a_way_back_until_the_rules_are_raised() -> Result<(), Failure> {
+fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), Failure> {
     for release in Release::ALL {
         if Released::find_or_say(release, "rolling upgrade")?.is_some() {
             println!("{}", run_local(rolling_upgrade::run(release, 1))?);
@@ -32,7 +32,7 @@ fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
     if Released::find_or_say(Release::selected(), "nemesis versions")?.is_none() {
         return Ok(());
     }
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let plan = Plan {
         workload: "register".into(),
         nemesis: vec!["versions".into()],
@@ -44,7 +44,7 @@ fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
         door: Door::Grpc,
         long: Default::default(),
     };
-    let outcome = run_local(run(&plan, &folder.path().join("run")))?;
+    let outcome = run_local(run(&plan, &directory.path().join("run")))?;
     assert!(outcome.is_valid() && outcome.faults > 0, "{}: {outcome:#?}", plan.command());
     Ok(())
 }

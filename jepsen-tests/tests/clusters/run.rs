@@ -9,9 +9,9 @@ use jepsen_tests::run_local;
 use jepsen_tests::workloads::Door;
 
 #[test]
-fn a_short_run_under_kills_is_judged_valid_and_kept() -> Result<(), RunError> {
-    let folder = tempfile::tempdir()?;
-    let folder = folder.path().join("run");
+fn a_short_run_under_kills_is_valid_and_saved() -> Result<(), RunError> {
+    let directory = tempfile::tempdir()?;
+    let directory = directory.path().join("run");
     let plan = Plan {
         workload: "register".into(),
         nemesis: vec!["kill-leader".into()],
@@ -23,23 +23,23 @@ fn a_short_run_under_kills_is_judged_valid_and_kept() -> Result<(), RunError> {
         door: Door::Grpc,
         long: Default::default(),
     };
-    let outcome = run_local(run(&plan, &folder))?;
+    let outcome = run_local(run(&plan, &directory))?;
     assert!(outcome.is_valid(), "{outcome:#?}");
-    assert_eq!(load(&folder)?, outcome);
-    let history = History::read(&folder.join(HISTORY_FILE))?;
+    assert_eq!(load(&directory)?, outcome);
+    let history = History::read(&directory.join(HISTORY_FILE))?;
     assert!(!history.faults().is_empty(), "the seed injects no fault within the run");
-    let page = std::fs::read_to_string(folder.join("report.html"))?;
+    let page = std::fs::read_to_string(directory.join("report.html"))?;
     assert!(page.contains("register under kill-leader") && page.contains("<polyline"), "{page}");
     assert!(page.contains("--seed 2"), "the report lacks the command to reproduce the run");
 
     let again =
-        run_local(run(&plan, &folder)).expect_err("an output directory that was already used is rejected");
+        run_local(run(&plan, &directory)).expect_err("an output directory that was already used is rejected");
     assert!(matches!(again, RunError::Used(_)), "{again}");
     Ok(())
 }
 
 #[test]
-fn an_unknown_name_is_refused_by_name() {
+fn an_unknown_workload_is_rejected_with_its_name() {
     let plan = Plan {
         workload: "regster".into(),
         nemesis: Vec::new(),

@@ -122,7 +122,7 @@ fn a_leader_that_loses_large_packets_is_replaced_and_returns_after_the_repair() 
 }
 
 #[test]
-fn a_follower_that_cannot_forward_large_writes_sends_its_clients_away() -> Result<(), Failure> {
+fn a_follower_that_cannot_forward_large_writes_disconnects_clients() -> Result<(), Failure> {
     run_local(async {
         let (cluster, [leader, follower, _]) = start(Options::members(3)).await?;
         let client = loop {

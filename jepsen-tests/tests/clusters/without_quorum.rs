@@ -10,7 +10,7 @@ use jepsen_tests::scenarios::Failure;
 const UNAVAILABLE: i32 = 5;
 
 #[test]
-fn each_command_says_at_once_that_there_is_no_quorum() -> Result<(), Failure> {
+fn each_command_promptly_reports_the_missing_quorum() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
         cluster.wait_all_ready().await?;
@@ -25,8 +25,8 @@ fn each_command_says_at_once_that_there_is_no_quorum() -> Result<(), Failure> {
             let mut command = Command::new(Binaries::find()?.quorate);
             let output =
                 command.args(["--timeout", "6s", "--endpoints", &endpoint]).args(arguments).output()?;
-            let said = [output.stdout, output.stderr].concat();
-            Ok((output.status.code(), String::from_utf8_lossy(&said).into_owned()))
+            let printed = [output.stdout, output.stderr].concat();
+            Ok((output.status.code(), String::from_utf8_lossy(&printed).into_owned()))
         };
         for command in [["cluster", "remove"].as_slice(), &["cluster", "transfer"], &["cluster", "digest"]] {
             let member = others[0].to_string();
@@ -34,14 +34,14 @@ fn each_command_says_at_once_that_there_is_no_quorum() -> Result<(), Failure> {
                 [_, "digest"] => command.to_vec(),
                 _ => [command, &[&member]].concat(),
             };
-            let (code, said) = quorate(&arguments)?;
-            assert_eq!(code, Some(UNAVAILABLE), "{arguments:?}: {said}");
-            assert!(said.contains("no quorum answer"), "{arguments:?}: {said}");
+            let (code, printed) = quorate(&arguments)?;
+            assert_eq!(code, Some(UNAVAILABLE), "{arguments:?}: {printed}");
+            assert!(printed.contains("no quorum answer"), "{arguments:?}: {printed}");
         }
-        let (code, said) = quorate(&["cluster", "status"])?;
-        assert_eq!(code, Some(0), "{said}");
-        assert!(said.contains("none: 1 of 3 voters answer"), "{said}");
-        assert!(!said.contains("leads"), "the status must not report a leader: {said}");
+        let (code, printed) = quorate(&["cluster", "status"])?;
+        assert_eq!(code, Some(0), "{printed}");
+        assert!(printed.contains("none: 1 of 3 voters answer"), "{printed}");
+        assert!(!printed.contains("leads"), "the status must not report a leader: {printed}");
         // The loss of quorum is logged once, not on every retry.
         let log = std::fs::read_to_string(&cluster.member(left).log)?;
         let (_, since_start) = log.split_once("member runs").expect("the member logged its start");

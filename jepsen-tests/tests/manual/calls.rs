@@ -15,13 +15,13 @@ pub struct Call {
 
 impl Call {
     /// Returns the program's usage error for this invocation, if any.
-    pub fn refusal(&self, binaries: &Binaries) -> Option<String> {
+    pub fn usage_error(&self, binaries: &Binaries) -> Option<String> {
         let path = if self.program == "quorated" { &binaries.quorated } else { &binaries.quorate };
         // Arguments after `--` belong to another program.
         let own = self.arguments.iter().take_while(|argument| *argument != "--");
         let output = Command::new(path).args(own).arg("--help").output().expect("the program runs");
-        let said = String::from_utf8_lossy(&output.stderr);
-        let line = || said.lines().next().unwrap_or_default();
+        let printed = String::from_utf8_lossy(&output.stderr);
+        let line = || printed.lines().next().unwrap_or_default();
         (!output.status.success())
             .then(|| format!("{} {}: {}", self.program, self.arguments.join(" "), line()))
     }
@@ -92,7 +92,7 @@ fn call(words: &[String]) -> Option<Call> {
 }
 
 #[test]
-fn calls_are_found_wherever_they_run() {
+fn invocations_are_found_inside_wrapper_commands() {
     let found = |text: &str| -> Vec<String> {
         of(text).iter().map(|call| format!("{} {}", call.program, call.arguments.join(" "))).collect()
     };
@@ -111,12 +111,12 @@ fn calls_are_found_wherever_they_run() {
 }
 
 #[test]
-fn what_does_not_exist_is_refused() {
+fn unknown_subcommands_and_flags_are_rejected() {
     let binaries = Binaries::find().expect("the binaries are built");
-    let refusal = |text: &str| of(text).remove(0).refusal(&binaries);
-    assert_eq!(refusal("quorate cluster promote 4"), None);
-    assert_eq!(refusal("quorate lock /l --wait 1s -- run --fast"), None);
+    let usage_error = |text: &str| of(text).remove(0).usage_error(&binaries);
+    assert_eq!(usage_error("quorate cluster promote 4"), None);
+    assert_eq!(usage_error("quorate lock /l --wait 1s -- run --fast"), None);
     for text in ["quorate clustr status", "quorate get /a --fast", "quorated serve --member-id x"] {
-        assert!(refusal(text).is_some(), "{text}");
+        assert!(usage_error(text).is_some(), "{text}");
     }
 }

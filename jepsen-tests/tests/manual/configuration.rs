@@ -40,13 +40,13 @@ fn every_key_has_a_row_with_its_default() {
 }
 
 #[test]
-fn wrong_values_are_refused_as_the_page_says() {
-    let folder = tempfile::tempdir().expect("a temporary directory can be created");
-    let (given, default) = (folder.path().join("given.toml"), folder.path().join("default.toml"));
+fn invalid_values_are_rejected_as_documented() {
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
+    let (given, default) = (directory.path().join("given.toml"), directory.path().join("default.toml"));
     std::fs::write(&default, DEFAULT_FILE).expect("the file is writable");
-    let refused: Vec<_> = rows().into_iter().filter(|row| row.len() == 2).collect();
-    assert!(!refused.is_empty(), "the page has a table of invalid values");
-    for row in refused {
+    let rejected: Vec<_> = rows().into_iter().filter(|row| row.len() == 2).collect();
+    assert!(!rejected.is_empty(), "the page has a table of invalid values");
+    for row in rejected {
         std::fs::write(&given, code(&row[0]).replace("; ", "\n")).expect("the file is writable");
         let settings = Settings::read(&given).expect("the example parses");
         let settings = settings.or(Settings::read(&default).expect("the default file parses"));

@@ -40,22 +40,23 @@ fn commands_for_other_machines_exist() {
     let mut unknown = Vec::new();
     for page in page::all() {
         for block in page.blocks.iter().filter(|block| block.usage() == Use::Check) {
-            let refused = calls::of(&block.text).into_iter().filter_map(|call| call.refusal(&binaries));
-            unknown.extend(refused.map(|refusal| format!("{}:{}: {refusal}", page.name, block.line)));
+            let rejected = calls::of(&block.text).into_iter().filter_map(|call| call.usage_error(&binaries));
+            unknown
+                .extend(rejected.map(|usage_error| format!("{}:{}: {usage_error}", page.name, block.line)));
         }
     }
     assert!(unknown.is_empty(), "{}", unknown.join("\n"));
 }
 
 #[test]
-fn figures_in_the_readme_are_those_of_the_performance_page() {
+fn readme_benchmarks_match_the_performance_page() {
     let (readme, measured) = (page_named("README.md"), page_named("docs/performance.md"));
     let (_, speed) = readme.text.split_once("**Speed**").expect("the README has a Speed section");
     let is_row = |line: &&str| line.starts_with('|');
     let rows = speed.lines().skip_while(|line| !is_row(line)).take_while(is_row);
-    let figures = rows.flat_map(|row| row.split('|').skip(2)).map(str::trim);
-    for figure in figures.filter(|figure| figure.starts_with(|c: char| c.is_ascii_digit())) {
-        assert!(measured.text.contains(figure), "{figure} is not in {}", measured.name);
+    let numbers = rows.flat_map(|row| row.split('|').skip(2)).map(str::trim);
+    for number in numbers.filter(|number| number.starts_with(|c: char| c.is_ascii_digit())) {
+        assert!(measured.text.contains(number), "{number} is not in {}", measured.name);
     }
 }
 

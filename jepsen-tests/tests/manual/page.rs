@@ -18,7 +18,7 @@ pub struct Page {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
     /// The language tag after the opening fence, such as `sh`.
-    pub mark: String,
+    pub language: String,
     /// The line number of the block's first content line.
     pub line: usize,
     /// The content, with the indentation of the fences removed.
@@ -41,7 +41,7 @@ impl Block {
     /// takes too long.
     pub fn usage(&self) -> Use {
         let builds = || self.text.lines().any(|line| line.starts_with("cargo "));
-        match self.mark.as_str() {
+        match self.language.as_str() {
             "sh" if !builds() => Use::Run,
             "sh" | "console" => Use::Check,
             _ => Use::Read,
@@ -71,9 +71,9 @@ fn blocks(text: &str) -> Result<Vec<Block>, usize> {
     let mut blocks = Vec::new();
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
-        let Some(mark) = line.trim_start().strip_prefix("```") else { continue };
+        let Some(language) = line.trim_start().strip_prefix("```") else { continue };
         let indentation = line.len() - line.trim_start().len();
-        let mut block = Block { mark: mark.trim().into(), line: number + 1, text: String::new() };
+        let mut block = Block { language: language.trim().into(), line: number + 1, text: String::new() };
         loop {
             let (line, _) = lines.next().ok_or(number)?;
             if line.trim() == "```" {
@@ -91,7 +91,8 @@ fn blocks(text: &str) -> Result<Vec<Block>, usize> {
 #[test]
 fn blocks_are_found_in_lists_too() {
     let text = "a\n```sh\nls\n```\n1. b\n\n   ```console\n   $ ls \\\n       /\n   ```\n";
-    let block = |mark: &str, line, text: &str| Block { mark: mark.into(), line, text: text.into() };
+    let block =
+        |language: &str, line, text: &str| Block { language: language.into(), line, text: text.into() };
     let expected = [block("sh", 3, "ls\n"), block("console", 8, "$ ls \\\n    /\n")];
     assert_eq!(blocks(text).expect("all blocks are terminated"), expected);
     assert_eq!(blocks("```sh\nls\n"), Err(1));

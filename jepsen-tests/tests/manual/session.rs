@@ -17,9 +17,9 @@ use tempfile::TempDir;
 use crate::page::{Page, Use};
 
 /// The time limit for running one page.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval for polling whether a page has finished.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The port ranges that the manual uses, each with its offset in a block of 128 free ports. The first range
 /// covers `quorated dev` and members that a page starts, the second the ZooKeeper ports.
@@ -45,7 +45,7 @@ pub fn run(page: &Page, binaries: &Binaries) -> Result<(), String> {
         return Ok(());
     }
     let ports = PortBlock::take().expect("a block of ports is free");
-    let folder = tempfile::Builder::new()
+    let directory = tempfile::Builder::new()
         .prefix("quorate-manual-")
         .tempdir()
         .expect("a temporary directory can be created");
@@ -54,14 +54,14 @@ pub fn run(page: &Page, binaries: &Binaries) -> Result<(), String> {
         script.push_str(&format!("echo {}:{} >../at\n", page.name, block.line));
         script.push_str(&with_ports(&block.text, ports.first()));
     }
-    fs::write(folder.path().join("page.sh"), script).expect("the script is writable");
-    let mut terminal = Terminal::open(folder, ports.first(), binaries);
+    fs::write(directory.path().join("page.sh"), script).expect("the script is writable");
+    let mut terminal = Terminal::open(directory, ports.first(), binaries);
     let ended = terminal.wait();
     if ended.is_some_and(|status| status.success()) {
         return Ok(());
     }
-    let read = |name| fs::read_to_string(terminal.folder.path().join(name)).unwrap_or_default();
-    let how = ended.map_or_else(|| format!("timed out after {PATIENCE:?}"), |status| status.to_string());
+    let read = |name| fs::read_to_string(terminal.directory.path().join(name)).unwrap_or_default();
+    let how = ended.map_or_else(|| format!("timed out after {TIMEOUT:?}"), |status| status.to_string());
     let output = read("output");
     let tail = output.lines().rev().take(15).collect::<Vec<_>>();
     let tail = tail.into_iter().rev().collect::<Vec<_>>().join("\n");
@@ -71,12 +71,12 @@ pub fn run(page: &Page, binaries: &Binaries) -> Result<(), String> {
 /// A shell and all processes that it has started. They are killed on drop.
 struct Terminal {
     shell: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Terminal {
-    fn open(folder: TempDir, port: u16, binaries: &Binaries) -> Terminal {
-        let path = |name: &str| folder.path().join(name);
+    fn open(directory: TempDir, port: u16, binaries: &Binaries) -> Terminal {
+        let path = |name: &str| directory.path().join(name);
         for name in ["bin", "work"] {
             fs::create_dir(path(name)).expect("the directory can be created");
         }
@@ -100,18 +100,18 @@ impl Terminal {
             .stdout(output.try_clone().expect("the file handle can be cloned"))
             .stderr(output)
             .process_group(0);
-        Terminal { shell: command.spawn().expect("bash runs"), folder }
+        Terminal { shell: command.spawn().expect("bash runs"), directory }
     }
 
     /// Waits for the shell to exit. Returns `None` on timeout.
     fn wait(&mut self) -> Option<ExitStatus> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
             // Do not use `wait`, which would close the guard's pipe.
             if let Some(status) = self.shell.try_wait().expect("the shell can be polled") {
                 return Some(status);
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         None
     }
@@ -123,19 +123,19 @@ impl Drop for Terminal {
         // The shell may have exited already. Also wait for the cluster's processes, so that their ports are
         // free.
         let _ = self.shell.wait();
-        let deadline = Instant::now() + PATIENCE;
-        while is_in_use(self.folder.path()) && Instant::now() < deadline {
-            std::thread::sleep(LOOK);
+        let deadline = Instant::now() + TIMEOUT;
+        while is_in_use(self.directory.path()) && Instant::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
-/// Returns true if any process has its working directory inside `folder`.
-fn is_in_use(folder: &Path) -> bool {
+/// Returns true if any process has its working directory inside `directory`.
+fn is_in_use(directory: &Path) -> bool {
     let processes = fs::read_dir("/proc").expect("/proc is readable").flatten();
     processes
         .filter_map(|process| fs::read_link(process.path().join("cwd")).ok())
-        .any(|place| place.starts_with(folder))
+        .any(|cwd| cwd.starts_with(directory))
 }
 
 /// Replaces the manual's ports in `text` with ports from the block that starts at `first`.
@@ -147,12 +147,12 @@ fn with_ports(text: &str, first: u16) -> String {
         let (before, number) = (&rest[..start], &rest[start..start + digits]);
         moved.push_str(before);
         let port = number.parse::<u16>().ok();
-        let place = port.and_then(|port| {
+        let mapped = port.and_then(|port| {
             let (ports, offset) = PORTS.iter().find(|(ports, _)| ports.contains(&port))?;
             Some(first + offset + port - ports.start)
         });
-        match place {
-            Some(place) => moved.push_str(&place.to_string()),
+        match mapped {
+            Some(mapped) => moved.push_str(&mapped.to_string()),
             None => moved.push_str(number),
         }
         rest = &rest[start + digits..];

@@ -6,25 +6,25 @@ use std::collections::BTreeMap;
 use prost::Message;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
-use super::exceptions::{Break, judge};
+use super::exceptions::{Incompatibility, assert_compatible};
 use super::{RELEASES, released};
 
 /// Maps the full name of each API element to the properties that clients depend on.
-type Parts = BTreeMap<String, String>;
+type Elements = BTreeMap<String, String>;
 
-fn parts(encoded: &[u8]) -> Parts {
-    let mut parts = Parts::new();
+fn elements(encoded: &[u8]) -> Elements {
+    let mut elements = Elements::new();
     for file in FileDescriptorSet::decode(encoded).expect("the descriptor set decodes").file {
         let package = file.package();
         for message in &file.message_type {
-            add_message(&mut parts, package, message);
+            add_message(&mut elements, package, message);
         }
         for choice in &file.enum_type {
-            add_enum(&mut parts, package, choice);
+            add_enum(&mut elements, package, choice);
         }
         for service in &file.service {
             for method in &service.method {
-                let streams = |is_so| if is_so { "stream " } else { "" };
+                let streams = |is_streaming| if is_streaming { "stream " } else { "" };
                 let types = format!(
                     "{}{} -> {}{}",
                     streams(method.client_streaming()),
@@ -32,24 +32,24 @@ fn parts(encoded: &[u8]) -> Parts {
                     streams(method.server_streaming()),
                     method.output_type()
                 );
-                parts.insert(format!("{package}.{}/{}", service.name(), method.name()), types);
+                elements.insert(format!("{package}.{}/{}", service.name(), method.name()), types);
             }
         }
     }
-    parts
+    elements
 }
 
-fn add_message(parts: &mut Parts, outside: &str, message: &DescriptorProto) {
+fn add_message(elements: &mut Elements, outside: &str, message: &DescriptorProto) {
     let name = format!("{outside}.{}", message.name());
-    parts.insert(name.clone(), "message".into());
+    elements.insert(name.clone(), "message".into());
     for field in &message.field {
-        parts.insert(format!("{name}.{}", field.name()), of_field(message, field));
+        elements.insert(format!("{name}.{}", field.name()), of_field(message, field));
     }
     for inner in &message.nested_type {
-        add_message(parts, &name, inner);
+        add_message(elements, &name, inner);
     }
     for choice in &message.enum_type {
-        add_enum(parts, &name, choice);
+        add_enum(elements, &name, choice);
     }
 }
 
@@ -68,39 +68,39 @@ fn of_field(message: &DescriptorProto, field: &FieldDescriptorProto) -> String {
     )
 }
 
-fn add_enum(parts: &mut Parts, outside: &str, choice: &EnumDescriptorProto) {
+fn add_enum(elements: &mut Elements, outside: &str, choice: &EnumDescriptorProto) {
     for value in &choice.value {
         let name = format!("{outside}.{}.{}", choice.name(), value.name());
-        parts.insert(name, format!("number {}", value.number()));
+        elements.insert(name, format!("number {}", value.number()));
     }
 }
 
 /// Returns the elements of `old` that are missing or changed in `new`.
-fn differences(old: &Parts, new: &Parts) -> Vec<Break> {
+fn differences(old: &Elements, new: &Elements) -> Vec<Incompatibility> {
     let differ = |(name, was): (&String, &String)| {
         let found = match new.get(name) {
             Some(is) if is == was => return None,
             Some(is) => format!("was {was}\n    is  {is}"),
             None => "was removed".into(),
         };
-        Some(Break { name: name.clone(), found })
+        Some(Incompatibility { name: name.clone(), found })
     };
     old.iter().filter_map(differ).collect()
 }
 
 #[test]
-fn the_api_has_only_grown() {
-    let new = parts(quorate_proto::FILE_DESCRIPTOR_SET);
+fn the_api_is_backward_compatible() {
+    let new = elements(quorate_proto::FILE_DESCRIPTOR_SET);
     for release in RELEASES {
-        let old = parts(&std::fs::read(released(release, "api.binpb")).expect("api.binpb is readable"));
+        let old = elements(&std::fs::read(released(release, "api.binpb")).expect("api.binpb is readable"));
         assert!(old.len() > 300, "expected the whole API, found only {} elements", old.len());
-        judge(release, "api", &differences(&old, &new));
+        assert_compatible(release, "api", &differences(&old, &new));
     }
 }
 
 #[test]
-fn whatever_breaks_a_client_is_noticed() {
-    let old = parts(quorate_proto::FILE_DESCRIPTOR_SET);
+fn incompatible_api_changes_are_detected() {
+    let old = elements(quorate_proto::FILE_DESCRIPTOR_SET);
     let method = old.keys().find(|name| name.contains('/')).expect("the API has a method").clone();
     let field = old
         .iter()

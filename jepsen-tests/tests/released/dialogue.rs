@@ -12,13 +12,14 @@ use std::process::{Command, Output, Stdio};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::exceptions::Break;
+use super::exceptions::Incompatibility;
 use super::read;
 
 /// One recorded command with its exit code and output.
 #[derive(Debug, Deserialize)]
 struct Step {
-    ask: Vec<String>,
+    #[serde(rename = "ask")]
+    arguments: Vec<String>,
     /// The command's standard input.
     given: String,
     exit: i32,
@@ -50,35 +51,40 @@ pub fn run(quorate: &Path, endpoint: &str, arguments: &[String], given: &str) ->
 
 /// Replays a recording and returns the differences in the output. Each `{name}` in an argument is replaced
 /// from `names`.
-pub fn repeat(
+pub fn replay(
     release: &str,
     dialogue: &str,
     quorate: &Path,
     endpoint: &str,
     names: &HashMap<&str, String>,
-) -> Vec<Break> {
-    let mut breaks = Vec::new();
+) -> Vec<Incompatibility> {
+    let mut incompatibilities = Vec::new();
     for line in read(release, &format!("answers/{dialogue}.jsonl")).lines() {
         let step: Step = serde_json::from_str(line).expect("each line is one JSON step");
         let fill = |word: &String| {
             names.iter().fold(word.clone(), |word, (name, value)| word.replace(&format!("{{{name}}}"), value))
         };
-        let arguments: Vec<String> = step.ask.iter().map(fill).collect();
+        let arguments: Vec<String> = step.arguments.iter().map(fill).collect();
         let output = run(quorate, endpoint, &arguments, &step.given);
-        let command = step.ask.join(" ");
+        let command = step.arguments.join(" ");
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.code() != Some(step.exit) {
             let found = format!("was {}, is {}: {error}", step.exit, output.status);
-            breaks.push(Break { name: format!("{command}: exit status"), found });
+            incompatibilities.push(Incompatibility { name: format!("{command}: exit status"), found });
             continue;
         }
-        compare(&step.out, &documents(&output.stdout), &command, &mut breaks);
+        compare(&step.out, &documents(&output.stdout), &command, &mut incompatibilities);
         if let Some(expected) = &step.error {
             let first = error.lines().next().unwrap_or_default();
-            compare(expected, &serde_json::from_str(first).unwrap_or_default(), &command, &mut breaks);
+            compare(
+                expected,
+                &serde_json::from_str(first).unwrap_or_default(),
+                &command,
+                &mut incompatibilities,
+            );
         }
     }
-    breaks
+    incompatibilities
 }
 
 /// Parses output as a list of JSON documents, one per line. Returns it as a string if it is not JSON.
@@ -89,25 +95,34 @@ fn documents(bytes: &[u8]) -> Value {
 }
 
 /// Checks recursively that `new` still contains everything in `old`, and records each difference.
-fn compare(old: &Value, new: &Value, name: &str, breaks: &mut Vec<Break>) {
+fn compare(old: &Value, new: &Value, name: &str, incompatibilities: &mut Vec<Incompatibility>) {
     match (old, new) {
         (Value::Object(old), new) if old.len() == 1 && old.contains_key("any") => {
             if old["any"] != kind(new) && old["any"] != "null" {
-                breaks.push(Break { name: name.into(), found: format!("was a {}, is {new}", old["any"]) });
+                incompatibilities.push(Incompatibility {
+                    name: name.into(),
+                    found: format!("was a {}, is {new}", old["any"]),
+                });
             }
         }
         (Value::Object(old), Value::Object(new)) => {
             for (key, value) in old {
-                compare(value, new.get(key).unwrap_or(&Value::Null), &format!("{name} .{key}"), breaks);
+                compare(
+                    value,
+                    new.get(key).unwrap_or(&Value::Null),
+                    &format!("{name} .{key}"),
+                    incompatibilities,
+                );
             }
         }
         (Value::Array(old), Value::Array(new)) if old.len() == new.len() => {
             for (index, (old, new)) in old.iter().zip(new).enumerate() {
-                compare(old, new, &format!("{name} [{index}]"), breaks);
+                compare(old, new, &format!("{name} [{index}]"), incompatibilities);
             }
         }
         (old, new) if old == new => {}
-        (old, new) => breaks.push(Break { name: name.into(), found: format!("was {old}\n    is  {new}") }),
+        (old, new) => incompatibilities
+            .push(Incompatibility { name: name.into(), found: format!("was {old}\n    is  {new}") }),
     }
 }
 
@@ -123,15 +138,15 @@ fn kind(value: &Value) -> &'static str {
 }
 
 #[test]
-fn a_field_may_come_and_none_may_go_or_change() {
-    let judged = |old: &str, new: &str| {
-        let mut breaks = Vec::new();
+fn fields_may_be_added_but_not_removed_or_changed() {
+    let differences = |old: &str, new: &str| {
+        let mut incompatibilities = Vec::new();
         let parse = |text: &str| serde_json::from_str::<Value>(text).expect("the test input is JSON");
-        compare(&parse(old), &parse(new), "x", &mut breaks);
-        breaks.into_iter().map(|one| one.name).collect::<Vec<_>>()
+        compare(&parse(old), &parse(new), "x", &mut incompatibilities);
+        incompatibilities.into_iter().map(|one| one.name).collect::<Vec<_>>()
     };
-    assert_eq!(judged(r#"{"a":1}"#, r#"{"a":1,"b":2}"#), [""; 0]);
-    assert_eq!(judged(r#"{"a":1,"b":2}"#, r#"{"a":"1"}"#), ["x .a", "x .b"]);
-    assert_eq!(judged(r#"[{"any":"number"},{"any":"string"}]"#, "[7,7]"), ["x [1]"]);
-    assert_eq!(judged("[1,2]", "[1]"), ["x"]);
+    assert_eq!(differences(r#"{"a":1}"#, r#"{"a":1,"b":2}"#), [""; 0]);
+    assert_eq!(differences(r#"{"a":1,"b":2}"#, r#"{"a":"1"}"#), ["x .a", "x .b"]);
+    assert_eq!(differences(r#"[{"any":"number"},{"any":"string"}]"#, "[7,7]"), ["x [1]"]);
+    assert_eq!(differences("[1,2]", "[1]"), ["x"]);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{RELEASES, folder};
+use super::{RELEASES, directory};
 
 /// The compatibility topics. Each is covered by a test.
 const TOPICS: [&str; 10] = [
@@ -20,7 +20,7 @@ const TOPICS: [&str; 10] = [
 
 /// An incompatibility with a release: a name that is stable across runs, and a description of the difference.
 #[derive(Debug)]
-pub struct Break {
+pub struct Incompatibility {
     pub name: String,
     pub found: String,
 }
@@ -28,7 +28,7 @@ pub struct Break {
 /// Reads the exceptions as pairs of name and reason.
 fn exceptions() -> Vec<(String, String)> {
     let text =
-        std::fs::read_to_string(folder().join("exceptions.txt")).expect("released/exceptions.txt exists");
+        std::fs::read_to_string(directory().join("exceptions.txt")).expect("released/exceptions.txt exists");
     let lines = text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#'));
     let split = |line: &str| {
         let (name, reason) =
@@ -39,13 +39,14 @@ fn exceptions() -> Vec<(String, String)> {
 }
 
 /// Panics if an incompatibility has no exception, or if an exception is unused.
-pub fn judge(release: &str, topic: &str, breaks: &[Break]) {
+pub fn assert_compatible(release: &str, topic: &str, incompatibilities: &[Incompatibility]) {
     assert!(TOPICS.contains(&topic), "unknown topic {topic}");
     let about = format!("{release} {topic}: ");
     let excepted: BTreeSet<String> =
         exceptions().into_iter().map(|(name, _)| name).filter(|name| name.starts_with(&about)).collect();
-    let broken: BTreeSet<String> = breaks.iter().map(|one| format!("{about}{}", one.name)).collect();
-    let mut wrong: Vec<String> = breaks
+    let broken: BTreeSet<String> =
+        incompatibilities.iter().map(|one| format!("{about}{}", one.name)).collect();
+    let mut wrong: Vec<String> = incompatibilities
         .iter()
         .filter(|one| !excepted.contains(&format!("{about}{}", one.name)))
         .map(|one| {
@@ -57,7 +58,7 @@ pub fn judge(release: &str, topic: &str, breaks: &[Break]) {
 }
 
 #[test]
-fn every_exception_is_about_something_and_has_a_reason() {
+fn every_exception_has_a_known_topic_and_a_reason() {
     for (name, reason) in exceptions() {
         let (about, _) =
             name.split_once(": ").unwrap_or_else(|| panic!("the exception has no topic: {name}"));

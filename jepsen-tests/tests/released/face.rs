@@ -11,8 +11,8 @@ use jepsen_tests::cluster::{Binaries, Cluster, Options, admin};
 use jepsen_tests::run::RunError;
 use jepsen_tests::run_local;
 
-use super::dialogue::{repeat, run};
-use super::exceptions::{Break, judge};
+use super::dialogue::{replay, run};
+use super::exceptions::{Incompatibility, assert_compatible};
 use super::{RELEASES, read, released};
 
 /// Environment variable that names a directory with each release's artifacts, including its binaries.
@@ -71,39 +71,39 @@ fn options(help: &str) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn commands_flags_and_variables_are_all_there() {
+fn released_commands_flags_and_variables_still_exist() {
     let binaries = Binaries::find().expect("the binaries are built");
     for release in RELEASES {
         let commands: BTreeMap<String, String> =
             serde_json::from_str(&read(release, "help.json")).expect("help.json is valid JSON");
-        let mut breaks = Vec::new();
+        let mut incompatibilities = Vec::new();
         for (command, old) in &commands {
             let mut words = command.split(' ');
             let program =
                 if words.next() == Some("quorated") { &binaries.quorated } else { &binaries.quorate };
             let output = Command::new(program).args(words).arg("-h").output().expect("the program starts");
             if !output.status.success() {
-                breaks.push(Break { name: command.clone(), found: "was removed".into() });
+                incompatibilities
+                    .push(Incompatibility { name: command.clone(), found: "was removed".into() });
                 continue;
             }
             let new = options(&String::from_utf8_lossy(&output.stdout));
             for (option, promised) in options(old) {
                 let name = format!("{command} {option}");
                 match new.get(&option) {
-                    None => breaks.push(Break { name, found: "was removed".into() }),
-                    Some(new) => breaks.extend(promised.difference(new).map(|lost| Break {
-                        name: format!("{name}: {lost}"),
-                        found: format!("now: {new:?}"),
+                    None => incompatibilities.push(Incompatibility { name, found: "was removed".into() }),
+                    Some(new) => incompatibilities.extend(promised.difference(new).map(|lost| {
+                        Incompatibility { name: format!("{name}: {lost}"), found: format!("now: {new:?}") }
                     })),
                 }
             }
         }
-        judge(release, "commands", &breaks);
+        assert_compatible(release, "commands", &incompatibilities);
     }
 }
 
 #[test]
-fn help_is_read_with_all_that_it_promises() {
+fn help_parsing_extracts_all_option_properties() {
     let help = "Print\n\nArguments:\n  <PATH>  The node\n\nOptions:\n      --raw   Print\n  -o, --output <OUTPUT>  What\n\
                 \x20                       to print [env:\n                         A_B=] [default: table] [possible\n\
                 \x20                       values: table, json]\n";
@@ -140,9 +140,9 @@ fn configuration_keys_keep_their_defaults() {
                 Some(is) if default.is_some() && is != default => format!("was {default:?}, is {is:?}"),
                 Some(_) => return None,
             };
-            Some(Break { name: key.clone(), found })
+            Some(Incompatibility { name: key.clone(), found })
         });
-        judge(release, "configuration", &broken.collect::<Vec<_>>());
+        assert_compatible(release, "configuration", &broken.collect::<Vec<_>>());
     }
 }
 
@@ -167,18 +167,18 @@ fn metrics(page: &str) -> BTreeMap<String, BTreeSet<String>> {
     found
 }
 
-fn judge_metrics(release: &str, page: &str) {
+fn assert_metrics_compatible(release: &str, page: &str) {
     let new = metrics(page);
     let text = read(release, "metrics.txt");
     let broken = text.lines().filter_map(|line| {
         let (name, promised) = line.split_once(' ').expect("each line has a name and a type");
         let Some(new) = new.get(name) else {
-            return Some(Break { name: name.into(), found: "was removed".into() });
+            return Some(Incompatibility { name: name.into(), found: "was removed".into() });
         };
         let lost = promised.split(' ').any(|word| !new.contains(word));
-        lost.then(|| Break { name: name.into(), found: format!("was {promised}, is {new:?}") })
+        lost.then(|| Incompatibility { name: name.into(), found: format!("was {promised}, is {new:?}") })
     });
-    judge(release, "metrics", &broken.collect::<Vec<_>>());
+    assert_compatible(release, "metrics", &broken.collect::<Vec<_>>());
 }
 
 /// Starts a one-member cluster with the release's default configuration file, and waits until it has
@@ -189,9 +189,9 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
     let cluster =
         Cluster::start(Options::members(1).flag("--config", file).flag("--admin-access", "anyone")).await?;
     let started = Instant::now();
-    let ask = ["get".to_owned(), "/zookeeper/config".to_owned()];
+    let arguments = ["get".to_owned(), "/zookeeper/config".to_owned()];
     loop {
-        let output = run(quorate, &cluster.member(1).client, &ask, "");
+        let output = run(quorate, &cluster.member(1).client, &arguments, "");
         if String::from_utf8_lossy(&output.stdout).contains("server.1=") {
             return Ok(cluster);
         }
@@ -205,29 +205,29 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
 
 /// Replays the release's recorded commands with the given CLI against the current server. Returns the
 /// server's metrics page.
-async fn converse(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
+async fn replay_commands(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
     let mut cluster = fresh(release, quorate).await?;
     std::fs::write(cluster.folder().join("keys"), "one\ntwo\nthree\n")?;
     // Reserve ports for a member that is never started, so that no other process uses them.
     let spare = cluster.add_slot(2, true)?.client.clone();
     let names = HashMap::from([("folder", cluster.folder().display().to_string()), ("spare", spare)]);
-    judge(release, topic, &repeat(release, "fresh", quorate, &cluster.member(1).client, &names));
+    assert_compatible(release, topic, &replay(release, "fresh", quorate, &cluster.member(1).client, &names));
     let (_, page) =
         admin::http_get(&cluster.member(1).http, "/metrics").await.expect("the member serves /metrics");
     Ok(page)
 }
 
 #[test]
-fn every_command_answers_as_it_did_and_is_measured() -> Result<(), RunError> {
+fn command_output_and_metrics_match_the_release() -> Result<(), RunError> {
     RELEASES.iter().try_for_each(|release| {
         let quorate = Binaries::find()?.quorate;
-        judge_metrics(release, &run_local(converse(release, "fresh", &quorate))?);
+        assert_metrics_compatible(release, &run_local(replay_commands(release, "fresh", &quorate))?);
         Ok(())
     })
 }
 
 #[test]
-fn commands_that_change_the_members_answer_as_they_did() -> Result<(), RunError> {
+fn membership_command_output_matches_the_release() -> Result<(), RunError> {
     RELEASES.iter().try_for_each(|release| {
         run_local(async {
             let quorate = Binaries::find()?.quorate;
@@ -235,10 +235,10 @@ fn commands_that_change_the_members_answer_as_they_did() -> Result<(), RunError>
             let joiner = cluster.add_slot(2, true)?;
             let names = HashMap::from([("peer", joiner.peer.clone()), ("joiner", joiner.client.clone())]);
             cluster.launch(2)?;
-            judge(
+            assert_compatible(
                 release,
                 "members",
-                &repeat(release, "members", &quorate, &cluster.member(1).client, &names),
+                &replay(release, "members", &quorate, &cluster.member(1).client, &names),
             );
             Ok(())
         })
@@ -247,11 +247,12 @@ fn commands_that_change_the_members_answer_as_they_did() -> Result<(), RunError>
 
 /// Also covers each release's SDK, which its CLI uses for locks, elections, registrations and watches.
 #[test]
-fn released_programs_work_with_todays_server() -> Result<(), RunError> {
+fn released_binaries_work_with_the_current_server() -> Result<(), RunError> {
     RELEASES.iter().try_for_each(|release| {
-        let folder = std::env::var_os(RELEASED).map(|folder| PathBuf::from(folder).join(release));
-        let archive =
-            folder.map(|folder| folder.join("binaries-x86_64.tar.xz")).filter(|archive| archive.is_file());
+        let directory = std::env::var_os(RELEASED).map(|directory| PathBuf::from(directory).join(release));
+        let archive = directory
+            .map(|directory| directory.join("binaries-x86_64.tar.xz"))
+            .filter(|archive| archive.is_file());
         let Some(archive) = archive.filter(|_| cfg!(all(target_os = "linux", target_arch = "x86_64"))) else {
             // Write to stderr directly, because the test harness captures `eprintln!`.
             writeln!(
@@ -260,9 +261,10 @@ fn released_programs_work_with_todays_server() -> Result<(), RunError> {
             )?;
             return Ok(());
         };
-        let place = tempfile::tempdir()?;
-        let unpacked = Command::new("tar").arg("-xJf").arg(&archive).arg("-C").arg(place.path()).status()?;
+        let unpack_dir = tempfile::tempdir()?;
+        let unpacked =
+            Command::new("tar").arg("-xJf").arg(&archive).arg("-C").arg(unpack_dir.path()).status()?;
         assert!(unpacked.success(), "{}", archive.display());
-        run_local(converse(release, "programs", &place.path().join("quorate"))).map(drop)
+        run_local(replay_commands(release, "programs", &unpack_dir.path().join("quorate"))).map(drop)
     })
 }

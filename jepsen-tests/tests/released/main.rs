@@ -17,10 +17,10 @@ const RELEASES: [&str; 2] = ["b77a135", "1ebe57d"];
 
 /// Returns the path of one of a release's fixtures.
 fn released(release: &str, file: &str) -> PathBuf {
-    folder().join(release).join(file)
+    directory().join(release).join(file)
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("released")
 }
 

@@ -8,8 +8,8 @@ use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run::RunError;
 use jepsen_tests::run_local;
 
-use super::dialogue::repeat;
-use super::exceptions::judge;
+use super::dialogue::replay;
+use super::exceptions::assert_compatible;
 use super::{RELEASES, released};
 
 fn succeed(command: &mut Command) {
@@ -25,9 +25,10 @@ fn check(topic: &str, fill: impl Fn(&str, &Cluster)) -> Result<(), RunError> {
             fill(release, &cluster);
             cluster.restart(1).await?;
             let quorate = Binaries::find()?.quorate;
-            let breaks = repeat(release, topic, &quorate, &cluster.member(1).client, &HashMap::new());
+            let incompatibilities =
+                replay(release, topic, &quorate, &cluster.member(1).client, &HashMap::new());
             assert_eq!(cluster.panics(), [""; 0]);
-            judge(release, topic, &breaks);
+            assert_compatible(release, topic, &incompatibilities);
             Ok(())
         })?;
     }
@@ -49,17 +50,17 @@ fn unpack(release: &str, member: &str, cluster: &Cluster) {
 }
 
 #[test]
-fn what_a_stopped_member_stored_is_there_and_goes_on() -> Result<(), RunError> {
+fn the_data_of_a_stopped_released_member_is_usable() -> Result<(), RunError> {
     check("stopped", |release, cluster| unpack(release, "stopped", cluster))
 }
 
 #[test]
-fn what_a_killed_member_stored_is_there_and_goes_on() -> Result<(), RunError> {
+fn the_data_of_a_killed_released_member_is_usable() -> Result<(), RunError> {
     check("killed", |release, cluster| unpack(release, "killed", cluster))
 }
 
 #[test]
-fn a_released_snapshot_restores_whole() -> Result<(), RunError> {
+fn a_released_snapshot_restores_completely() -> Result<(), RunError> {
     check("restored", |release, cluster| {
         let mut restore = Command::new(Binaries::find().expect("the binaries are built").quorated);
         restore.args(["restore", "--member-id", "1", "--snapshot"]).arg(released(release, "snapshot"));
@@ -68,7 +69,7 @@ fn a_released_snapshot_restores_whole() -> Result<(), RunError> {
 }
 
 #[test]
-fn no_client_makes_itself_admin_under_the_released_rules() -> Result<(), RunError> {
+fn no_client_can_grant_itself_admin_at_the_released_cluster_version() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::prepare(Options::members(1).flag("--admin-access", "roles"))?;
         unpack(RELEASES[0], "stopped", &cluster);
@@ -79,8 +80,8 @@ fn no_client_makes_itself_admin_under_the_released_rules() -> Result<(), RunErro
             command.args(["--endpoints", endpoint, "role", "grant", "admin", "world:anyone"]);
             command
         };
-        let refused = grant(&cluster.member(1).client).output().expect("quorate starts");
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("only the role admin"), "{refused:?}");
+        let rejected = grant(&cluster.member(1).client).output().expect("quorate starts");
+        assert!(String::from_utf8_lossy(&rejected.stderr).contains("only the role admin"), "{rejected:?}");
         succeed(&mut grant(&format!("unix:{}/admin.sock", cluster.member(1).data_dir.display())));
         Ok(())
     })

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_content_at_the_same_index_is_noticed() {
+    fn different_state_at_the_same_index_is_detected() {
         let mut agreement = Agreement::default();
         assert!(agreement.applied(MemberId(1), 5, Zxid(3), Digest(7)).is_ok());
         assert!(agreement.applied(MemberId(2), 5, Zxid(3), Digest(7)).is_ok());

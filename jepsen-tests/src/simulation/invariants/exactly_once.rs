@@ -80,14 +80,14 @@ mod tests {
 
     const SESSION: SessionId = SessionId(9);
 
-    fn apply(rule: &mut ExactlyOnce, origin: Origin, result: WriteResult) -> Result<(), String> {
+    fn apply(invariant: &mut ExactlyOnce, origin: Origin, result: WriteResult) -> Result<(), String> {
         let command = Command { origin, identities: Vec::new(), operation: Operation::DigestMark };
         let answer = Answer::Reply(WriteReply { zxid: Zxid(1), result: Ok(result) });
         let applied = Applied { zxid: Zxid(1), answer, changes: Vec::new(), ended_session: None };
-        rule.applied(&command, &applied)
+        invariant.applied(&command, &applied)
     }
 
-    fn attach(rule: &mut ExactlyOnce, epoch: u64, last: u64) -> Result<(), String> {
+    fn attach(invariant: &mut ExactlyOnce, epoch: u64, last: u64) -> Result<(), String> {
         let attachment = Attachment {
             session: SESSION,
             password: [0; 16],
@@ -96,25 +96,25 @@ mod tests {
             last_applied: WriteNumber(last),
         };
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-        apply(rule, origin, WriteResult::Attached(attachment))
+        apply(invariant, origin, WriteResult::Attached(attachment))
     }
 
-    fn write(rule: &mut ExactlyOnce, epoch: u64, number: u64) -> Result<(), String> {
+    fn write(invariant: &mut ExactlyOnce, epoch: u64, number: u64) -> Result<(), String> {
         let (number, acknowledged) = (WriteNumber(number), WriteNumber(0));
         let origin = Origin::Session { session: SESSION, epoch: AttachEpoch(epoch), number, acknowledged };
-        apply(rule, origin, WriteResult::Done)
+        apply(invariant, origin, WriteResult::Done)
     }
 
     #[test]
-    fn a_write_twice_out_of_order_or_under_an_old_attachment_is_noticed() {
-        let mut rule = ExactlyOnce::default();
-        assert!(attach(&mut rule, 1, 0).is_ok());
-        assert!(write(&mut rule, 1, 1).is_ok());
-        assert!(write(&mut rule, 1, 1).is_err(), "duplicate write");
-        assert!(write(&mut rule, 1, 3).is_err(), "gap in the write numbers");
-        assert!(attach(&mut rule, 2, 0).is_err(), "the attachment omits an applied write");
-        assert!(attach(&mut rule, 3, 1).is_ok());
-        assert!(write(&mut rule, 2, 2).is_err(), "write under a stale epoch");
+    fn duplicate_reordered_and_stale_epoch_writes_are_detected() {
+        let mut invariant = ExactlyOnce::default();
+        assert!(attach(&mut invariant, 1, 0).is_ok());
+        assert!(write(&mut invariant, 1, 1).is_ok());
+        assert!(write(&mut invariant, 1, 1).is_err(), "duplicate write");
+        assert!(write(&mut invariant, 1, 3).is_err(), "gap in the write numbers");
+        assert!(attach(&mut invariant, 2, 0).is_err(), "the attachment omits an applied write");
+        assert!(attach(&mut invariant, 3, 1).is_ok());
+        assert!(write(&mut invariant, 2, 2).is_err(), "write under a stale epoch");
         assert!(write(&mut ExactlyOnce::default(), 1, 1).is_err(), "write without an open session");
     }
 }

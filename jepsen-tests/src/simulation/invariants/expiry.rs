@@ -15,20 +15,20 @@ pub struct Expiry {
 impl Expiry {
     /// Records that a client received a heartbeat response. Fails if the session expired before the new
     /// deadline.
-    pub fn answered(&mut self, session: SessionId, sent_us: u64, timeout_us: u64) -> Result<(), String> {
+    pub fn acknowledged(&mut self, session: SessionId, sent_us: u64, timeout_us: u64) -> Result<(), String> {
         let until = self.promised.entry(session).or_default();
         *until = (*until).max(sent_us + timeout_us);
-        self.judge(session)
+        self.check(session)
     }
 
     /// Records when the first member applied a session's expiry. Fails if that is before the guaranteed
     /// deadline.
     pub fn expired(&mut self, session: SessionId, now_us: u64) -> Result<(), String> {
         self.expired.entry(session).or_insert(now_us);
-        self.judge(session)
+        self.check(session)
     }
 
-    fn judge(&self, session: SessionId) -> Result<(), String> {
+    fn check(&self, session: SessionId) -> Result<(), String> {
         match (self.promised.get(&session), self.expired.get(&session)) {
             (Some(promised), Some(expired)) if expired < promised => Err(format!(
                 "session {session} expired {} ms before the deadline guaranteed by its last heartbeat",
@@ -44,15 +44,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_expiry_before_the_promised_end_is_noticed_whichever_comes_first() {
-        let mut rule = Expiry::default();
-        assert!(rule.answered(SessionId(1), 100, 1000).is_ok());
-        assert!(rule.expired(SessionId(1), 1100).is_ok());
-        let mut rule = Expiry::default();
-        assert!(rule.answered(SessionId(1), 100, 1000).is_ok());
-        assert!(rule.expired(SessionId(1), 1099).is_err());
-        let mut rule = Expiry::default();
-        assert!(rule.expired(SessionId(1), 1099).is_ok());
-        assert!(rule.answered(SessionId(1), 100, 1000).is_err());
+    fn early_expiry_is_detected_in_either_reporting_order() {
+        let mut invariant = Expiry::default();
+        assert!(invariant.acknowledged(SessionId(1), 100, 1000).is_ok());
+        assert!(invariant.expired(SessionId(1), 1100).is_ok());
+        let mut invariant = Expiry::default();
+        assert!(invariant.acknowledged(SessionId(1), 100, 1000).is_ok());
+        assert!(invariant.expired(SessionId(1), 1099).is_err());
+        let mut invariant = Expiry::default();
+        assert!(invariant.expired(SessionId(1), 1099).is_ok());
+        assert!(invariant.acknowledged(SessionId(1), 100, 1000).is_err());
     }
 }

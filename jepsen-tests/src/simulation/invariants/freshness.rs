@@ -6,19 +6,19 @@
 /// Tracks the highest zxid returned to any client.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Freshness {
-    told: u64,
+    highest_zxid: u64,
 }
 
 impl Freshness {
     /// Returns the lowest zxid that an operation starting now may observe.
     pub fn floor(&self) -> u64 {
-        self.told
+        self.highest_zxid
     }
 
     /// Records a write response. Fails unless `zxid` is above `floor`, the value of [`Self::floor`] when the
     /// write was sent.
     pub fn wrote(&mut self, floor: u64, zxid: u64) -> Result<(), String> {
-        self.told = self.told.max(zxid);
+        self.highest_zxid = self.highest_zxid.max(zxid);
         if zxid > floor {
             return Ok(());
         }
@@ -27,7 +27,7 @@ impl Freshness {
 
     /// Records the response to a linearizable read. Fails if `zxid` is below `floor`.
     pub fn read(&mut self, floor: u64, zxid: u64) -> Result<(), String> {
-        self.told = self.told.max(zxid);
+        self.highest_zxid = self.highest_zxid.max(zxid);
         if zxid >= floor {
             return Ok(());
         }
@@ -42,14 +42,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_older_than_what_was_acknowledged_before_is_noticed() {
-        let mut rule = Freshness::default();
-        let first = rule.floor();
-        assert!(rule.wrote(first, 4).is_ok());
-        let later = rule.floor();
-        assert!(rule.read(first, 3).is_ok(), "the read was sent before the write completed");
-        assert!(rule.read(later, 3).is_err());
-        assert!(rule.read(later, 4).is_ok());
-        assert!(rule.wrote(later, 4).is_err());
+    fn a_stale_response_is_detected() {
+        let mut invariant = Freshness::default();
+        let first = invariant.floor();
+        assert!(invariant.wrote(first, 4).is_ok());
+        let later = invariant.floor();
+        assert!(invariant.read(first, 3).is_ok(), "the read was sent before the write completed");
+        assert!(invariant.read(later, 3).is_err());
+        assert!(invariant.read(later, 4).is_ok());
+        assert!(invariant.wrote(later, 4).is_err());
     }
 }

@@ -11,7 +11,7 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SessionView {
     seen: Zxid,
-    answered: WriteNumber,
+    acknowledged: WriteNumber,
     /// The highest zxid that any message has exposed. `None` until the watch is registered on this
     /// connection.
     exposed: Option<Zxid>,
@@ -25,8 +25,8 @@ impl SessionView {
     }
 
     /// Returns the number of the last write that received a reply.
-    pub fn answered(&self) -> WriteNumber {
-        self.answered
+    pub fn acknowledged(&self) -> WriteNumber {
+        self.acknowledged
     }
 
     /// Starts a new session. Write numbers restart, but the last seen zxid and event are kept.
@@ -57,13 +57,13 @@ impl SessionView {
     /// Records the reply to a write. A repeated reply from the reply table may have an older zxid than the
     /// client has seen.
     pub fn reply(&mut self, number: WriteNumber, zxid: Zxid, is_repeat: bool) -> Result<(), String> {
-        if number != self.answered.next() {
+        if number != self.acknowledged.next() {
             return Err(format!(
                 "the reply to write {} directly followed the reply to write {}",
-                number.0, self.answered.0
+                number.0, self.acknowledged.0
             ));
         }
-        self.answered = number;
+        self.acknowledged = number;
         if is_repeat && zxid < self.seen { Ok(()) } else { self.sees(zxid) }
     }
 
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_goes_back_is_noticed() {
+    fn a_decreasing_zxid_is_detected() {
         let mut view = SessionView::default();
         assert!(view.sees(Zxid(5)).is_ok());
         assert!(view.sees(Zxid(4)).is_err());
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_twice_missing_or_out_of_order_are_noticed() {
+    fn duplicate_missing_and_reordered_replies_are_detected() {
         let mut view = SessionView::default();
         assert!(view.reply(WriteNumber(1), Zxid(5), false).is_ok());
         assert!(view.reply(WriteNumber(1), Zxid(5), false).is_err());
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn events_behind_what_exposes_them_or_out_of_order_are_noticed() {
+    fn late_and_reordered_events_are_detected() {
         let mut view = SessionView::default();
         assert!(view.event(at(1)).is_ok());
         assert!(view.event(at(1)).is_err(), "duplicate event");

@@ -9,26 +9,26 @@ use super::trace::Trace;
 use crate::history::{Entry, History, Kind, Operation, Process};
 
 /// The maximum number of violations kept. The first one is usually the cause.
-const KEPT: usize = 20;
+const MAX_VIOLATIONS: usize = 20;
 
 /// Collects violations. Cheap to clone.
 #[derive(Clone)]
-pub struct Verdicts {
+pub struct Violations {
     found: Arc<Mutex<Vec<String>>>,
     count: watch::Sender<usize>,
     trace: Trace,
 }
 
-impl fmt::Debug for Verdicts {
+impl fmt::Debug for Violations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Verdicts").finish_non_exhaustive()
     }
 }
 
-impl Verdicts {
+impl Violations {
     /// Creates an empty collection.
-    pub fn new(trace: Trace) -> Verdicts {
-        Verdicts { found: Arc::default(), count: watch::Sender::new(0), trace }
+    pub fn new(trace: Trace) -> Violations {
+        Violations { found: Arc::default(), count: watch::Sender::new(0), trace }
     }
 
     /// Records a violation of an invariant.
@@ -36,7 +36,7 @@ impl Verdicts {
         let line = format!("{invariant}: {what}");
         self.trace.note(format_args!("VIOLATION {line}"));
         let mut found = lock(&self.found);
-        if found.len() < KEPT {
+        if found.len() < MAX_VIOLATIONS {
             found.push(format!("{} at {:.3} s", line, self.trace.now_us() as f64 / 1e6));
         }
         self.count.send_replace(found.len());
@@ -63,15 +63,15 @@ impl Verdicts {
 
 /// Records the history of client operations. Cheap to clone.
 #[derive(Clone)]
-pub struct Diary {
+pub struct Recorder {
     history: Arc<Mutex<History>>,
     trace: Trace,
 }
 
-impl Diary {
+impl Recorder {
     /// Creates a recorder with an empty history.
-    pub fn new(trace: Trace) -> Diary {
-        Diary { history: Arc::default(), trace }
+    pub fn new(trace: Trace) -> Recorder {
+        Recorder { history: Arc::default(), trace }
     }
 
     /// Appends an entry to the history and to the trace.

@@ -1,6 +1,6 @@
 //! One incarnation of a simulated process, from its start to its crash.
 //!
-//! A crash aborts the process's tasks. The disk, the network and connections check [`Life::is_alive`] before
+//! A crash aborts the process's tasks. The disk, the network and connections check [`Incarnation::is_alive`] before
 //! every action. openraft's own tasks cannot be aborted, so they are fenced off immediately and shut down
 //! later.
 
@@ -14,7 +14,7 @@ pub type Node = u64;
 
 /// One run of a process, from start to crash. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Life {
+pub struct Incarnation {
     inner: Arc<Inner>,
 }
 
@@ -25,11 +25,11 @@ struct Inner {
     tasks: Mutex<JoinSet<()>>,
 }
 
-impl Life {
+impl Incarnation {
     /// Starts a new incarnation at the given address.
-    pub fn begin(node: Node) -> Life {
+    pub fn begin(node: Node) -> Incarnation {
         let inner = Inner { node, is_alive: AtomicBool::new(true), tasks: Mutex::new(JoinSet::new()) };
-        Life { inner: Arc::new(inner) }
+        Incarnation { inner: Arc::new(inner) }
     }
 
     /// Returns the network address of the process.
