@@ -6,10 +6,10 @@
 
 use super::Failure;
 use super::compare::Mapping;
+use super::driver::{Item, SLOTS, ServerDriver};
 use super::generator::{Generator, Step};
 use super::request::{Field, Request};
 use super::servers::Servers;
-use super::side::{Item, SLOTS, ServerDriver};
 
 /// The number of random steps per chapter, excluding setup and cleanup.
 const STEPS: usize = 150;

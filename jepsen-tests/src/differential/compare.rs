@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use super::driver::Item;
 use super::request::Field;
-use super::side::Item;
 
 /// Maps ZooKeeper's zxids and session ids to Quorate's.
 #[derive(Debug, Default)]

@@ -16,9 +16,9 @@
 
 use std::collections::VecDeque;
 
+use super::driver::{Item, SLOTS};
 use super::jute::Writer;
 use super::request::{Field, Request, code};
-use super::side::{Item, SLOTS};
 
 /// One action of a client.
 #[derive(Clone, Debug)]

@@ -7,19 +7,19 @@
 //!
 //! - [`jute`] and [`wire`]: a small client that shares no code with the server;
 //! - [`request`]: requests and their replies; [`generator`] and `random_request`: generate them;
-//! - [`side`]: the sessions on one server; [`compare`]: compares responses; [`chapter`]: one test case;
+//! - [`driver`]: the sessions on one server; [`compare`]: compares responses; [`chapter`]: one test case;
 //! - [`servers`]: starts both servers, unless their addresses are given.
 //!
 //! This code has no model of the tree: the real ZooKeeper is the reference.
 
 pub mod chapter;
 pub mod compare;
+pub mod driver;
 pub mod generator;
 pub mod jute;
 mod random_request;
 pub mod request;
 pub mod servers;
-pub mod side;
 pub mod wire;
 
 use std::process::ExitCode;

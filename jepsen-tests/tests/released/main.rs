@@ -5,9 +5,9 @@
 //! explains how they are generated.
 
 mod api;
-mod dialogue;
 mod exceptions;
-mod face;
+mod interface;
+mod recording;
 mod stored;
 
 use std::path::{Path, PathBuf};

@@ -8,8 +8,8 @@ use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run::RunError;
 use jepsen_tests::run_local;
 
-use super::dialogue::replay;
 use super::exceptions::assert_compatible;
+use super::recording::replay;
 use super::{RELEASES, released};
 
 fn succeed(command: &mut Command) {

@@ -53,13 +53,13 @@ pub fn run(quorate: &Path, endpoint: &str, arguments: &[String], given: &str) ->
 /// from `names`.
 pub fn replay(
     release: &str,
-    dialogue: &str,
+    recording: &str,
     quorate: &Path,
     endpoint: &str,
     names: &HashMap<&str, String>,
 ) -> Vec<Incompatibility> {
     let mut incompatibilities = Vec::new();
-    for line in read(release, &format!("answers/{dialogue}.jsonl")).lines() {
+    for line in read(release, &format!("answers/{recording}.jsonl")).lines() {
         let step: Step = serde_json::from_str(line).expect("each line is one JSON step");
         let fill = |word: &String| {
             names.iter().fold(word.clone(), |word, (name, value)| word.replace(&format!("{{{name}}}"), value))

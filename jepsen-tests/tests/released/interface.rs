@@ -11,8 +11,8 @@ use jepsen_tests::cluster::{Binaries, Cluster, Options, admin};
 use jepsen_tests::run::RunError;
 use jepsen_tests::run_local;
 
-use super::dialogue::{replay, run};
 use super::exceptions::{Incompatibility, assert_compatible};
+use super::recording::{replay, run};
 use super::{RELEASES, read, released};
 
 /// Environment variable that names a directory with each release's artifacts, including its binaries.
