@@ -1,16 +1,16 @@
 #!/usr/bin/env bash
-# Gets what `quorate-bench compare` measures against: the newest ZooKeeper and etcd that Debian has, from sid, into target/peers.
+# Downloads the newest ZooKeeper and etcd from Debian sid into target/peers, for `quorate-bench compare`.
 #
-# Nothing is installed, and the machine's own sources stay as they are. Needs apt-get, python3 and java.
+# Installs no packages and leaves the system's APT sources unchanged. Requires apt-get, python3 and java.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 peers=${CARGO_TARGET_DIR:-$root/target}/peers
-command -v java >/dev/null || { echo "java is missing: apt-get install default-jre-headless" >&2; exit 1; }
+command -v java >/dev/null || { echo "java not found; install it with: apt-get install default-jre-headless" >&2; exit 1; }
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 mkdir -p "$work/lists/partial" "$work/cache/archives/partial" "$work/packages" "$work/files"
-# As if nothing were installed, so that all that ZooKeeper needs is listed.
+# An empty dpkg status file makes APT list all of ZooKeeper's dependencies, even the installed ones.
 touch "$work/status"
 cat >"$work/sid.sources" <<END
 Types: deb
@@ -31,15 +31,15 @@ APT::Sandbox::User "";
 END
 export APT_CONFIG=$work/apt.conf
 apt-get update --quiet=2
-wanted=$(apt-get install --simulate zookeeper etcd-server | sed --quiet 's/^Inst \(etcd-server\|lib[^ ]*-java\) .*/\1/p')
+packages=$(apt-get install --simulate zookeeper etcd-server | sed --quiet 's/^Inst \(etcd-server\|lib[^ ]*-java\) .*/\1/p')
 (
   cd "$work/packages"
   # shellcheck disable=SC2086  # one word for each package
-  apt-get download --quiet=2 $wanted
+  apt-get download --quiet=2 $packages
   for package in *.deb; do dpkg-deb --extract "$package" "$work/files"; done
 )
 
-# The jars that ZooKeeper's own one names, and something that writes its log.
+# Copy the jars on the Class-Path of zookeeper.jar, plus an SLF4J logging backend.
 jars=$work/files/usr/share/java
 rm -rf "$peers"
 mkdir -p "$peers/zookeeper"
@@ -58,4 +58,4 @@ cp "$work/files/usr/bin/etcd" "$peers/"
 version() { dpkg-deb --field "$work/packages/$1"_*.deb Version; }
 version libzookeeper-java >"$peers/zookeeper.version"
 version etcd-server >"$peers/etcd.version"
-echo "in $peers: ZooKeeper $(cat "$peers/zookeeper.version") and etcd $(cat "$peers/etcd.version")"
+echo "downloaded to $peers: ZooKeeper $(cat "$peers/zookeeper.version") and etcd $(cat "$peers/etcd.version")"

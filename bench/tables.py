@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Puts the medians of `quorate-bench compare --json FILE` into the tables of the manual: bench/tables.py FILE"""
+"""Writes the medians from `quorate-bench compare --json FILE` into the manual's tables. Usage: bench/tables.py FILE"""
 
 import json
 import statistics
@@ -7,9 +7,9 @@ import sys
 from pathlib import Path
 
 TARGETS = ("quorate", "zookeeper", "etcd")
-FOLDER = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parent.parent
 
-# What a row is called in the report, in the manual, and what a cell of it shows.
+# Each row's label in the JSON report, its label in the manual, and its cell format.
 ROWS = (
     ("set", "set", "speed"),
     ("set, 1 in flight", "set, one at a time", "speed"),
@@ -21,36 +21,36 @@ ROWS = (
     ("mixed 90/10", "9 gets to 1 set", "speed"),
     ("ephemeral churn", "open a session, create an ephemeral node, close", "speed"),
     ("lock hand-over", "hand over a lock", "speed"),
-    ("fan-out, send to last", "tell 1,000 watchers", "speed"),
+    ("fan-out, send to last", "notify 1,000 watchers", "speed"),
     ("load, 100 a transaction", "create, 100 in a transaction", "load"),
     ("failover", "leader killed: until the next write succeeds", "time"),
     ("restart of a follower", "follower killed: until it serves again", "time"),
     ("memory, 1000000 nodes", "memory of a member with a million nodes", "memory"),
-    ("at rest, a second", "nothing to do: CPU time of the three members", "rest"),
-    ("at rest, a second", "nothing to do: memory of a member", "memory"),
+    ("at rest, a second", "idle: CPU time of the three members", "rest"),
+    ("at rest, a second", "idle: memory of a member", "memory"),
 )
 
-# The same rows in the README, by their names there.
+# The rows that also appear in the README: report label to (README label, cell format).
 SHORT = {
-    "set": ("sets a second", "count"),
+    "set": ("sets per second", "count"),
     "failover": ("leader killed, until the next write succeeds", "median"),
     "memory, 1000000 nodes": ("memory of a member with a million nodes", "memory"),
 }
 
 
 def round_to_two(number: float) -> str:
-    """Two digits, and all of them before the point."""
+    """Formats a number with one decimal below 10, and none from 10 up."""
     return f"{number:,.0f}" if number >= 10 else f"{number:.1f}"
 
 
 def cell(figures: dict[str, float], kind: str) -> str:
-    """One target's figures as the manual shows them."""
+    """Formats one target's statistics as a table cell."""
     if not figures:
         return "–"
     if kind == "memory":
         return f"{figures['resident']:,.0f} MiB"
     if kind == "rest":
-        return f"{round_to_two(figures['server_cpu'] / 1000)} ms a second"
+        return f"{round_to_two(figures['server_cpu'] / 1000)} ms per second"
     if kind == "median":
         return f"{figures['p50'] / 1000:,.0f} ms"
     if kind == "time":
@@ -90,10 +90,10 @@ def main() -> None:
         return f"| {name} | {' | '.join(cell(median(label, target), kind) for target in TARGETS)} |"
 
     replace_table(
-        FOLDER / "docs/performance.md", "| workload | Quorate | ZooKeeper | etcd |", [row(*one) for one in ROWS]
+        ROOT / "docs/performance.md", "| workload | Quorate | ZooKeeper | etcd |", [row(*one) for one in ROWS]
     )
     replace_table(
-        FOLDER / "README.md",
+        ROOT / "README.md",
         "| | Quorate | ZooKeeper | etcd |",
         [row(label, *shown) for label, shown in SHORT.items()],
     )

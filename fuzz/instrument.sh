@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Runs rustc so that our own crates count which code is reached. Build scripts and macros are not linked to libFuzzer.
+# rustc wrapper that adds coverage instrumentation to the quorate crates.
+# Build scripts and proc macros are skipped because they are not linked to libFuzzer.
 set -euo pipefail
 flags=()
 if [[ " $* " != *" proc-macro "* && " $* " != *" build_script_build "* && " $* " == *" --crate-name quorate"* ]]; then

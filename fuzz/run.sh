@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Gives every parser, or those named, new input for so many seconds: fuzz/run.sh 3600 zookeeper log
-# FUZZ_QUICK=1 builds in seconds, but then input is changed by chance alone: for a look in passing.
-# What breaks one is kept in target/fuzz/TARGET-…, and `fuzz/run.sh FILE TARGET` runs it again.
+# Fuzzes all targets, or the named ones, for a number of seconds each: fuzz/run.sh 3600 zookeeper log
+# FUZZ_QUICK=1 builds in seconds, but the parsers get no coverage guidance. Use it only as a smoke test.
+# Failing inputs are saved as target/fuzz/TARGET-*. Reproduce one with `fuzz/run.sh FILE TARGET`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 what=${1:-60}
 shift || true
 
 target=${CARGO_TARGET_DIR:-$PWD/target}
-# Tells libFuzzer which code is reached. This is what cargo-fuzz sets on a nightly toolchain.
+# Coverage instrumentation for libFuzzer. cargo-fuzz sets the same flags on a nightly toolchain.
 export FUZZ_FLAGS="-Cpasses=sancov-module -Ccodegen-units=1 -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares"

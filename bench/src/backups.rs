@@ -1,4 +1,5 @@
-//! `quorate-bench backup`: how long a backup of a large tree and its restore take, and what a backup costs that follows a load.
+//! `quorate-bench backup`: measures the time to back up and restore a large tree, and the overhead of a
+//! continuous backup under write load.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -13,33 +14,33 @@ use crate::failure::Outcome;
 use crate::targets::Protocol;
 use crate::workloads::{self, Figures, Shape, Subject, Workload, tree};
 
-/// Between two looks at a command that runs.
+/// Interval between polls of a running child process.
 const LOOK: Duration = Duration::from_millis(20);
-/// How often a backup stores changes: the default of `quorate backup run`.
+/// Interval at which a continuous backup uploads changes (the default of `quorate backup run`).
 const EVERY: Duration = Duration::from_secs(10);
 
-/// Three members of its own, whose tree is backed up.
+/// Options of the backup benchmark, which starts its own three-member cluster.
 #[derive(Args)]
 pub struct Backups {
-    /// Nodes of the tree.
+    /// Number of znodes in the tree.
     #[arg(long, default_value_t = 1_000_000)]
     nodes: u64,
-    /// Bytes of a value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 1000)]
     value_bytes: usize,
-    /// How long the load runs, without a backup and then with one, in seconds.
+    /// Duration of each write phase (without and with a backup), in seconds.
     #[arg(long, default_value_t = 30.0)]
     seconds: f64,
 }
 
-/// What a command took.
+/// Wall-clock and CPU time used by a child process.
 struct Took {
     time: Duration,
     cpu: Duration,
 }
 
 impl Backups {
-    /// Fills a cluster, backs it up, restores it, and prints the figures.
+    /// Populates a cluster, backs it up, restores it, and prints the measurements.
     pub async fn run(self) -> Outcome<()> {
         let programs = Programs::find()?;
         let quorate = programs.quorated.with_file_name("quorate");
@@ -79,30 +80,30 @@ impl Backups {
         let subject = Subject::of(&cluster);
         let load = async || -> Outcome<Figures> {
             let figures = workloads::run_steady(Workload::Set, &subject, &shape).await?;
-            figures.into_iter().next().ok_or_else(|| "the load was not measured".into())
+            figures.into_iter().next().ok_or_else(|| "the set workload returned no measurements".into())
         };
         println!("sets     {}", told(&load().await?));
-        // What follows is the load's alone, and not what has been written since the first backup.
+        // Catch up first, so that the continuous backup stores only the writes of the next run.
         finish(archive(&["--once"])).await?;
         let before = mib(&store)?;
         let mut archiver = Process(archive(&[]).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
         let cpu = cpu_micros(&[archiver.0.id()]);
         let figures = load().await?;
         let sets = figures.throughput.unwrap_or_default() * shape.duration.as_secs_f64();
-        // What was written last is stored with the next part.
+        // Wait one more interval, so that the backup includes the last writes.
         sleep(EVERY).await;
         let cpu = cpu_micros(&[archiver.0.id()]) - cpu;
         archiver.stop()?;
         let bytes = (mib(&store)? - before) * f64::from(1 << 20);
-        println!("  beside a backup, {}", told(&figures));
-        println!("  the backup takes {:.1} µs of CPU and {:.0} bytes a set", cpu as f64 / sets, bytes / sets);
+        println!("  during a backup, {}", told(&figures));
+        println!("  the backup uses {:.1} µs of CPU and {:.0} bytes per set", cpu as f64 / sets, bytes / sets);
         Ok(())
     }
 }
 
 fn told(figures: &Figures) -> String {
     let (throughput, cpu) = (figures.throughput.unwrap_or_default(), figures.server_cpu.unwrap_or_default());
-    format!("{throughput:.0}/s, {cpu:.1} µs of the members' CPU each")
+    format!("{throughput:.0}/s, {cpu:.1} µs of server CPU per set")
 }
 
 impl std::fmt::Display for Took {
@@ -111,7 +112,7 @@ impl std::fmt::Display for Took {
     }
 }
 
-/// A command that ends with this program.
+/// A child process that is killed on drop.
 struct Process(Child);
 
 impl Process {
@@ -124,7 +125,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may already have exited.
         let _ = self.stop();
     }
 }
@@ -140,12 +141,12 @@ async fn finish(mut command: Command) -> Outcome<Took> {
             Some(status) if status.success() => {
                 return Ok(Took { time: began.elapsed(), cpu: Duration::from_micros(cpu) });
             }
-            Some(status) => return Err(format!("{command:?}: {status}").into()),
+            Some(status) => return Err(format!("{command:?} failed: {status}").into()),
         }
     }
 }
 
-/// The size of all files below a folder.
+/// Returns the total size of the files under a directory, in MiB.
 fn mib(folder: &Path) -> Outcome<f64> {
     let mut bytes = 0;
     let mut folders: Vec<PathBuf> = vec![folder.to_owned()];

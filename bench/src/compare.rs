@@ -1,8 +1,8 @@
-//! The comparison: runs the same workloads on all targets, in turn within each round.
+//! `quorate-bench compare`: runs the same workloads on all targets, interleaved within each round.
 //!
-//! Steady workloads run on clusters that stay up over all rounds, so that a JVM is as warm as in production.
-//! Before the first round each target gets an untimed run. Hard workloads get a cluster of their own, alone
-//! on the machine. If a run fails, the comparison reports it and continues.
+//! Steady-state workloads share clusters that stay up for all rounds, so that the JVM is as warm as in
+//! production. Each target gets an untimed warm-up before the first round. Disruptive ("hard") workloads get
+//! a dedicated cluster, with no other cluster running. A failed run is reported and the comparison continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use crate::report::{Broken, Report, Run, TargetNote};
 use crate::targets::Protocol;
 use crate::workloads::{self, Figures, Shape, Subject, Workload};
 
-/// What to compare.
+/// Options of `quorate-bench compare`.
 #[derive(Args, Clone, Debug)]
 pub struct Comparison {
-    /// How many rounds of steady workloads to run.
+    /// Number of rounds of the steady-state workloads.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
-    /// How many rounds to run of workloads that kill members or fill the tree.
+    /// Number of rounds of the workloads that kill members or populate a large tree.
     #[arg(long, default_value_t = 1)]
     pub hard_rounds: usize,
-    /// How long a steady workload runs, in seconds. The first tenth is warm-up.
+    /// Duration of each steady-state workload, in seconds. The first tenth is warm-up.
     #[arg(long, default_value_t = 5.0)]
     pub seconds: f64,
     /// The workloads to run. Default: all.
@@ -35,19 +35,19 @@ pub struct Comparison {
     /// The servers to compare.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "quorate,zookeeper,etcd")]
     pub targets: Vec<Protocol>,
-    /// Bytes of a value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 100)]
     pub value_bytes: usize,
-    /// Nodes of the large tree.
+    /// Number of znodes in the large tree.
     #[arg(long, default_value_t = 1_000_000)]
     pub nodes: u64,
-    /// How often failover and restart kill a member, in one round.
+    /// Number of times per round that the failover and restart workloads kill a member.
     #[arg(long, default_value_t = 5)]
     pub kills: usize,
-    /// Watchers of the fan-out.
+    /// Number of watchers in the fan-out workload.
     #[arg(long, default_value_t = 1000)]
     pub watchers: usize,
-    /// Leave out the floor: echo and fsync.
+    /// Skip the baseline measurements (gRPC echo and fsync).
     #[arg(long)]
     pub no_floor: bool,
 }
@@ -77,15 +77,16 @@ impl Comparison {
         };
         let (steady, mut hard): (Vec<Workload>, Vec<Workload>) =
             all.into_iter().partition(|workload| !workload.is_hard());
-        // They share a cluster: what must find it empty comes before what only needs a tree.
+        // These workloads share a cluster, so the ones that need an empty tree must run first.
         hard.sort();
         (steady, hard)
     }
 
-    /// Runs everything.
+    /// Runs all selected workloads on all targets and returns the report.
     ///
     /// # Errors
-    /// A program is missing or a cluster does not start; a workload's failure is in the report.
+    /// Fails if an executable is missing or a cluster does not start. Workload failures are recorded in the
+    /// report instead.
     pub async fn run(&self, command: String) -> Outcome<Report> {
         let programs = Programs::find()?;
         let (steady, hard) = self.workloads();
@@ -106,7 +107,7 @@ impl Comparison {
             course.report.targets.push(TargetNote { target: target.name(), version, settings });
         }
         if !self.no_floor {
-            course.bar.set_message("floor");
+            course.bar.set_message("baseline");
             course.report.floor = floor::run(self.duration()).await?;
         }
         if !steady.is_empty() {
@@ -121,7 +122,7 @@ impl Comparison {
         Ok(course.report)
     }
 
-    /// The targets, another one first in each round.
+    /// Returns the targets in the order for `round`, rotated so that each gets to run first.
     fn turn(&self, round: usize) -> Vec<Protocol> {
         let mut targets = self.targets.clone();
         let count = targets.len().max(1);
@@ -185,7 +186,7 @@ impl Comparison {
     }
 }
 
-/// A comparison under way.
+/// The progress bar and partial report of a running comparison.
 struct Course {
     bar: ProgressBar,
     report: Report,
@@ -208,7 +209,7 @@ impl Course {
     }
 }
 
-/// Shown on a terminal only.
+/// Creates a progress bar that is drawn only on a terminal.
 pub fn progress_bar(steps: u64) -> ProgressBar {
     let bar = ProgressBar::new(steps);
     let style = ProgressStyle::with_template("{elapsed_precise} [{bar:30}] {pos}/{len} {wide_msg}");

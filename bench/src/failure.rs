@@ -1,7 +1,7 @@
-//! Failures: anything with a message. A failure ends the run.
+//! The benchmark's error and result types. Any error aborts the current run.
 
-/// Why something could not be measured.
+/// An error that prevented a measurement.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What can fail.
+/// The result of a fallible benchmark operation.
 pub type Outcome<T> = Result<T, Failure>;

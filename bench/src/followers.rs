@@ -1,5 +1,5 @@
-//! `quorate-bench followers`: clients that follow services, over xDS as Envoys do or over the registry's API, and what a
-//! change costs the member that tells them all.
+//! `quorate-bench followers`: measures what it costs a member to push a service change to many subscribers,
+//! over xDS (like Envoy) or the registry API.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -26,110 +26,110 @@ use crate::failure::Outcome;
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const ASSIGNMENTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 const PATIENCE: Duration = Duration::from_secs(300);
-/// 10.0.0.1
+/// Address of the first registered instance, 10.0.0.1.
 const FIRST_ADDRESS: u32 = 10 << 24 | 1;
-/// Changes that are measured, unless the command line says otherwise.
+/// Default number of changes to measure.
 const CHANGES: usize = 20;
-/// Registrations under way at once.
+/// Maximum number of registrations in flight.
 const AT_ONCE: usize = 64;
-/// Envoys that share a connection of this process: each has its own in truth, but a process may not have so many files
-/// open.
+/// Simulated Envoys per connection. A real Envoy has its own connection, but that many would exceed this
+/// process's open file limit.
 const ENVOYS_A_CONNECTION: usize = 50;
 
-/// Clients that follow services, on a running member.
+/// Options of `quorate-bench followers`, which runs against an existing member.
 #[derive(Args)]
 pub struct Followers {
-    /// The member that they connect to.
+    /// Address of the member to connect to.
     #[arg(long, default_value = "127.0.0.1:7400")]
     endpoint: String,
-    /// What they speak. Clients of the registry come all at once, each with a connection of its own.
+    /// API to subscribe with. Registry clients all connect at once, each on its own connection.
     #[arg(long, value_enum, default_value = "xds")]
     api: Api,
-    /// How many clients.
+    /// Number of clients.
     #[arg(long, default_value_t = 1000)]
     streams: usize,
-    /// How many services each of them follows.
+    /// Number of services that each client subscribes to.
     #[arg(long, default_value_t = 1000)]
     services: usize,
-    /// How many instances each service has.
+    /// Number of instances per service.
     #[arg(long, default_value_t = 20)]
     instances: usize,
-    /// How many changes are measured.
+    /// Number of changes to measure.
     #[arg(long, default_value_t = CHANGES)]
     changes: usize,
-    /// The member's process id, for CPU time and memory.
+    /// Process id of the member, for measuring CPU time and memory.
     #[arg(long)]
     pid: u32,
 }
 
-/// What followers speak.
+/// The API that clients subscribe with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Api {
-    /// As Envoys do, all services on one stream.
+    /// Delta xDS with all services on one stream, like Envoy.
     Xds,
-    /// `Registry.WatchService`, a stream for each service.
+    /// `Registry.WatchService`, with one stream per service.
     Registry,
 }
 
-/// One client.
+/// A client that is subscribed to services.
 enum Follower {
     Xds(Box<Envoy>),
     Registry(SelectAll<Streaming<v1::WatchServiceResponse>>),
 }
 
-/// One Envoy's stream.
+/// The delta xDS stream of one simulated Envoy.
 struct Envoy {
     requests: mpsc::Sender<xds::DeltaDiscoveryRequest>,
     answers: Streaming<xds::DeltaDiscoveryResponse>,
 }
 
-/// What followers have cost their member.
+/// The member's resource usage caused by the subscribers.
 pub struct Found {
-    /// CPU time for the first answer to a stream.
+    /// CPU time per stream for the initial response, in milliseconds.
     pub first_answer_ms: f64,
-    /// Memory that a stream keeps.
+    /// Resident memory retained per stream, in KiB.
     pub kib_a_stream: f64,
-    /// The member's memory before they came.
+    /// The member's resident memory before the clients connected, in MiB.
     mib_before: f64,
-    /// The most memory that the member has had.
+    /// The member's peak resident memory, in MiB.
     pub mib_at_most: f64,
-    /// CPU time for telling all of a change.
+    /// CPU time to push one change to all clients, in milliseconds.
     pub change_ms: f64,
-    /// What a stream is sent for a change.
+    /// Bytes sent per stream for one change.
     change_bytes: usize,
-    /// Until all knew of each change, the shortest first.
+    /// Time for each change to reach all clients, in ascending order.
     times: Vec<Duration>,
 }
 
 impl Followers {
-    /// Clients that all follow one service, on a cluster's first member.
+    /// Configures `streams` clients that all subscribe to one service on the cluster's first member.
     pub fn of_one_service(cluster: &Cluster, api: Api, streams: usize, instances: usize) -> Followers {
         let (endpoint, pid) = (cluster.endpoint(0).to_owned(), cluster.pids()[0]);
         Followers { endpoint, api, streams, services: 1, instances, changes: CHANGES, pid }
     }
 
-    /// Measures, and prints the figures.
+    /// Runs the benchmark and prints the results.
     pub async fn run(self) -> Outcome<()> {
         let found = self.measure().await?;
         println!("{} streams, {} services of {} instances", self.streams, self.services, self.instances);
-        println!("first answer      {:.1} ms of CPU a stream", found.first_answer_ms);
-        println!("memory            {:.0} KiB a stream", found.kib_a_stream);
-        println!("the member's      {:.0} MiB before, {:.0} at most", found.mib_before, found.mib_at_most);
-        println!("a change          {:.1} ms of CPU, {} bytes a stream", found.change_ms, found.change_bytes);
+        println!("initial response  {:.1} ms of CPU per stream", found.first_answer_ms);
+        println!("memory            {:.0} KiB per stream", found.kib_a_stream);
+        println!("member memory     {:.0} MiB before, {:.0} at peak", found.mib_before, found.mib_at_most);
+        println!("per change        {:.1} ms of CPU, {} bytes per stream", found.change_ms, found.change_bytes);
         let (median, last) = (found.times[found.times.len() / 2], found.times[found.times.len() - 1]);
-        println!("until all know    {median:.1?}, at most {last:.1?}");
+        println!("propagation time  median {median:.1?}, max {last:.1?}");
         Ok(())
     }
 
-    /// Registers, follows, and changes.
+    /// Registers the instances, subscribes the clients, and measures a series of changes.
     pub async fn measure(&self) -> Outcome<Found> {
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
         self.register_all(&registry).await?;
-        let resident = || resident_mib(&[self.pid]).ok_or("--pid: there is no such process");
+        let resident = || resident_mib(&[self.pid]).ok_or("--pid: no such process");
         let (cpu, mib_before, streams) = (cpu_micros(&[self.pid]), resident()?, self.streams as f64);
         let mut followers = self.open_all().await?;
         let first_answer_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / streams;
-        // What a large answer needed for a moment is given back after some seconds.
+        // Wait until the member has released the memory it used to build the initial responses.
         sleep(Duration::from_secs(8)).await;
         let kib_a_stream = (resident()? - mib_before) * 1024.0 / streams;
         let mib_at_most = most_resident_mib(self.pid).unwrap_or_default();
@@ -189,7 +189,7 @@ pub async fn connect(endpoint: &str) -> Outcome<Channel> {
     Ok(Endpoint::from_shared(format!("http://{endpoint}"))?.connect().await?)
 }
 
-/// Registers one instance for good.
+/// Registers one persistent instance.
 async fn register(mut registry: RegistryClient<Channel>, service: usize, one: usize) -> Outcome<()> {
     let instance = v1::Instance {
         id: format!("i-{one}"),
@@ -204,7 +204,7 @@ async fn register(mut registry: RegistryClient<Channel>, service: usize, one: us
 }
 
 impl Follower {
-    /// Follows each service by a stream of its own, and waits until it has them.
+    /// Opens one watch stream per service and waits for the initial response on each.
     async fn of_registry(endpoint: &str, services: usize) -> Outcome<Follower> {
         let client = RegistryClient::new(connect(endpoint).await?).max_decoding_message_size(256 << 20);
         let streams = try_join_all((0..services).map(|service| {
@@ -214,27 +214,27 @@ impl Follower {
                 let request = v1::WatchServiceRequest { service, ..Default::default() };
                 let mut answers = client.watch_service(request).await?.into_inner();
                 let first = timeout(PATIENCE, answers.message()).await??;
-                first.ok_or("the member has ended a stream")?;
+                first.ok_or("the member closed a watch stream")?;
                 Outcome::Ok(answers)
             }
         }));
         Ok(Follower::Registry(select_all(streams.await?)))
     }
 
-    /// The bytes of the next answer.
+    /// Waits for the next response and returns its encoded size in bytes.
     async fn next(&mut self) -> Outcome<usize> {
         match self {
             Follower::Xds(envoy) => Ok(envoy.next().await?.encoded_len()),
             Follower::Registry(answers) => {
                 let answer = timeout(PATIENCE, answers.next()).await?;
-                Ok(answer.ok_or("the member has ended a stream")??.encoded_len())
+                Ok(answer.ok_or("the member closed a watch stream")??.encoded_len())
             }
         }
     }
 }
 
 impl Envoy {
-    /// Asks for all clusters and their instances, as an Envoy does, and waits until it has them.
+    /// Subscribes to all clusters and then their endpoints, like Envoy, and waits for both.
     async fn open(channel: Channel, number: usize, services: usize) -> Outcome<Envoy> {
         let (requests, queued) = mpsc::channel(16);
         let node = Some(xds::Node {
@@ -265,10 +265,10 @@ impl Envoy {
         Ok(follower)
     }
 
-    /// The next answer, which it accepts.
+    /// Receives the next response, ACKs it and returns it.
     async fn next(&mut self) -> Outcome<xds::DeltaDiscoveryResponse> {
         let answer =
-            timeout(PATIENCE, self.answers.message()).await??.ok_or("the member has ended a stream")?;
+            timeout(PATIENCE, self.answers.message()).await??.ok_or("the member closed the xDS stream")?;
         let accepted = xds::DeltaDiscoveryRequest {
             type_url: answer.type_url.clone(),
             response_nonce: answer.nonce.clone(),

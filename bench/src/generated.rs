@@ -1,5 +1,4 @@
-//! The generated code of bench/proto (`proto/generate` writes it). Its style is its generator's, so the lints
-//! and the formatter stay outside.
+//! Code that `proto/generate` generates from bench/proto. Lints and rustfmt are disabled for it.
 
 #![allow(missing_docs, clippy::all)]
 

@@ -1,15 +1,15 @@
 //! `quorate-bench`: a load generator for Quorate, ZooKeeper and etcd.
 //!
-//! - `compare` starts three members of each on loopback, runs the same workloads in turn and shows the
-//!   figures side by side;
-//! - `run` runs workloads on a cluster that is already running;
-//! - `scale` measures what sessions, watches and the like cost with N of them and with 10 N;
-//! - `followers` measures what a change costs a member that many clients follow;
-//! - `backup` measures a backup of a large tree, its restore, and what a backup costs that follows a load;
-//! - `train` gives members work of every kind, for deploy/tune.sh;
-//! - `floor` shows what the machine and gRPC can do when a server does nothing.
+//! - `compare` starts a three-member cluster of each on loopback, runs the same workloads on all of them and
+//!   prints the results side by side.
+//! - `run` runs workloads on an existing cluster.
+//! - `scale` measures the cost of N and of 10 N sessions, watches and other resources.
+//! - `followers` measures the cost of pushing a service change to many subscribers.
+//! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
+//! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
+//! - `floor` measures the baseline performance of the disk and of gRPC.
 //!
-//! targets/ has the clients, cluster/ the processes; workloads/, floor/ and report/ are what their names say.
+//! `targets` contains the clients, and `cluster` manages the server processes.
 
 mod backups;
 mod cluster;
@@ -43,7 +43,7 @@ use crate::workloads::{Shape, Subject, Workload};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Measures coordination services side by side.
+/// Benchmark Quorate, ZooKeeper and etcd.
 #[derive(Parser)]
 #[command(version, about, max_term_width = 100)]
 struct Arguments {
@@ -53,73 +53,74 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Start three members each and compare them.
+    /// Start a three-member cluster of each server and compare them.
     Compare {
         #[command(flatten)]
         comparison: Comparison,
-        /// Write everything that was measured to this file.
+        /// Write all measurements to this file as JSON.
         #[arg(long)]
         json: Option<PathBuf>,
-        /// Draw the throughputs into this file.
+        /// Write a throughput chart to this file as SVG.
         #[arg(long)]
         svg: Option<PathBuf>,
     },
     /// Run workloads on a running cluster.
     Run(Load),
-    /// Measure what sessions, watches, locks and the like cost with N of them and with ten times as many.
+    /// Measure the cost of N and of 10 N sessions, watches, locks and other resources.
     Scale(Scale),
-    /// Measure what it costs a member to tell many clients of a change.
+    /// Measure the cost of pushing a service change to many subscribers.
     Followers(Followers),
-    /// Measure a backup of a large tree, its restore, and what a backup costs that follows a load.
+    /// Measure backup and restore of a large tree, and the overhead of a continuous backup.
     Backup(Backups),
-    /// Start members, give them work of every kind and stop them, so that deploy/tune.sh learns what code is hot.
+    /// Run a mixed load for profile-guided optimisation (used by deploy/tune.sh).
     Train,
-    /// Measure a gRPC echo and an fsync without a server behind them.
+    /// Measure the baseline performance of gRPC echo and fsync.
     Floor {
-        /// How long each measurement runs, in seconds.
+        /// Duration of each measurement, in seconds.
         #[arg(long, default_value_t = 3.0)]
         seconds: f64,
     },
 }
 
-/// Workloads for a cluster that runs already.
+/// Options of `quorate-bench run`, which uses an existing cluster.
 #[derive(Args)]
 struct Load {
-    /// What to run.
+    /// Workloads to run.
     #[arg(value_enum, required = true)]
     workloads: Vec<Workload>,
-    /// The client's protocol.
+    /// Client protocol to use.
     #[arg(long, value_enum, default_value = "quorate")]
     target: Protocol,
-    /// The members' addresses. The sessions are spread over them in turn.
+    /// Addresses of the members. Sessions are assigned to them round-robin.
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420")]
     endpoints: Vec<String>,
-    /// How many sessions. Default: the workload's own number.
+    /// Number of sessions. The default depends on the workload.
     #[arg(long)]
     connections: Option<usize>,
-    /// How many requests each session keeps under way. Default: the workload's own number.
+    /// Number of requests in flight per session. The default depends on the workload.
     #[arg(long)]
     in_flight: Option<usize>,
-    /// Bytes of a value.
+    /// Size of each value, in bytes.
     #[arg(long, default_value_t = 100)]
     value_bytes: usize,
-    /// How long each workload runs, in seconds. The first tenth is warm-up.
+    /// Duration of each workload, in seconds. The first tenth is warm-up.
     #[arg(long, default_value_t = 5.0)]
     seconds: f64,
-    /// Process ids of the servers, for CPU time and memory.
+    /// Process ids of the servers, for measuring CPU time and memory.
     #[arg(long, value_delimiter = ',')]
     pids: Vec<u32>,
 }
 
 fn main() -> ExitCode {
-    // Shells allow 1,024 open files. If that must stay so, a workload with more connections says it.
+    // Raise the open file limit, which is often 1,024. If this fails, a workload that needs more connections
+    // reports the error.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
-    // One thread: on a machine that servers share, a second one takes what they need.
+    // Use a single thread, so that the load generator takes little CPU from servers on the same machine.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            eprintln!("quorate-bench: runtime: {error}");
+            eprintln!("quorate-bench: failed to start the runtime: {error}");
             return ExitCode::FAILURE;
         }
     };

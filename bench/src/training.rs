@@ -1,7 +1,7 @@
-//! `quorate-bench train`: work of every kind for members that count how often each part of their code runs.
+//! `quorate-bench train`: a mixed load for instrumented members, for profile-guided optimisation.
 //!
-//! The compiler makes code that never ran small instead of fast, so what must be fast belongs here. A member writes its
-//! counts when it ends by itself, so none is killed.
+//! The compiler optimises code that never ran for size instead of speed, so every hot path must be exercised
+//! here. Members write their profile only on a clean exit, so they are never killed.
 
 use std::time::Duration;
 
@@ -20,12 +20,12 @@ const PROTOCOLS: [(Protocol, Duration); 3] = [
     (Protocol::QuorateTls, Duration::from_millis(500)),
     (Protocol::QuorateZookeeper, Duration::from_secs(1)),
 ];
-/// Nodes that members write to a checkpoint, and load again.
+/// Number of nodes that members write to a checkpoint and load again on restart.
 const NODES: u64 = 100_000;
-/// Clients that follow a service, and its instances.
+/// Number of subscribed clients, and number of instances in the service.
 const FOLLOWING: (usize, usize) = (100, 200);
 
-/// Runs all of it.
+/// Runs the training load over each protocol.
 pub async fn run() -> Outcome<()> {
     let programs = Programs::find()?;
     let bar = progress_bar(PROTOCOLS.len() as u64);
@@ -35,7 +35,7 @@ pub async fn run() -> Outcome<()> {
             Shape { connections, in_flight, value_bytes: 100, duration, nodes: NODES, kills: 0 }
         };
         let mut cluster = Cluster::start(protocol, &programs).await?;
-        // Without process ids, no workload waits for the members to come to rest.
+        // Omit the process ids, so that workloads do not wait for the members to become idle.
         let subject = Subject { pids: Vec::new(), ..Subject::of(&cluster) };
         for workload in Workload::value_variants().iter().filter(|one| !one.is_hard() && one.suits(protocol))
         {
@@ -43,7 +43,7 @@ pub async fn run() -> Outcome<()> {
             run_steady(*workload, &subject, &shape(*workload)).await?;
         }
         if protocol == Protocol::Quorate {
-            bar.set_message("a tree, services, a restart");
+            bar.set_message("large tree, service discovery and restart");
             tree::fill(&cluster, &shape(Workload::Growth), 0, NODES).await?;
             let (streams, instances) = FOLLOWING;
             Followers::of_one_service(&cluster, Api::Xds, streams, instances).measure().await?;

@@ -1,23 +1,23 @@
-//! The parsers that read what others wrote, each as a function that takes any bytes.
+//! Fuzz targets for the parsers of untrusted input. Each is a function that accepts arbitrary bytes.
 //!
-//! `fuzz/run.sh` gives them input, for as long as it is told. A target fails by a panic, by taking more memory than
-//! the input justifies, or by not coming to an end.
+//! `fuzz/run.sh` runs them under libFuzzer. A target fails if it panics, exceeds the memory limit, or times
+//! out.
 
 mod sent;
 mod stored;
 mod typed;
 
-/// One parser, or several small ones that get the same input.
+/// A fuzz target: one parser, or several small ones that share the same input.
 pub struct Target {
-    /// What `fuzz/run.sh` calls it.
+    /// The name to pass to `fuzz/run.sh`.
     pub name: &'static str,
-    /// Reads any bytes.
+    /// Parses arbitrary bytes.
     pub read: fn(&[u8]),
-    /// Well-formed input to begin with.
+    /// Returns the well-formed inputs of the seed corpus.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 9] = [
     Target { name: "zookeeper", read: sent::zookeeper, seeds: sent::requests_of_all_kinds },
     Target { name: "dns", read: sent::dns, seeds: sent::dns_question },

@@ -1,5 +1,5 @@
-//! One parser under libFuzzer: the one that `QUORATE_FUZZ` names. Without a name, `quorate-fuzz FOLDER` writes every
-//! parser's seeds to `FOLDER/NAME/` and prints the names.
+//! Runs the fuzz target named by `QUORATE_FUZZ` under libFuzzer. If the variable is unset, `quorate-fuzz DIR`
+//! writes each target's seeds to `DIR/NAME/` and prints the target names.
 #![no_main]
 
 use std::fs;
@@ -12,11 +12,11 @@ use quorate_fuzz::{TARGETS, Target};
 
 static TARGET: LazyLock<&Target> = LazyLock::new(|| {
     let name = std::env::var("QUORATE_FUZZ").unwrap_or_default();
-    TARGETS.iter().find(|target| target.name == name).expect("QUORATE_FUZZ names a target")
+    TARGETS.iter().find(|target| target.name == name).expect("QUORATE_FUZZ must name a fuzz target")
 });
 
 fn write_seeds() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = PathBuf::from(std::env::args_os().nth(1).ok_or("quorate-fuzz FOLDER")?);
+    let folder = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: quorate-fuzz DIR")?);
     for target in &TARGETS {
         let folder = folder.join(target.name);
         fs::create_dir_all(&folder)?;

@@ -1,4 +1,4 @@
-//! What clients, other members and linked clusters send.
+//! Fuzz targets for network input from clients, other members and linked clusters.
 
 use bytes::Bytes;
 use quorate_consensus::handshake;
@@ -17,7 +17,7 @@ use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{ConnectRequest, opcode};
 use quorate_transport::frames;
 
-/// A frame of a ZooKeeper client: the operation, then its record.
+/// Parses a ZooKeeper client frame, both as a connect request and as an opcode followed by its record.
 pub fn zookeeper(data: &[u8]) {
     let mut reader = Reader::new(Bytes::copy_from_slice(data));
     let _ = ConnectRequest::read(&mut Reader::new(Bytes::copy_from_slice(data)));
@@ -39,7 +39,7 @@ pub fn requests_of_all_kinds() -> Vec<Vec<u8>> {
     codes.map(|code| [&code.to_be_bytes()[..], &[0, 0, 0, 2, b'/', b'a'], &[0; 24]].concat()).collect()
 }
 
-/// A question of anybody who resolves names.
+/// Parses a DNS query and the names in its questions.
 pub fn dns(data: &[u8]) {
     let Ok(asked) = simple_dns::Packet::parse(data) else { return };
     for question in &asked.questions {
@@ -55,7 +55,7 @@ pub fn dns_question() -> Vec<Vec<u8>> {
     vec![[&head[..], b"\x03web\x07default\x03svc\x08internal\x00\x00\x01\x00\x01"].concat()]
 }
 
-/// What the cluster itself reads from nodes that clients write, from requests, and from other members.
+/// Runs the parsers for client-written znode data, names in requests, and peer messages.
 pub fn nodes(data: &[u8]) {
     let _ = roles::check("/quorate/roles/a", data);
     let _ = Instance::decode(data);
@@ -80,7 +80,7 @@ fn names_in_requests(text: &str) {
     let _ = linkerd::names::Target::parse(text);
     let _ = reconfig::parse(text);
     let _ = Hosts::default().admits(text);
-    // `SCHEME:ID CALLER`: an ACL, and the id of a caller whom it judges.
+    // Interpret the text as `SCHEME:ID CALLER`: an ACL entry and the identity to check against it.
     let Some((scheme, ids)) = text.split_once(':') else { return };
     let (id, caller) = ids.split_once(' ').unwrap_or((ids, ids));
     let list = [AclEntry { permissions: Permissions::READ, scheme: scheme.into(), id: id.into() }];
@@ -110,7 +110,7 @@ pub fn nodes_and_names() -> Vec<Vec<u8>> {
     records.map(Vec::from).into_iter().chain(texts.map(Vec::from)).chain([question()]).collect()
 }
 
-/// A member asks how another one is.
+/// Returns a framed `Status` request from one member to another.
 fn question() -> Vec<u8> {
     let message = messages::encode(&Envelope { cluster: 1, from: 1, to: 2 }, &PeerRequest::Status);
     let length = u32::try_from(1 + message.len()).unwrap_or(u32::MAX);

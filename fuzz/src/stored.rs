@@ -1,4 +1,5 @@
-//! What members and backups store. Most input gets the right checksums, so that it reaches the code behind them.
+//! Fuzz targets for the on-disk formats of members and backups. Most inputs are given valid checksums, so
+//! that they reach the parsers behind the checksum check.
 
 use std::path::Path;
 
@@ -15,14 +16,14 @@ use quorate_storage::{boot_counter_file, bootstrap_file};
 
 const FOUNDING: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
 const STARTS: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
-/// A checkpoint's meta without its checksum: the first rules, then zeros for all numbers and lists.
+/// Minimal checkpoint metadata without its checksum: cluster version 1, zero counters and empty lists.
 const META: [u8; 27] = {
     let mut meta = [0; 27];
     meta[0] = 1;
     meta
 };
 
-/// What a segment of the log holds, behind its checksums.
+/// Parses the input as a log segment header and as log records, bypassing the checksums.
 pub fn log(data: &[u8]) {
     let _ = format::SegmentHeader::decode(data);
     let body = Bytes::copy_from_slice(data);
@@ -38,7 +39,7 @@ pub fn log_records() -> Vec<Vec<u8>> {
     vec![header.encode().to_vec()]
 }
 
-/// An entry's commands, and applying them.
+/// Parses the input as a log entry's batch and applies its commands to an empty state.
 pub fn commands(data: &[u8]) {
     let payload = Bytes::copy_from_slice(data);
     let Ok((stamp, commands)) = Batch::parse(&payload) else { return };
@@ -69,7 +70,7 @@ pub fn batch() -> Bytes {
     batch.finish()
 }
 
-/// A stored state, the small files beside it, and a backup's entries.
+/// Parses the input as state records, as each of a member's metadata files, and as backed-up log entries.
 pub fn state(data: &[u8]) {
     load(data);
     is_meta(data);
@@ -87,13 +88,13 @@ pub fn states() -> Vec<Vec<u8>> {
     vec![records(), entries(), META.into(), manifest, FOUNDING.into(), STARTS.into()]
 }
 
-/// Loads the records of a checkpoint or a snapshot. A node's place may be as high as there ever were
-/// nodes, and that takes as much memory and time: none here is above 65,535.
+/// Loads the records of a checkpoint or snapshot. Slot numbers above 65,535 are rejected, because loading
+/// takes time and memory proportional to the highest slot number.
 fn load(data: &[u8]) -> Option<State> {
     let mut loader = StateLoader::new();
     for record in record_file::records(data) {
         let (key, value) = record.ok()?;
-        // The tags of an ACL and of a node, then its place.
+        // Tags 3 and 4 mark ACL and znode records. The slot number follows the tag.
         let is_far = matches!(key, [3 | 4, place @ ..] if place > &[0, 1][..]);
         if is_far {
             return None;
@@ -107,7 +108,7 @@ fn is_meta(data: &[u8]) -> bool {
     CheckpointMeta::decode(&with_checksum(data)).is_ok()
 }
 
-/// Puts the records of `data` into a backup's file of entries, and reads that.
+/// Wraps the records of `data` in a backup entries file and returns whether that file parses.
 fn is_backup(data: &[u8]) -> bool {
     let meta = br#"{"cluster_id":"1f","first":1,"last":1}"#;
     let mut file = record_file::encode_header(record_file::Kind::Entries, meta);
@@ -146,7 +147,7 @@ fn records() -> Vec<u8> {
     bytes
 }
 
-/// A snapshot as it travels: pieces with lengths and checksums.
+/// Parses the input as a snapshot in transfer format: length-prefixed, checksummed chunks.
 pub fn pieces(data: &[u8]) {
     let _ = record_file::meta_length(data);
     let _ = record_file::decode_header(data, record_file::Kind::Snapshot);

@@ -1,4 +1,4 @@
-//! What people write: transactions, settings, and values on the command line.
+//! Fuzz targets for user input: transaction files, configuration and command-line values.
 
 use quorate_cli::parsers;
 use quorate_coordination::check_targets::CheckTargets;
@@ -10,11 +10,11 @@ const TRANSACTIONS: [&str; 2] = [
     "create /a -s --ttl 30s --acl ip:10.0.0.0/8:rw\ncheck /a --version -1\n",
 ];
 
-/// A transaction's file in any encoding, and values of single flags.
+/// Parses the input as a transaction file in any text encoding, and as various flag values.
 pub fn transaction(data: &[u8]) {
     let text =
         quorate_core::text::decode(data).unwrap_or_else(|_| String::from_utf8_lossy(data).into_owned());
-    // `@FILE` would read a file of this machine.
+    // Replace `@`, because `@FILE` would make the parser read a local file.
     parsers::is_transaction(&text.replace('@', "a"));
     parsers::is_moment(&text);
     parsers::is_backup_name(&text);
@@ -28,7 +28,7 @@ pub fn transactions() -> Vec<Vec<u8>> {
     TRANSACTIONS.into_iter().chain(values).map(Vec::from).chain([wide]).collect()
 }
 
-/// A ZooKeeper configuration.
+/// Parses the input as a ZooKeeper `zoo.cfg` file.
 pub fn settings(data: &[u8]) {
     let _ = zoo_cfg::parse(&String::from_utf8_lossy(data), |_| Ok(String::new()));
 }

@@ -1,4 +1,4 @@
-//! Starts etcd's members: Debian's package with addresses only, so with its own defaults.
+//! Launches etcd members from Debian's package, with default settings apart from the addresses.
 
 use std::path::Path;
 
@@ -39,7 +39,7 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> 
     (0..MEMBERS).map(member).collect()
 }
 
-/// Whether the member behind this endpoint leads.
+/// Returns whether the etcd member at `endpoint` is the leader.
 pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
     let status = etcd_status(endpoint).await?;
     Ok(status.header.is_some_and(|header| header.member_id == status.leader))

@@ -1,8 +1,8 @@
-//! The guard: a small shell that ends the members if their bench has died.
+//! A helper shell process that kills the cluster's members if the benchmark dies.
 //!
-//! It reads the ids of the processes from a pipe whose other end only the bench holds. When the bench ends,
-//! even by `kill -9`, the pipe closes, and the guard kills what is left and removes the folder. It has its
-//! own process group, so that Ctrl-C does not reach it first.
+//! The guard reads process ids from a pipe whose write end only the benchmark holds. When the benchmark
+//! exits, even by `kill -9`, the pipe closes. The guard then kills the remaining processes and removes the
+//! data directory. It runs in its own process group, so that Ctrl-C does not kill it first.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -23,14 +23,14 @@ for pid in $pids; do kill -9 "$pid" 2>/dev/null; done
 rm -rf -- "$1"
 "#;
 
-/// See the file's comment.
+/// Handle to the guard process. Dropping it triggers the cleanup and waits for it.
 pub(super) struct Guard {
     shell: Child,
     pipe: Option<ChildStdin>,
 }
 
 impl Guard {
-    /// Starts a guard that removes `folder` at the end.
+    /// Starts a guard that removes `folder` during cleanup.
     pub(super) fn start(folder: &Path) -> Outcome<Guard> {
         let mut shell = Command::new("/bin/sh")
             .args(["-c", SCRIPT, "quorate-bench-guard"])
@@ -44,12 +44,12 @@ impl Guard {
         Ok(Guard { shell, pipe })
     }
 
-    /// This process must not outlive the bench.
+    /// Registers a process to be killed when the benchmark exits.
     pub(super) fn add(&mut self, pid: u32) -> Outcome<()> {
         self.tell("add", pid)
     }
 
-    /// This process has been waited for: its number may soon be somebody else's.
+    /// Unregisters a process that has been reaped, because the kernel may reuse its pid.
     pub(super) fn forget(&mut self, pid: u32) -> Outcome<()> {
         self.tell("forget", pid)
     }
@@ -66,7 +66,7 @@ impl Drop for Guard {
     fn drop(&mut self) {
         drop(self.pipe.take());
         if let Err(error) = self.shell.wait() {
-            eprintln!("the guard could not be waited for: {error}");
+            eprintln!("failed to wait for the cleanup process: {error}");
         }
     }
 }

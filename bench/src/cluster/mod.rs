@@ -1,9 +1,10 @@
-//! Clusters: three members of one server as real processes on loopback, in a temporary folder.
+//! Runs three-member clusters as real processes on loopback, in a temporary directory.
 //!
-//! - [`Cluster`]: starts, kills and restarts members; its `Drop` kills what it started;
-//! - quorate, zookeeper, etcd: how each server is started;
-//! - guard: cleans up if the bench itself is killed; ports: where the members listen;
-//! - processes: their CPU time and memory.
+//! - [`Cluster`] starts, kills and restarts members, and kills them all on drop.
+//! - `quorate`, `zookeeper` and `etcd` build each server's command line.
+//! - `guard` cleans up if the benchmark itself is killed.
+//! - `ports` allocates listen ports.
+//! - `processes` reads CPU time and memory usage.
 
 mod etcd;
 mod guard;
@@ -28,17 +29,17 @@ use crate::targets::{Connection, Freshness, Protocol, within};
 
 use guard::Guard;
 
-/// Members of every cluster: the smallest that survives one.
+/// Cluster size: the smallest that tolerates the failure of one member.
 pub const MEMBERS: usize = 3;
 
-/// How long a cluster may take to serve its first write, or a member to serve again.
+/// Maximum time for a new cluster or a restarted member to serve a write.
 const READY_PATIENCE: Duration = Duration::from_secs(120);
-/// Between two questions whether something has come about.
+/// Interval between polls of a member's status.
 const ASK_AGAIN: Duration = Duration::from_millis(20);
-/// For one such question.
+/// Timeout of a single status poll.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
-/// How one member is started.
+/// The command line and client endpoint of one member.
 struct Plan {
     program: PathBuf,
     arguments: Vec<String>,
@@ -51,17 +52,18 @@ struct Member {
     child: Option<Child>,
 }
 
-/// Where the programs are.
+/// Paths of the server executables.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// The server of this project.
+    /// Path of the `quorated` executable.
     pub quorated: PathBuf,
-    /// What bench/install-peers.sh has made.
+    /// Directory into which bench/install-peers.sh has put ZooKeeper and etcd.
     peers: PathBuf,
 }
 
 impl Programs {
-    /// `quorated` as named by the environment (QUORATED), or beside this executable. The peers are in its target folder.
+    /// Locates `quorated` through `$QUORATED`, or else next to this executable. ZooKeeper and etcd are
+    /// expected in `peers/` of the Cargo target directory.
     pub fn find() -> Outcome<Programs> {
         let executable = std::env::current_exe()?;
         let quorated = match std::env::var_os("QUORATED") {
@@ -70,7 +72,7 @@ impl Programs {
         };
         if !quorated.is_file() {
             return Err(format!(
-                "{} is missing: `cargo build --profile dist -p quorate-server`, or set QUORATED",
+                "{} not found; run `cargo build --profile dist -p quorate-server`, or set QUORATED",
                 quorated.display()
             )
             .into());
@@ -80,7 +82,7 @@ impl Programs {
     }
 }
 
-/// Three members that run. Dropping it kills them and removes their data.
+/// A running three-member cluster. Dropping it kills the members and removes their data.
 pub struct Cluster {
     protocol: Protocol,
     members: Vec<Member>,
@@ -93,7 +95,8 @@ impl Cluster {
     /// Starts three members and waits until a write succeeds.
     ///
     /// # Errors
-    /// A program is missing, or the cluster does not come up; says where and how it ended.
+    /// Fails if an executable is missing or the cluster does not become ready. In the latter case the error
+    /// includes the last lines of each member's log.
     pub async fn start(protocol: Protocol, programs: &Programs) -> Outcome<Cluster> {
         let ports = ports::PortBlock::take()?;
         let folder = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
@@ -122,32 +125,32 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Which server this is.
+    /// Returns the protocol that clients use with this cluster.
     pub fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// Where each member's clients connect.
+    /// Returns the client endpoints of all members.
     pub fn endpoints(&self) -> Vec<String> {
         self.members.iter().map(|member| member.plan.endpoint.clone()).collect()
     }
 
-    /// One member's.
+    /// Returns the client endpoint of member `index`.
     pub fn endpoint(&self, index: usize) -> &str {
         &self.members[index].plan.endpoint
     }
 
-    /// The members' processes.
+    /// Returns the process ids of the running members.
     pub fn pids(&self) -> Vec<u32> {
         self.members.iter().filter_map(|member| member.child.as_ref()).map(Child::id).collect()
     }
 
-    /// A session through member `index` (modulo their number).
+    /// Opens a session on member `index`, modulo the cluster size.
     pub async fn connect(&self, index: usize) -> Outcome<Box<dyn Connection>> {
         self.protocol.connect(&[self.endpoint(index % MEMBERS).to_owned()]).await
     }
 
-    /// Starts a member's process; when it had been started is returned.
+    /// Spawns the process of member `index` and returns the time just before the spawn.
     pub fn launch(&mut self, index: usize) -> Outcome<Instant> {
         let member = &mut self.members[index];
         let log = File::options().create(true).append(true).open(&member.log)?;
@@ -162,14 +165,15 @@ impl Cluster {
             .process_group(0)
             .spawn()
             .map_err(|error| {
-                format!("{}: {error} (bench/install-peers.sh gets the peers)", member.plan.program.display())
+                format!("failed to start {}: {error} (run bench/install-peers.sh for ZooKeeper and etcd)", member.plan.program.display())
             })?;
         self.guard.add(child.id())?;
         member.child = Some(child);
         Ok(started)
     }
 
-    /// SIGKILL without waiting; when it was sent is returned. [`Cluster::kill`] must follow.
+    /// Sends SIGKILL to a member without waiting, and returns the time it was sent. Call [`Cluster::kill`]
+    /// afterwards to reap the process.
     pub fn signal_kill(&self, index: usize) -> Outcome<Instant> {
         let sent = Instant::now();
         let child = self.members[index].child.as_ref();
@@ -179,7 +183,7 @@ impl Cluster {
         Ok(sent)
     }
 
-    /// SIGKILL, and waits until the process is gone.
+    /// Sends SIGKILL to a member and waits for the process to exit.
     pub fn kill(&mut self, index: usize) -> Outcome<()> {
         self.signal_kill(index)?;
         if let Some(mut child) = self.members[index].child.take() {
@@ -189,11 +193,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGTERM, and waits until the member has ended by itself.
+    /// Sends SIGTERM to a member and waits for its graceful shutdown.
     pub async fn stop(&mut self, index: usize) -> Outcome<()> {
         let Some(child) = &mut self.members[index].child else { return Ok(()) };
         kill_process(Pid::from_child(child), Signal::TERM)?;
-        within(READY_PATIENCE, "a member's end", async {
+        within(READY_PATIENCE, "the member to exit", async {
             while child.try_wait()?.is_none() {
                 tokio::time::sleep(ASK_AGAIN).await;
             }
@@ -210,11 +214,11 @@ impl Cluster {
     pub async fn wait_ready(&self, index: usize) -> Outcome<()> {
         let started = Instant::now();
         let path = format!("/ready-{}", fastrand::u64(..));
-        let mut failure = String::from("nothing was tried");
+        let mut failure = String::from("no attempt was made");
         while started.elapsed() < READY_PATIENCE {
-            let attempt = within(ANSWER_PATIENCE, "a first write", async {
+            let attempt = within(ANSWER_PATIENCE, "the first write", async {
                 let connection = self.connect(index).await?;
-                // It may exist from an attempt whose answer was lost.
+                // The node may already exist if the response to an earlier attempt was lost.
                 let created = connection.create(&path, &Bytes::new()).await;
                 let read = connection.get(&path, Freshness::Local).await;
                 connection.close().await?;
@@ -229,7 +233,7 @@ impl Cluster {
         Err(format!("{} {} is not ready: {failure}", self.protocol.name(), self.endpoint(index)).into())
     }
 
-    /// The leader's index, waiting for one.
+    /// Waits until the cluster has a leader and returns its index.
     pub async fn leader(&self) -> Outcome<usize> {
         let started = Instant::now();
         while started.elapsed() < READY_PATIENCE {
@@ -248,16 +252,17 @@ impl Cluster {
                         Protocol::Etcd => etcd::leads(self.endpoint(index)).await,
                     }
                 };
-                if let Ok(true) = within(ANSWER_PATIENCE, "a status", leads).await {
+                if let Ok(true) = within(ANSWER_PATIENCE, "the member's status", leads).await {
                     return Ok(index);
                 }
             }
             tokio::time::sleep(ASK_AGAIN).await;
         }
-        Err(format!("{}: no leader", self.protocol.name()).into())
+        Err(format!("{}: timed out waiting for a leader", self.protocol.name()).into())
     }
 
-    /// MiB of live objects a member, for a server whose resident memory says little about that.
+    /// Returns the largest live heap among the members, in MiB. Only ZooKeeper reports one, because a JVM's
+    /// resident memory says little about its live data.
     pub fn live_heap_mib(&self) -> Option<f64> {
         match self.protocol {
             Protocol::Zookeeper => zookeeper::live_heap_mib(&self.pids()),
@@ -265,7 +270,7 @@ impl Cluster {
         }
     }
 
-    /// The server's version and how it was started, for reports.
+    /// Returns the server's version and a summary of its settings, for reports.
     pub fn description(protocol: Protocol, programs: &Programs) -> (String, String) {
         match protocol {
             Protocol::Quorate => quorate::description(&programs.quorated, ""),
@@ -278,7 +283,7 @@ impl Cluster {
         }
     }
 
-    /// The ends of the members' logs, for messages.
+    /// Returns the last lines of each member's log, for error messages.
     pub fn log_tails(&self) -> String {
         let tail = |path: &Path| {
             let text = std::fs::read_to_string(path).unwrap_or_default();
@@ -293,13 +298,13 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for index in 0..self.members.len() {
             if let Err(error) = self.kill(index) {
-                eprintln!("{} member {}: {error}", self.protocol.name(), index + 1);
+                eprintln!("failed to kill {} member {}: {error}", self.protocol.name(), index + 1);
             }
         }
     }
 }
 
-/// Which release of a peer there is.
+/// Returns the version of ZooKeeper or etcd that bench/install-peers.sh recorded.
 fn peer_version(peers: &Path, name: &str) -> String {
     let version = std::fs::read_to_string(peers.join(format!("{name}.version")));
     format!("{name} {} (Debian)", version.as_deref().map_or("of unknown version", str::trim))

@@ -1,8 +1,8 @@
 //! Loopback ports for one cluster.
 //!
-//! They are below the range from which the kernel takes ports for outgoing connections, so no such connection
-//! uses a killed member's port when it comes back. A locked file for each block keeps two benches on one
-//! machine apart.
+//! The ports are below the kernel's ephemeral range, so an outgoing connection cannot take a killed member's
+//! port before it restarts. A lock file per block keeps concurrent benchmarks on one machine from using the
+//! same ports.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -13,18 +13,18 @@ use super::MEMBERS;
 
 const FIRST: u16 = 12_000;
 const LAST: u16 = 30_000;
-/// Ports a member: clients and up to three more.
+/// Ports per member: the client port and up to three others.
 const PORTS: u16 = 4;
 const BLOCK: u16 = PORTS * MEMBERS as u16;
 
-/// Ports that are ours until this is dropped.
+/// A block of ports that stays reserved until it is dropped.
 pub(super) struct PortBlock {
     first: u16,
     _lock: File,
 }
 
 impl PortBlock {
-    /// Takes a block that nobody listens on.
+    /// Reserves a block in which every port is free.
     pub(super) fn take() -> Outcome<PortBlock> {
         let folder = std::env::temp_dir().join("quorate-bench-ports");
         std::fs::create_dir_all(&folder)?;
@@ -40,17 +40,17 @@ impl PortBlock {
                 return Ok(PortBlock { first, _lock: lock });
             }
         }
-        Err(format!("no {BLOCK} free ports between {FIRST} and {LAST}").into())
+        Err(format!("no block of {BLOCK} free ports between {FIRST} and {LAST}").into())
     }
 
-    /// A member's address of this kind (0 to 3).
+    /// Returns the loopback address for [`PortBlock::port`].
     pub(super) fn address(&self, member: usize, kind: u16) -> String {
         format!("127.0.0.1:{}", self.port(member, kind))
     }
 
-    /// A member's port of this kind (0 to 3).
+    /// Returns one of a member's ports. `kind` ranges from 0 (the client port) to 3.
     pub(super) fn port(&self, member: usize, kind: u16) -> u16 {
-        assert!(kind < PORTS && member < MEMBERS, "a block has {PORTS} ports for {MEMBERS} members");
+        assert!(kind < PORTS && member < MEMBERS, "a block has {PORTS} ports for each of {MEMBERS} members");
         self.first + member as u16 * PORTS + kind
     }
 }

@@ -1,31 +1,30 @@
 //! Reads the CPU time and resident memory of processes from the kernel.
 
-/// Clock ticks a second: Linux shows process times in hundredths on every architecture of today.
+/// Clock ticks per second (`USER_HZ`), which is 100 on all current Linux architectures.
 const TICKS: u64 = 100;
 
-/// User and system time of these processes together, in microseconds. It counts in steps of
-/// 10,000.
+/// Returns the total user and system CPU time of the processes, in microseconds. The resolution is 10 ms.
 pub fn cpu_micros(pids: &[u32]) -> u64 {
     pids.iter().filter_map(|pid| ticks(*pid)).sum::<u64>() * (1_000_000 / TICKS)
 }
 
-/// Resident memory of the largest of these processes, in MiB.
+/// Returns the largest resident set size among the processes, in MiB.
 pub fn resident_mib(pids: &[u32]) -> Option<f64> {
     let largest = pids.iter().filter_map(|pid| status_kib(*pid, "VmRSS:")).max()?;
     Some(largest as f64 / 1024.0)
 }
 
-/// The most memory that a process has had, in MiB.
+/// Returns the peak resident set size of a process, in MiB.
 pub fn most_resident_mib(pid: u32) -> Option<f64> {
     Some(status_kib(pid, "VmHWM:")? as f64 / 1024.0)
 }
 
-/// How many tasks wanted to run in the last minute; above the number of processors they waited.
+/// Returns the one-minute load average. A value above the CPU count means that tasks had to wait.
 pub fn load_average() -> Option<f64> {
     std::fs::read_to_string("/proc/loadavg").ok()?.split(' ').next()?.parse().ok()
 }
 
-/// Processor model and number, and the kernel's release.
+/// Returns the CPU count, CPU model and kernel release.
 pub fn machine() -> String {
     let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let model = cpu.lines().find(|line| line.starts_with("model name"));
@@ -37,7 +36,7 @@ pub fn machine() -> String {
 
 fn ticks(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The name in parentheses may hold spaces; fields are counted behind it.
+    // The command name in parentheses may contain spaces, so count the fields after it.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }

@@ -1,4 +1,4 @@
-//! Starts Quorate's members: `quorated serve` with addresses only, so with its own defaults.
+//! Launches Quorate members with `quorated serve`, with default settings apart from the addresses.
 
 use std::path::Path;
 use std::process::Command;
@@ -9,7 +9,8 @@ use quorate::proto::cluster_client::ClusterClient;
 use super::{MEMBERS, Plan, ports::PortBlock, tls::client};
 use crate::failure::Outcome;
 
-/// The options for ZooKeeper clients: a fan-out has more than 60 of them on one address.
+/// Extra settings for ZooKeeper clients, as shown in reports. The connection limit is raised because the
+/// fan-out workload opens more than 60 connections from one address.
 pub(super) const DOOR: &str = "zookeeper_listen, zookeeper_connections = 100000; ";
 
 pub(super) fn plan(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> {
@@ -41,7 +42,7 @@ pub(super) fn plan(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Pla
     (0..MEMBERS).map(member).collect()
 }
 
-/// The same members, for ZooKeeper clients.
+/// Returns the same members as [`plan`], with the ZooKeeper frontend as their client endpoint.
 pub(super) fn plan_with_door(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> {
     let mut plans = plan(quorated, folder, ports);
     for (index, plan) in plans.iter_mut().enumerate() {
@@ -52,14 +53,14 @@ pub(super) fn plan_with_door(quorated: &Path, folder: &Path, ports: &PortBlock) 
     plans
 }
 
-/// Whether the member behind this endpoint leads.
+/// Returns whether the member at `endpoint` is the leader.
 pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
     let channel = client(&[endpoint.to_owned()]).channel().await?;
     let status = ClusterClient::new(channel).status(StatusRequest {}).await?.into_inner();
     Ok(status.leader_id == Some(status.member_id))
 }
 
-/// Its version, and what was set.
+/// Returns the version of `quorated` and a summary of its settings, prefixed with `set`.
 pub(super) fn description(quorated: &Path, set: &str) -> (String, String) {
     let asked = Command::new(quorated).arg("--version").output();
     let version = match asked {

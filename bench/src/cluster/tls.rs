@@ -1,6 +1,7 @@
 //! Certificates for a cluster whose ports all require TLS, and for its clients.
 //!
-//! A client needs files, too, so an endpoint names their folder: `https://127.0.0.1:7400#/tmp/…`.
+//! Clients need certificate files too, so each endpoint carries their directory as a URL fragment:
+//! `https://127.0.0.1:7400#/tmp/…`.
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use crate::failure::Outcome;
 
 const DAYS: u32 = 1;
 
-/// The same members with certificates.
+/// Issues certificates and configures the members to require TLS on client and peer ports.
 pub(super) fn with_certificates(mut plans: Vec<Plan>, folder: &Path) -> Outcome<Vec<Plan>> {
     let (authority, believed) = Authority::create("bench", DAYS)?;
     let ca = folder.join("ca.pem");
@@ -39,7 +40,7 @@ pub(super) fn with_certificates(mut plans: Vec<Plan>, folder: &Path) -> Outcome<
     Ok(plans)
 }
 
-/// A client of these endpoints, with its certificate if they want one.
+/// Returns a client builder for `endpoints`, with TLS files if an endpoint names a certificate directory.
 pub fn client(endpoints: &[String]) -> ClientBuilder {
     let addresses =
         endpoints.iter().map(|endpoint| endpoint.split('#').next().unwrap_or_default().to_owned());

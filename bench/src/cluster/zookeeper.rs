@@ -1,5 +1,5 @@
-//! Starts ZooKeeper's members: Debian's build, upstream's sample configuration, and what three servers on one
-//! machine need.
+//! Launches ZooKeeper members from Debian's build, with upstream's sample configuration adapted to three
+//! servers on one machine.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,13 +10,13 @@ use tokio::net::TcpStream;
 use super::{MEMBERS, Plan, peer_version, ports::PortBlock};
 use crate::failure::Outcome;
 
-/// Upstream's start script gives a server 1,000 MB; Debian's gives a quarter of the machine.
+/// The heap limit of upstream's start script. Debian's script would allow a quarter of the RAM.
 const HEAP: &str = "-Xmx1000m";
 
 pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Outcome<Vec<Plan>> {
     let jars = peers.join("zookeeper");
     if !jars.is_dir() {
-        return Err(format!("{} is missing: bench/install-peers.sh makes it", jars.display()).into());
+        return Err(format!("{} not found; run bench/install-peers.sh", jars.display()).into());
     }
     let servers: String = (0..MEMBERS)
         .map(|index| format!("server.{}={}:{}\n", index + 1, ports.address(index, 1), ports.port(index, 2)))
@@ -27,7 +27,8 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Outcome<Ve
         std::fs::create_dir_all(&data)?;
         std::fs::write(data.join("myid"), (index + 1).to_string())?;
         let configuration = folder.join(format!("zoo-{}.cfg", index + 1));
-        // The first three are the sample's; a fan-out has more than 60 clients on one address.
+        // The first three settings come from zoo_sample.cfg. `maxClientCnxns` is lifted because the fan-out
+        // workload opens more than 60 connections from one address.
         let text = format!(
             "tickTime=2000\ninitLimit=10\nsyncLimit=5\ndataDir={}\nclientPort={}\n\
              clientPortAddress=127.0.0.1\nmaxClientCnxns=0\nadmin.enableServer=false\n{servers}",
@@ -52,7 +53,7 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Outcome<Ve
     Ok(plans)
 }
 
-/// Whether the member behind this endpoint leads: the four-letter word `srvr` tells.
+/// Returns whether the member at `endpoint` is the leader, using the four-letter command `srvr`.
 pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
     let mut stream = TcpStream::connect(endpoint).await?;
     stream.write_all(b"srvr").await?;
@@ -61,8 +62,8 @@ pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
     Ok(answer.contains("Mode: leader"))
 }
 
-/// MiB of live objects of the largest of these processes, by the JDK's `jcmd` if there is one.
-/// Asking for it collects garbage.
+/// Returns the largest live heap among the JVMs in MiB, or `None` if `jcmd` is not installed. This triggers a
+/// garbage collection.
 pub(super) fn live_heap_mib(pids: &[u32]) -> Option<f64> {
     let heaps = pids.iter().filter_map(|pid| {
         let output = Command::new("jcmd").args([&pid.to_string(), "GC.class_histogram"]).output().ok()?;

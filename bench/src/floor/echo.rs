@@ -1,7 +1,7 @@
-//! Measures gRPC alone: tonic answers with what it was sent, unary and as a stream.
+//! Measures the baseline cost of gRPC with a tonic echo service, unary and streaming.
 //!
-//! The server has its own thread and runtime in this process, as a member has in its. So the CPU time is that
-//! of both sides.
+//! The server runs in this process, on its own thread and runtime like a member. The reported CPU time
+//! therefore covers both client and server.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,7 @@ use crate::generated::quorate::bench::v1::echo_client::EchoClient;
 use crate::generated::quorate::bench::v1::echo_server::{Echo, EchoServer};
 use crate::workloads::{Figures, Meter, histogram};
 
-/// Bytes of a message.
+/// Payload size of each message, in bytes.
 const PAYLOAD: usize = 100;
 
 struct Answerer;
@@ -54,7 +54,7 @@ pub(super) async fn run(duration: Duration) -> Outcome<Vec<Figures>> {
         figures.push(unary(label, &address, connections, in_flight, duration).await?);
     }
     figures.push(stream("tonic stream echo, 8 × 32", &address, 8, 32, duration).await?);
-    // Its receiver is gone only if the server has failed, which join tells.
+    // Sending fails only if the server has already failed, and `join` reports that error.
     let _ = stop.send(());
     server.join().map_err(|_| "the echo server panicked")??;
     Ok(figures)
@@ -64,7 +64,7 @@ fn serve(address: oneshot::Sender<String>, stopped: oneshot::Receiver<()>) -> Ou
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        // Whoever asked is gone: then nothing is to be served, and `stopped` says so.
+        // If the caller is gone, `stopped` resolves at once and shuts the server down.
         let _ = address.send(listener.local_addr()?.to_string());
         let served = Server::builder()
             .tcp_nodelay(true)
@@ -140,7 +140,7 @@ async fn stream(
                     sender.send(message()).await?;
                 }
                 let Some(at) = sent.pop_front() else { return Ok::<_, Failure>(times) };
-                answers.message().await?.ok_or("the echo ended")?;
+                answers.message().await?.ok_or("the echo stream ended unexpectedly")?;
                 times.record(u64::try_from(at.elapsed().as_micros())?.max(1))?;
             }
         });

@@ -1,5 +1,5 @@
-//! Measures the disk alone: writes 4 KiB and calls fdatasync, again and again, in a growing file and in a
-//! preallocated one.
+//! Measures the baseline disk latency: repeatedly writes 4 KiB and calls fdatasync, on a growing file and on
+//! a preallocated one.
 
 use std::fs::File;
 use std::io::{Seek, SeekFrom, Write};
@@ -9,7 +9,7 @@ use crate::failure::Outcome;
 use crate::workloads::{Figures, Meter, histogram};
 
 const BLOCK: [u8; 4096] = [7; 4096];
-/// Blocks of the preallocated file: 16 MiB.
+/// Size of the preallocated file, in blocks (16 MiB).
 const BLOCKS: u64 = 4096;
 
 pub(super) fn run(duration: Duration) -> Outcome<Vec<Figures>> {

@@ -1,4 +1,4 @@
-//! The floor: what the machine and the libraries can do when a server does nothing.
+//! `quorate-bench floor`: baseline performance of the disk and of gRPC, without any server logic.
 
 mod echo;
 mod fsync;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::failure::Outcome;
 use crate::workloads::Figures;
 
-/// Measures every floor for so long each.
+/// Runs each baseline measurement for `duration`.
 pub async fn run(duration: Duration) -> Outcome<Vec<Figures>> {
     let mut figures = fsync::run(duration)?;
     figures.extend(echo::run(duration).await?);

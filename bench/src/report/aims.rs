@@ -1,31 +1,31 @@
-//! Aims: the ratios that Quorate should reach, and whether a report shows them.
+//! Performance goals: the ratios that Quorate should reach relative to ZooKeeper and etcd.
 
 use crate::targets::Protocol;
 use crate::workloads::Figures;
 
 use super::{Pick, Report};
 
-/// How a figure is compared.
+/// Whether a goal is a lower or an upper bound on the ratio.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Direction {
-    /// At least so many times the other's.
+    /// The ratio must be at least the threshold (higher is better).
     AtLeast,
-    /// At most this part of the other's.
+    /// The ratio must be at most the threshold (lower is better).
     AtMost,
 }
 
-/// One line.
+/// A goal for the ratio of two measurements, `ours` divided by `theirs`.
 pub(super) struct Aim<'a> {
     pub(super) what: &'static str,
     pub(super) ours: (&'a str, Protocol, Pick),
     pub(super) theirs: (&'a str, Protocol, Pick),
     pub(super) direction: Direction,
-    /// What must be reached, and what is aimed at.
+    /// The required ratio and the stretch goal.
     pub(super) wanted: (f64, f64),
 }
 
 impl Aim<'_> {
-    /// The ratio, if the report has both.
+    /// Returns the measured ratio, or `None` if the report lacks either measurement.
     pub(super) fn ratio(&self, report: &Report) -> Option<f64> {
         report.ratio(self.ours, self.theirs)
     }
@@ -58,7 +58,7 @@ fn resident(figures: &Figures) -> Option<f64> {
     figures.resident
 }
 
-/// All lines; the memory's label says how many nodes there were.
+/// Returns all goals. `memory_label` is the label of the memory row, which includes the node count.
 pub(super) fn all(memory_label: &str) -> Vec<Aim<'_>> {
     use Direction::{AtLeast, AtMost};
     use Protocol::{Etcd, Quorate, QuorateZookeeper, Zookeeper};
@@ -90,10 +90,10 @@ pub(super) fn all(memory_label: &str) -> Vec<Aim<'_>> {
         same("mixed 90/10", "mixed 90/10", throughput, Zookeeper, AtLeast, (4.0, 8.0)),
         same("mixed 90/10", "mixed 90/10", throughput, Etcd, AtLeast, (4.0, 9.0)),
         same("set p99, 8 × 32", "set", p99, Zookeeper, AtMost, (0.25, 0.1)),
-        same("server CPU a set", "set", server_cpu, Zookeeper, AtMost, (0.2, 0.083)),
-        same("server CPU a set", "set", server_cpu, Etcd, AtMost, (0.2, 0.083)),
-        same("server CPU a get, local", "get, local", server_cpu, Zookeeper, AtMost, (0.2, 0.083)),
-        same("server CPU a get, linearizable", "get, linearizable", server_cpu, Etcd, AtMost, (0.2, 0.083)),
+        same("server CPU per set", "set", server_cpu, Zookeeper, AtMost, (0.2, 0.083)),
+        same("server CPU per set", "set", server_cpu, Etcd, AtMost, (0.2, 0.083)),
+        same("server CPU per get, local", "get, local", server_cpu, Zookeeper, AtMost, (0.2, 0.083)),
+        same("server CPU per get, linearizable", "get, linearizable", server_cpu, Etcd, AtMost, (0.2, 0.083)),
         same("fan-out, send to last, p50", "fan-out, send to last", p50, Zookeeper, AtMost, (0.7, 0.4)),
         same("fan-out, send to last, p99", "fan-out, send to last", p99, Zookeeper, AtMost, (0.7, 0.4)),
         same("fan-out, send to last, p50", "fan-out, send to last", p50, Etcd, AtMost, (0.7, 0.4)),
@@ -102,10 +102,10 @@ pub(super) fn all(memory_label: &str) -> Vec<Aim<'_>> {
         same("ephemeral churn", "ephemeral churn", throughput, Etcd, AtLeast, (3.0, 6.0)),
         same("lock hand-over", "lock hand-over", throughput, Zookeeper, AtLeast, (3.0, 6.0)),
         same("lock hand-over", "lock hand-over", throughput, Etcd, AtLeast, (3.0, 6.0)),
-        same("at rest, CPU", "at rest, a second", server_cpu, Zookeeper, AtMost, (1.0, 0.5)),
-        same("at rest, CPU", "at rest, a second", server_cpu, Etcd, AtMost, (1.0, 0.5)),
-        same("at rest, memory", "at rest, a second", resident, Zookeeper, AtMost, (0.5, 0.25)),
-        same("at rest, memory", "at rest, a second", resident, Etcd, AtMost, (2.0, 1.0)),
+        same("idle, CPU", "at rest, a second", server_cpu, Zookeeper, AtMost, (1.0, 0.5)),
+        same("idle, CPU", "at rest, a second", server_cpu, Etcd, AtMost, (1.0, 0.5)),
+        same("idle, memory", "at rest, a second", resident, Zookeeper, AtMost, (0.5, 0.25)),
+        same("idle, memory", "at rest, a second", resident, Etcd, AtMost, (2.0, 1.0)),
         same("failover, median", "failover", p50, Zookeeper, AtMost, (1.0, 0.5)),
         same("failover, median", "failover", p50, Etcd, AtMost, (1.0, 0.15)),
         Aim {
@@ -119,16 +119,16 @@ pub(super) fn all(memory_label: &str) -> Vec<Aim<'_>> {
         same("restart", "restart of a follower", p50, Zookeeper, AtMost, (1.0, 0.25)),
         same("restart", "restart of a follower", p50, Etcd, AtMost, (1.0, 0.4)),
         Aim {
-            what: "server CPU a set, large tree against small",
+            what: "server CPU per set, large vs small tree",
             ours: ("set in a large tree", Quorate, server_cpu),
             theirs: ("set in a small tree", Quorate, server_cpu),
             direction: AtMost,
             wanted: (1.3, 1.05),
         },
         same("unary create against put", "unary create", throughput, Etcd, AtLeast, (2.5, 4.0)),
-        door("ZooKeeper door: set 8 × 32", "set", throughput, AtLeast, (4.0, 4.0)),
-        door("ZooKeeper door: get, local", "get, local", throughput, AtLeast, (2.0, 2.0)),
-        door("ZooKeeper door: server CPU a set", "set", server_cpu, AtMost, (0.25, 0.25)),
-        door("ZooKeeper door: server CPU a get, local", "get, local", server_cpu, AtMost, (0.25, 0.25)),
+        door("ZooKeeper API: set 8 × 32", "set", throughput, AtLeast, (4.0, 4.0)),
+        door("ZooKeeper API: get, local", "get, local", throughput, AtLeast, (2.0, 2.0)),
+        door("ZooKeeper API: server CPU per set", "set", server_cpu, AtMost, (0.25, 0.25)),
+        door("ZooKeeper API: server CPU per get, local", "get, local", server_cpu, AtMost, (0.25, 0.25)),
     ]
 }

@@ -1,7 +1,7 @@
 //! Reports: the results of a comparison as a table, JSON and a plot.
 //!
-//! - [`Report`]: all measurements, with their medians and ratios;
-//! - table, plot: for people; the serialization of [`Report`]: for programs; aims: the ratios to reach.
+//! [`Report`] holds all measurements, computes medians and ratios, and serializes to JSON. The submodules
+//! render it as a table or a plot, and check it against the performance goals.
 
 mod aims;
 mod plot;
@@ -17,71 +17,71 @@ use crate::workloads::Figures;
 pub use plot::svg;
 pub use table::{aims_text, floor_text, text};
 
-/// How one target was set up.
+/// The version and configuration of one target.
 #[derive(Clone, Debug, Serialize)]
 pub struct TargetNote {
-    /// Its name.
+    /// The target's name, such as `etcd`.
     pub target: &'static str,
-    /// Its version.
+    /// The server's version.
     pub version: String,
-    /// Its settings, where they are not its own defaults.
+    /// The settings that differ from the server's defaults.
     pub settings: String,
 }
 
 /// One run of one workload against one target.
 #[derive(Clone, Debug, Serialize)]
 pub struct Run {
-    /// From 1.
+    /// Round number, starting at 1.
     pub round: usize,
-    /// Against whom.
+    /// Name of the target.
     pub target: &'static str,
-    /// How many tasks of the machine wanted to run: what else was going on.
+    /// The machine's load average after the run, which reveals interference from other processes.
     pub load_average: Option<f64>,
-    /// What was measured.
+    /// The measurements of this run.
     pub figures: Figures,
 }
 
 /// A run that failed.
 #[derive(Clone, Debug, Serialize)]
 pub struct Broken {
-    /// From 1.
+    /// Round number, starting at 1.
     pub round: usize,
-    /// Against whom.
+    /// Name of the target.
     pub target: &'static str,
-    /// What.
+    /// Name of the workload.
     pub workload: String,
-    /// Why.
+    /// The error message.
     pub reason: String,
 }
 
-/// Everything of one comparison.
+/// The setup and all results of one comparison.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// The command line.
     pub command: String,
-    /// Processors and kernel.
+    /// CPU count, CPU model and kernel release.
     pub machine: String,
-    /// The load average when it began: a machine at rest shows less than 0.2.
+    /// The load average before the comparison. An idle machine shows less than 0.2.
     pub load_average_before: Option<f64>,
-    /// Who was measured.
+    /// The servers that were compared.
     pub targets: Vec<TargetNote>,
-    /// Bytes of a value.
+    /// Size of each value, in bytes.
     pub value_bytes: usize,
-    /// Seconds of a steady workload.
+    /// Duration of each steady-state workload, in seconds.
     pub seconds: f64,
-    /// What the machine and gRPC give.
+    /// Baseline measurements of the disk and of gRPC.
     pub floor: Vec<Figures>,
     /// Every run, in order.
     pub runs: Vec<Run>,
-    /// What failed.
+    /// The runs that failed.
     pub broken: Vec<Broken>,
 }
 
-/// Picks a figure.
+/// Selects one statistic, such as throughput or p99 latency, from a run's results.
 pub type Pick = fn(&Figures) -> Option<f64>;
 
 impl Report {
-    /// The labels of what was measured, in the order of their first runs.
+    /// Returns the distinct row labels, in order of first appearance.
     pub fn labels(&self) -> Vec<&str> {
         let mut labels: Vec<&str> = Vec::new();
         for run in &self.runs {
@@ -92,12 +92,12 @@ impl Report {
         labels
     }
 
-    /// The median over the rounds.
+    /// Returns the median of a statistic over all rounds.
     pub fn median(&self, label: &str, target: Protocol, pick: Pick) -> Option<f64> {
         median(self.by_round(label, target, pick).into_values().collect())
     }
 
-    /// The median over the rounds of one target's figure divided by another's in the same round.
+    /// Divides one target's statistic by another's within each round, and returns the median ratio.
     pub fn ratio(
         &self,
         (label, target, pick): (&str, Protocol, Pick),
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn a_ratio_is_taken_within_rounds() {
         use Protocol::{Quorate, Zookeeper};
-        // The third round was slow for both; the ratio of medians would be 3.
+        // The third round was slow for both targets. The ratio of the medians would be 3, not 4.
         let report = report(&[
             (1, Quorate, 40.0),
             (1, Zookeeper, 10.0),

@@ -1,5 +1,5 @@
-//! Draws the throughput of every steady workload and target as bars on a logarithmic scale, in an SVG without
-//! scripts and fonts.
+//! Renders the throughput of each workload and target as an SVG bar chart with a logarithmic scale. The SVG
+//! embeds no scripts or fonts.
 
 use std::fmt::Write;
 
@@ -8,9 +8,9 @@ use crate::targets::Protocol;
 use super::{Pick, Report};
 
 const WIDTH: f64 = 960.0;
-/// Of the labels on the left.
+/// Width of the left margin, which holds the row labels.
 const LEFT: f64 = 190.0;
-/// For figures behind the longest bar.
+/// Width of the right margin, which holds the value after the longest bar.
 const RIGHT: f64 = 190.0;
 const TOP: f64 = 64.0;
 const BAR: f64 = 14.0;
@@ -26,7 +26,7 @@ const TARGETS: [(Protocol, &str); 5] = [
 /// A target, its colour and its throughput.
 type Bar = (Protocol, &'static str, f64);
 
-/// The drawing of a report.
+/// Renders the report as an SVG document.
 pub fn svg(report: &Report) -> String {
     let throughput: Pick = |figures| figures.throughput;
     let rows: Vec<(&str, Vec<Bar>)> = report
@@ -50,7 +50,7 @@ pub fn svg(report: &Report) -> String {
     let mut out = format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"12\">\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n\
-         <text x=\"12\" y=\"22\" font-size=\"15\">Operations a second, logarithmic; three members on one machine</text>\n"
+         <text x=\"12\" y=\"22\" font-size=\"15\">Operations per second, log scale; three members on one machine</text>\n"
     );
     let mut legend = 12.0;
     let shown = TARGETS

@@ -1,4 +1,4 @@
-//! Prints tables for terminals and for Markdown's code blocks.
+//! Formats reports as plain-text tables, for terminals and Markdown code blocks.
 
 use std::fmt::Write;
 
@@ -15,11 +15,11 @@ const TARGETS: [Protocol; 5] = [
     Protocol::Zookeeper,
     Protocol::Etcd,
 ];
-/// Who is divided by whom.
+/// The ratio rows of the table: numerator, denominator and label.
 const RATIOS: [(Protocol, Protocol, &str); 4] = [
     (Protocol::Quorate, Protocol::Zookeeper, "÷ zk"),
     (Protocol::Quorate, Protocol::Etcd, "÷ etcd"),
-    (Protocol::QuorateZookeeper, Protocol::Zookeeper, "door ÷ zk"),
+    (Protocol::QuorateZookeeper, Protocol::Zookeeper, "zk API ÷ zk"),
     (Protocol::QuorateTls, Protocol::Quorate, "tls ÷ plain"),
 ];
 
@@ -33,7 +33,7 @@ const COLUMNS: [(&str, Pick); 7] = [
     ("MiB", |figures| figures.resident),
 ];
 
-/// The settings, the medians of all rounds, and Quorate's ratios to its peers.
+/// Formats the settings, the medians over all rounds, and Quorate's ratios to the other servers.
 pub fn text(report: &Report) -> String {
     let mut out = String::new();
     let load = report.load_average_before.map_or("unknown".into(), |load| format!("{load:.2}"));
@@ -46,7 +46,7 @@ pub fn text(report: &Report) -> String {
     line(
         &mut out,
         format_args!(
-            "values of {} bytes, {} s a steady workload, medians of {rounds} rounds (hard ones may have fewer)\n",
+            "values of {} bytes, {} s per steady-state workload, medians of {rounds} rounds (see --hard-rounds for the others)\n",
             report.value_bytes, report.seconds
         ),
     );
@@ -85,18 +85,18 @@ pub fn text(report: &Report) -> String {
     out
 }
 
-/// The floor's table.
+/// Formats the baseline measurements as a table.
 pub fn floor_text(floor: &[Figures]) -> String {
     let mut out = String::new();
     header(&mut out);
     for figures in floor {
-        let _ = write!(out, "{:<24} {:<17}", figures.label, "floor");
+        let _ = write!(out, "{:<24} {:<17}", figures.label, "baseline");
         cells(&mut out, COLUMNS.map(|(_, pick)| pick(figures)));
     }
     out
 }
 
-/// What is aimed at, and whether it was reached.
+/// Formats each performance goal with its measured ratio and whether it was met.
 pub fn aims_text(report: &Report) -> String {
     let mut out = String::new();
     let memory =
@@ -109,9 +109,9 @@ pub fn aims_text(report: &Report) -> String {
         };
         let (least, most) = aim.wanted;
         let verdict = if aim.is_met(ratio, most) {
-            "aim reached"
+            "stretch goal met"
         } else if aim.is_met(ratio, least) {
-            "reached"
+            "met"
         } else {
             "MISSED"
         };
@@ -143,7 +143,7 @@ fn cells(out: &mut String, row: [Option<f64>; 7]) {
     out.push('\n');
 }
 
-/// Three significant digits or all before the point.
+/// Formats a number with two decimals below 10, one below 100, and none from 100 up.
 fn figure(value: f64) -> String {
     match value.abs() {
         large if large >= 100.0 => format!("{value:.0}"),

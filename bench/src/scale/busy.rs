@@ -1,4 +1,5 @@
-//! What an operation costs in a long queue, a large service or a long list, and beside large writes.
+//! Measures the cost of operations on long lock queues, large services and long child lists, and during large
+//! writes.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::failure::Outcome;
 use crate::followers::{Api, Followers};
 use crate::workloads::{Meter, Shape, Subject, Workload, beside, run_steady};
 
-/// One session that has one small request under way.
+/// A single session with one small request in flight.
 const LONE: Shape = Shape {
     connections: 1,
     in_flight: 1,
@@ -20,29 +21,29 @@ const LONE: Shape = Shape {
     nodes: 0,
     kills: 0,
 };
-/// Sessions among which the contenders are shared out.
+/// Number of sessions over which the lock contenders are spread.
 const CONTENDING: usize = 15;
-/// Clients that follow the service.
+/// Number of clients that subscribe to the service.
 const FOLLOWERS: usize = 200;
 /// Children created in one transaction.
 const BATCH: usize = 500;
-/// How often the children are listed: CPU time is counted in steps of 10 ms.
+/// Number of list calls. Several are needed because CPU time has a resolution of 10 ms.
 const LISTS: usize = 20;
 
 pub(super) async fn contenders(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
     let shape = Shape { connections: count.min(CONTENDING), in_flight: count.div_ceil(CONTENDING), ..LONE };
     let rows = run_steady(Workload::Lock, &Subject::of(cluster), &shape).await?;
     let amount = rows.first().and_then(|row| row.server_cpu).ok_or("the lock was never handed over")?;
-    Ok(vec![Cost { what: "CPU time of a hand-over", amount, unit: "µs" }])
+    Ok(vec![Cost { what: "CPU time per lock hand-over", amount, unit: "µs" }])
 }
 
 pub(super) async fn instances(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
     let found = Followers::of_one_service(cluster, Api::Registry, FOLLOWERS, count).measure().await?;
     Ok(vec![
-        Cost { what: "CPU time of a change", amount: found.change_ms, unit: "ms" },
-        Cost { what: "CPU time of a first answer", amount: found.first_answer_ms, unit: "ms" },
-        Cost { what: "memory for each client", amount: found.kib_a_stream, unit: "KiB" },
-        Cost { what: "the member's peak while all connect", amount: found.mib_at_most, unit: "MiB" },
+        Cost { what: "CPU time per change", amount: found.change_ms, unit: "ms" },
+        Cost { what: "CPU time per initial response", amount: found.first_answer_ms, unit: "ms" },
+        Cost { what: "memory per client", amount: found.kib_a_stream, unit: "KiB" },
+        Cost { what: "peak memory while all clients connect", amount: found.mib_at_most, unit: "MiB" },
     ])
 }
 
@@ -60,16 +61,16 @@ pub(super) async fn children(cluster: &Cluster, count: usize) -> Outcome<Vec<Cos
     for _ in 0..LISTS {
         names += reader.list("/many").await?.children.len() as u64;
     }
-    let micros = meter.finish("list", names).server_cpu.ok_or("the lists were empty")?;
-    Ok(vec![Cost { what: "CPU time of a whole list, a name", amount: micros * 1000.0, unit: "ns" }])
+    let micros = meter.finish("list", names).server_cpu.ok_or("listing /many returned no children")?;
+    Ok(vec![Cost { what: "CPU time per name in a full list", amount: micros * 1000.0, unit: "ns" }])
 }
 
 pub(super) async fn large(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
     let rows = beside::run(&Subject::of(cluster), &LONE, count).await?;
     let (median, slow) =
-        rows.first().and_then(|row| row.p50.zip(row.p99)).ok_or("no small set was answered")?;
+        rows.first().and_then(|row| row.p50.zip(row.p99)).ok_or("no small set request completed")?;
     Ok(vec![
-        Cost { what: "a small set beside them, p50", amount: median / 1000.0, unit: "ms" },
-        Cost { what: "a small set beside them, p99", amount: slow / 1000.0, unit: "ms" },
+        Cost { what: "concurrent small set, p50", amount: median / 1000.0, unit: "ms" },
+        Cost { what: "concurrent small set, p99", amount: slow / 1000.0, unit: "ms" },
     ])
 }

@@ -1,4 +1,4 @@
-//! What clients cost that are connected and ask for nothing, beyond what the members take without them.
+//! Measures the memory and CPU time that idle clients add to a cluster's usage.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::failure::Outcome;
 use crate::followers::connect;
 use crate::targets::Freshness;
 
-/// Some heartbeats of each session fall into this time.
+/// Measurement period, long enough to include several heartbeats of each session.
 const WATCHED: Duration = Duration::from_secs(10);
-/// Sessions that connect at a time.
+/// Maximum number of concurrent connection attempts.
 const CONNECTING: usize = 64;
 /// Watch streams that share a connection.
 const STREAMS_A_CONNECTION: usize = 100;
 
-/// What the members take together.
+/// The combined resource usage of all members.
 struct Usage {
     kib: f64,
     micros_a_second: f64,
@@ -36,13 +36,13 @@ impl Usage {
         Usage { kib: resident_kib(cluster), micros_a_second: used as f64 / time.as_secs_f64() }
     }
 
-    /// What each of so many clients has added to this.
+    /// Measures usage again and returns the increase over `self` per client.
     async fn added_by_each(&self, count: usize, cluster: &Cluster) -> Vec<Cost> {
         let (now, count) = (Usage::over(WATCHED, cluster).await, count as f64);
         let micros = now.micros_a_second - self.micros_a_second;
         vec![
-            Cost { what: "memory for each", amount: (now.kib - self.kib) / count, unit: "KiB" },
-            Cost { what: "CPU time for each, a second", amount: micros / count, unit: "µs" },
+            Cost { what: "memory per client", amount: (now.kib - self.kib) / count, unit: "KiB" },
+            Cost { what: "CPU time per client per second", amount: micros / count, unit: "µs" },
         ]
     }
 }
@@ -52,7 +52,7 @@ pub(super) async fn sessions(cluster: &Cluster, count: usize) -> Outcome<Vec<Cos
     let connecting = stream::iter(0..count).map(|index| cluster.connect(index));
     let sessions: Vec<_> = connecting.buffer_unordered(CONNECTING).try_collect().await?;
     let costs = without.added_by_each(count, cluster).await;
-    // The figures count only if all have lived.
+    // The results are valid only if no session has expired.
     try_join_all(sessions.iter().map(|session| session.get("/", Freshness::Local))).await?;
     Ok(costs)
 }
@@ -73,7 +73,7 @@ pub(super) async fn streams(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost
         costs = without.added_by_each(count, cluster) => Ok(costs),
         ended = stream::select_all(streams).try_for_each(async |_| Ok(())) => {
             ended?;
-            Err("the watch streams have ended".into())
+            Err("the watch streams ended unexpectedly".into())
         }
     }
 }

@@ -1,7 +1,7 @@
-//! `quorate-bench scale`: what a thing costs with N of its kind and with ten times as many.
+//! `quorate-bench scale`: compares the cost of N and of 10 N sessions, watches and other resources.
 //!
-//! Each measurement has a new cluster of three members. [`idle`] has clients that do nothing, [`watches`] many watches,
-//! and [`busy`] long queues, long lists, large services and large writes.
+//! Each measurement uses a new three-member cluster. [`idle`] covers idle clients, [`watches`] covers
+//! watches, and [`busy`] covers long lock queues, long child lists, large services and large writes.
 
 mod busy;
 mod idle;
@@ -16,21 +16,21 @@ use crate::compare::progress_bar;
 use crate::failure::Outcome;
 use crate::targets::Protocol;
 
-/// Members give freed memory back every five seconds.
+/// Time to wait for members to return freed memory to the OS, which they do every five seconds.
 const GIVEN_BACK: Duration = Duration::from_secs(7);
 
-/// What to measure.
+/// Options of `quorate-bench scale`.
 #[derive(Args)]
 pub struct Scale {
-    /// What there are many of. Default: each in turn.
+    /// Resources to scale up. Default: all.
     #[arg(value_enum)]
     things: Vec<Thing>,
-    /// N. Default: each thing's own.
+    /// The smaller count, N. The default depends on the resource.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     count: Option<u32>,
 }
 
-/// What there are many of.
+/// The resource whose count is scaled.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Thing {
     /// Idle sessions, each with a connection of its own. N is 1,000.
@@ -45,11 +45,11 @@ enum Thing {
     Instances,
     /// Children of one node. N is 50,000.
     Children,
-    /// Sets of 1 MB under way beside a small one. N is 10.
+    /// Sets of 1 MB in flight, concurrent with a small set. N is 10.
     Large,
 }
 
-/// One figure of a measurement.
+/// One measured value, with its label and unit.
 struct Cost {
     what: &'static str,
     amount: f64,
@@ -57,16 +57,16 @@ struct Cost {
 }
 
 impl Thing {
-    /// What the table calls it, and its N.
+    /// Returns the row label and the default N.
     fn name_and_count(self) -> (&'static str, usize) {
         match self {
             Thing::Sessions => ("idle sessions", 1_000),
             Thing::Streams => ("idle watch streams", 1_000),
             Thing::Watches => ("watches", 100_000),
             Thing::Contenders => ("contenders for a lock", 300),
-            Thing::Instances => ("instances that 200 follow", 2_000),
+            Thing::Instances => ("instances, 200 watchers", 2_000),
             Thing::Children => ("children", 50_000),
-            Thing::Large => ("sets of 1 MB under way", 10),
+            Thing::Large => ("sets of 1 MB in flight", 10),
         }
     }
 
@@ -85,7 +85,7 @@ impl Thing {
 }
 
 impl Scale {
-    /// Measures, and prints a table that is Markdown too. Returns whether every measurement succeeded.
+    /// Runs the measurements and prints them as a Markdown table. Returns whether all succeeded.
     pub async fn run(self) -> Outcome<bool> {
         let programs = Programs::find()?;
         let things = if self.things.is_empty() { Thing::value_variants() } else { &self.things };
@@ -126,7 +126,7 @@ fn row(thing: &str, what: &str, few: &str, many: &str) -> String {
     format!("| {thing:<30} | {what:<38} | {few:>10} | {many:>10} |")
 }
 
-/// Resident memory of all members together, in KiB.
+/// Returns the total resident memory of all members, in KiB.
 fn resident_kib(cluster: &Cluster) -> f64 {
     cluster.pids().into_iter().filter_map(|pid| processes::resident_mib(&[pid])).sum::<f64>() * 1024.0
 }

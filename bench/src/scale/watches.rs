@@ -1,6 +1,7 @@
-//! What watches cost a member while they stand, and when they have gone.
+//! Measures a member's memory usage while watches are registered and after they are removed.
 //!
-//! They are sent as plain frames: a million of the SDK's would measure this process.
+//! The watches are sent as raw protocol frames, because a million SDK watches would make this process the
+//! bottleneck.
 
 use std::ops::Range;
 
@@ -17,13 +18,13 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::followers::connect;
 
-/// Half of what a connection may have.
+/// Half of the per-connection watch limit.
 const WATCHES_A_SESSION: usize = 50_000;
 const WATCHES_A_FRAME: usize = 500;
-/// The longest that members grant. These sessions send no heartbeats.
+/// The maximum session timeout that members grant. It is needed because these sessions send no heartbeats.
 const TIMEOUT_MS: u32 = 40_000;
 
-/// Both ends of a session's stream, which stays open while either is kept.
+/// The two halves of a session stream. The stream stays open until both are dropped.
 type Open = (mpsc::Sender<v1::ClientFrame>, Streaming<v1::ServerFrame>);
 
 pub(super) async fn run(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
@@ -39,8 +40,8 @@ pub(super) async fn run(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
     sleep(GIVEN_BACK).await;
     let left = resident_kib(cluster) - before;
     Ok(vec![
-        Cost { what: "memory for each", amount: with * 1024.0 / count as f64, unit: "bytes" },
-        Cost { what: "memory that stays when all have gone", amount: left / 1024.0, unit: "MiB" },
+        Cost { what: "memory per watch", amount: with * 1024.0 / count as f64, unit: "bytes" },
+        Cost { what: "memory retained after removal", amount: left / 1024.0, unit: "MiB" },
     ])
 }
 
@@ -55,13 +56,13 @@ async fn watch_all(endpoint: &str, numbers: Range<usize>) -> Outcome<Open> {
     let frames = stream::iter([hello]).chain(watches).chain(ReceiverStream::new(later));
     let mut answers = SessionClient::new(connect(endpoint).await?).open(frames).await?.into_inner();
     while unanswered > 0 {
-        for message in answers.message().await?.ok_or("the session has ended")?.messages {
+        for message in answers.message().await?.ok_or("the session stream ended unexpectedly")?.messages {
             match message.message {
                 Some(v1::server_message::Message::Reply(v1::Reply {
                     outcome: Some(v1::reply::Outcome::Read(_)),
                     ..
                 })) => unanswered -= 1,
-                other => return Err(format!("a watch was answered with {other:?}").into()),
+                other => return Err(format!("unexpected response to AddWatch: {other:?}").into()),
             }
         }
     }

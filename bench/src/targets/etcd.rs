@@ -1,7 +1,7 @@
 //! A client of etcd's v3 API over tonic, generated from proto/etcd.proto.
 //!
-//! The crate `etcd-client` needs protoc to build. This client does the same with less: no retries, no token,
-//! and one HTTP/2 connection for each [`Connection`].
+//! The `etcd-client` crate is not used because it needs protoc to build. This client is minimal: no retries,
+//! no authentication token, and one HTTP/2 connection per [`Connection`].
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -24,7 +24,7 @@ use crate::generated::etcdserverpb::{
 use crate::generated::v3lockpb::lock_client::LockClient;
 use crate::generated::v3lockpb::{LockRequest, UnlockRequest};
 
-/// A lease's time to live: as long as the other targets' sessions.
+/// Lease TTL, equal to the session timeout of the other targets.
 const LEASE_SECONDS: i64 = 10;
 
 struct Session {
@@ -34,7 +34,7 @@ struct Session {
 }
 
 pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
-    let mut failure = Failure::from("no endpoint");
+    let mut failure = Failure::from("no etcd endpoint was given");
     for endpoint in endpoints {
         match channel(endpoint).await {
             Ok(channel) => {
@@ -51,7 +51,7 @@ async fn channel(endpoint: &str) -> Outcome<Channel> {
     Ok(Endpoint::from_shared(format!("http://{endpoint}"))?.tcp_nodelay(true).connect().await?)
 }
 
-/// What a member says of itself and its leader.
+/// Returns an etcd member's status, which includes its own id and the leader's.
 pub async fn status(endpoint: &str) -> Outcome<StatusResponse> {
     let mut client = MaintenanceClient::new(channel(endpoint).await?);
     Ok(client.status(StatusRequest {}).await?.into_inner())
@@ -85,7 +85,7 @@ async fn commit(mut kv: KvClient<Channel>, transaction: TxnRequest) -> Outcome<(
     if kv.txn(transaction).await?.into_inner().succeeded {
         return Ok(());
     }
-    Err("a key exists already".into())
+    Err("etcd transaction failed: a key already exists".into())
 }
 
 impl Connection for Session {
@@ -131,12 +131,12 @@ impl Connection for Session {
         let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key(path) });
         let request = WatchRequest { request_union: Some(create) };
         Box::pin(async move {
-            // The request stream stays open: its end would be the watch's.
+            // Keep the request stream open, because closing it would cancel the watch.
             let requests = tokio_stream::once(request).chain(tokio_stream::pending());
             let mut answers = client.watch(requests).await?.into_inner();
             match answers.message().await? {
                 Some(answer) if answer.created => {}
-                other => return Err(format!("no watch: {other:?}").into()),
+                other => return Err(format!("etcd did not create the watch: {other:?}").into()),
             }
             let changes = answers.flat_map(|answer| {
                 let told: Vec<Outcome<()>> = match answer {

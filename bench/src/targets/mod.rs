@@ -1,9 +1,9 @@
-//! Targets: three protocols behind one trait, so that every workload is written once.
+//! Clients for Quorate, ZooKeeper and etcd behind one trait, so that each workload is written once.
 //!
-//! - [`Connection`]: a client's session, with the operations that workloads need;
-//! - [`Protocol`]: selects the client; one a file: quorate, unary, zookeeper, etcd.
+//! - [`Connection`] is a client session with the operations that workloads need.
+//! - [`Protocol`] selects the client implementation.
 //!
-//! ZooKeeper's client can also use any other server that speaks its protocol.
+//! The ZooKeeper client also works with any other server that implements its protocol.
 
 mod etcd;
 mod quorate;
@@ -21,31 +21,31 @@ use crate::failure::{Failure, Outcome};
 
 pub use etcd::status as etcd_status;
 
-/// The answer to a request that is on its way, or goes when this is first polled.
+/// The pending response to a request. The request is sent no later than the first poll.
 pub type Answer<T> = BoxFuture<'static, Outcome<T>>;
 
 /// One message for each change of a watched node.
 pub type Changes = BoxStream<'static, Outcome<()>>;
 
-/// How long a connection may take to come about.
+/// Timeout for establishing a connection.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(15);
 
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
-    /// From the member that is asked: Quorate's session reads, ZooKeeper's plain reads, etcd's
-    /// serializable ones. Quorate and ZooKeeper show a session its own writes; etcd does not.
+    /// Served from the connected member's local state: session reads in Quorate, plain reads in ZooKeeper,
+    /// serializable reads in etcd. Quorate and ZooKeeper guarantee read-your-writes; etcd does not.
     Local,
-    /// As new as everything acknowledged before: ZooKeeper's by a sync before the read.
+    /// Reflects all previously acknowledged writes. For ZooKeeper, a sync precedes the read.
     Linearizable,
 }
 
 /// A client's session with one cluster.
 ///
-/// Implementers queue a request when its method is called if [`Connection::answers_in_order`];
-/// otherwise it may wait for the first poll.
+/// If [`Connection::answers_in_order`] is true, implementations must queue each request when its method is
+/// called. Otherwise they may defer it until the first poll.
 pub trait Connection: Send + Sync {
-    /// Whether answers come in the order of the requests, so that awaiting the oldest is enough.
+    /// Returns whether responses arrive in request order, so that awaiting the oldest is enough.
     fn answers_in_order(&self) -> bool;
 
     /// Creates a persistent node; fails if it exists.
@@ -54,7 +54,7 @@ pub trait Connection: Send + Sync {
     /// Creates many persistent nodes in one transaction.
     fn create_many(&self, paths: &[String], value: &Bytes) -> Answer<()>;
 
-    /// Creates a node that goes with this connection's session.
+    /// Creates an ephemeral node that is owned by this session.
     fn create_ephemeral(&self, path: &str, value: &Bytes) -> Answer<()>;
 
     /// Sets an existing node's data.
@@ -63,30 +63,30 @@ pub trait Connection: Send + Sync {
     /// Reads a node's data.
     fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes>;
 
-    /// Leaves a lasting watch on a node; the answer comes when it stands.
+    /// Adds a persistent watch on a node, and resolves once the watch is registered.
     fn watch(&self, path: &str) -> Answer<Changes>;
 
-    /// Waits for a lock, with the client's own recipe or the server's own service.
+    /// Acquires a lock, using the client library's recipe or the server's lock service.
     fn lock(&self, path: &str) -> Answer<Box<dyn Held>>;
 
-    /// Ends the session; ephemeral nodes are gone when this is answered.
+    /// Closes the session, and resolves once its ephemeral nodes are deleted.
     fn close(self: Box<Self>) -> Answer<()>;
 }
 
 /// A lock that is held.
 pub trait Held: Send {
-    /// Gives it up. Answered when the request is on its way or done, as the client does it.
+    /// Releases the lock. Depending on the client, resolves when the request is queued or completed.
     fn release(self: Box<Self>) -> Answer<()>;
 }
 
-/// How a cluster is spoken to.
+/// The server and client protocol to benchmark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub enum Protocol {
     /// Quorate's session stream, through its SDK.
     Quorate,
-    /// The same, where all ports require TLS with certificates on both sides.
+    /// Quorate's session stream, with mutual TLS on all ports.
     QuorateTls,
-    /// Quorate through ZooKeeper's protocol, with the same client as a real ZooKeeper.
+    /// Quorate's ZooKeeper frontend, with the same client as for ZooKeeper.
     QuorateZookeeper,
     /// ZooKeeper's wire protocol.
     Zookeeper,
@@ -95,7 +95,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// As it is written in tables and files.
+    /// Returns the name used in tables and JSON reports.
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Quorate => "quorate",
@@ -106,7 +106,7 @@ impl Protocol {
         }
     }
 
-    /// Opens a session through the first of `endpoints`; the others are for when that one dies.
+    /// Opens a session on one of `endpoints`. The remaining endpoints serve as fallbacks.
     pub async fn connect(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
         let connect = async {
             match self {
@@ -118,33 +118,33 @@ impl Protocol {
         within(CONNECT_PATIENCE, "a connection", connect).await
     }
 
-    /// Whether it has calls without a session.
+    /// Returns whether the protocol supports unary calls without a session.
     pub fn has_unary_calls(self) -> bool {
         matches!(self, Protocol::Quorate | Protocol::Etcd)
     }
 
-    /// Opens a connection for unary calls without a session: Quorate's Znodes service. For etcd
-    /// this is the only kind; ZooKeeper has none.
+    /// Opens a connection for unary calls without a session. Quorate uses its `Znodes` service, all etcd
+    /// connections are of this kind, and ZooKeeper has no equivalent.
     pub async fn connect_unary(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
         match self {
             Protocol::Quorate => within(CONNECT_PATIENCE, "a connection", unary::connect(endpoints)).await,
             Protocol::Etcd => self.connect(endpoints).await,
             Protocol::QuorateTls | Protocol::QuorateZookeeper | Protocol::Zookeeper => {
-                Err("there are no unary calls for this target".into())
+                Err("this target does not support unary calls".into())
             }
         }
     }
 }
 
-/// Ends a wait that takes too long.
+/// Awaits `wait`, and fails with an error that names `what` if it takes longer than `limit`.
 pub async fn within<T>(limit: Duration, what: &str, wait: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     match tokio::time::timeout(limit, wait).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(format!("{what}: not in {limit:?}").into()),
+        Err(_) => Err(format!("timed out after {limit:?} waiting for {what}").into()),
     }
 }
 
-/// What a target cannot do.
+/// Returns a future that fails because the target does not support the operation.
 fn unsupported<T>(what: &'static str) -> Answer<T> {
-    Box::pin(async move { Err(Failure::from(format!("{what} is not a call of this target"))) })
+    Box::pin(async move { Err(Failure::from(format!("this target does not support {what}"))) })
 }

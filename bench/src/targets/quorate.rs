@@ -14,7 +14,7 @@ struct Session {
 }
 
 pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
-    // The SDK tries its endpoints in random order; the connection's own member is wanted first.
+    // The SDK tries the endpoints in random order, so only a single endpoint pins the member.
     let client = match client(endpoints).connect().await {
         Ok(client) => client,
         Err(error) => return Err(error.into()),

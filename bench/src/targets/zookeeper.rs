@@ -1,7 +1,8 @@
 //! Drives ZooKeeper's protocol with the crate `zookeeper-client`.
 //!
-//! The crate queues a call when it is made, but some of its futures borrow the client. Those are created
-//! inside a future of ours that is polled once at the call, so that they are queued then too.
+//! The crate queues a request when its method is called, but some of its futures borrow the client. These
+//! calls are wrapped in an owning future that is polled once immediately, so that they are still queued in
+//! call order.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -26,8 +27,8 @@ pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>
     Ok(Box::new(Session { client: Arc::new(client) }))
 }
 
-/// Polls a future once without a waker, which queues the request inside it. Whoever awaits it
-/// afterwards is woken, because that poll leaves its own waker.
+/// Polls `future` once with a no-op waker, which queues its request. No wakeup is lost, because the caller's
+/// later poll registers the real waker.
 fn queued<T: Send + 'static>(future: impl Future<Output = Outcome<T>> + Send + 'static) -> Answer<T> {
     let mut future = Box::pin(future);
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -75,7 +76,7 @@ impl Connection for Session {
     fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes> {
         let (client, path) = (self.client.clone(), path.to_owned());
         queued(async move {
-            // Both are queued at once: the session's order makes the read come behind the sync.
+            // Queue both requests at once. Session ordering guarantees that the read runs after the sync.
             let sync = (freshness == Freshness::Linearizable).then(|| client.sync(&path));
             let get = client.get_data(&path);
             if let Some(sync) = sync {
@@ -95,7 +96,7 @@ impl Connection for Session {
                 if event.event_type != EventType::Session {
                     return Some((Ok(()), Some(watcher)));
                 }
-                Some((Err(Failure::from(format!("watch: {:?}", event.session_state))), None))
+                Some((Err(Failure::from(format!("watch interrupted by session state {:?}", event.session_state))), None))
             });
             Ok(changes.boxed())
         })
@@ -111,8 +112,8 @@ impl Connection for Session {
     }
 
     fn close(self: Box<Self>) -> Answer<()> {
-        // The crate closes the session when its last handle goes, and does not say when that is
-        // done; the state's watcher does.
+        // The crate closes the session in the background when the last handle is dropped. The state watcher
+        // reports when that has completed.
         let mut states = self.client.state_watcher();
         drop(self);
         Box::pin(async move {
@@ -128,7 +129,7 @@ struct Holding {
 
 impl Held for Holding {
     fn release(self: Box<Self>) -> Answer<()> {
-        // Dropping it queues the deletion.
+        // Dropping the lock queues the deletion of its node.
         drop(self.lock);
         Box::pin(async { Ok(()) })
     }

@@ -1,4 +1,4 @@
-//! Beside: small sets, one at a time, while other sessions keep many large ones under way.
+//! Measures the latency of small sets, one at a time, while other sessions keep many large sets in flight.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use super::{Figures, Meter, Shape, Subject, closed_loop, ensure};
 use crate::failure::Outcome;
 use crate::targets::Connection;
 
-/// ZooKeeper takes no request of more than 1,048,575 bytes.
+/// Size of a large value. ZooKeeper rejects requests above 1,048,575 bytes.
 const LARGE_BYTES: usize = 1_000_000;
-/// Large sets that one session has under way.
+/// Large sets in flight per session.
 const IN_FLIGHT: usize = 4;
 
-/// Runs it with `count` large sets under way.
+/// Runs the workload with `count` large sets in flight.
 pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<Figures>> {
     let small = subject.connect_all(shape.connections).await?;
     ensure(&*small[0], "/bench/beside/small").await;
-    // All nodes are made before the load begins: behind it, that takes as long as a server makes small writes wait.
+    // Create all nodes before the load starts, because each create would otherwise queue behind large writes.
     let paths: Vec<String> =
         (0..count.div_ceil(IN_FLIGHT)).map(|index| format!("/bench/beside/{index}")).collect();
     for path in &paths {
@@ -30,13 +30,13 @@ pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<
     let connections = subject.connect_all(paths.len()).await?;
     let large = Bytes::from(vec![b'x'; LARGE_BYTES]);
     let (written, mut progress) = watch::channel(0);
-    // Ends with this workload.
+    // Dropping the `JoinSet` on return aborts the writers.
     let mut writers = JoinSet::new();
     for (index, (connection, path)) in connections.into_iter().zip(paths).enumerate() {
         let in_flight = IN_FLIGHT.min(count - index * IN_FLIGHT);
         writers.spawn(write(connection, path, large.clone(), in_flight, written.clone()));
     }
-    // Warm-up: the queues fill, and the servers take the memory for them.
+    // Warm up until the servers' queues are full and their memory is allocated.
     tokio::select! {
         _ = progress.wait_for(|written| *written >= count) => {}
         Some(ended) = writers.join_next() => ended??,
@@ -48,7 +48,7 @@ pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<
     let mut figures =
         closed_loop::run(&format!("set, beside {count} large"), small, &subject.pids, shape, send).await?;
     let large = meter.finish(format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
-    // They did the large ones, too.
+    // The CPU times include the large sets, so they are meaningless for the small ones.
     (figures.server_cpu, figures.client_cpu) = (None, None);
     if let Some(ended) = writers.try_join_next() {
         ended??;

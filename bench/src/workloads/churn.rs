@@ -1,5 +1,5 @@
-//! Churn: clients that come and go. Each connects, opens a session (on etcd a lease), creates an ephemeral
-//! node, and ends the session, which deletes the node.
+//! Session churn workload. Each client repeatedly connects, opens a session (a lease on etcd), creates an
+//! ephemeral node, and closes the session, which deletes the node.
 
 use std::time::Instant;
 

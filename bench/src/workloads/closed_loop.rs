@@ -1,5 +1,5 @@
-//! The closed loop: each session keeps a fixed number of requests under way, and sends the next one when one
-//! is answered.
+//! Closed-loop load driver: each session keeps a fixed number of requests in flight, and sends a new request
+//! whenever one completes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,16 +14,17 @@ use super::{Figures, Meter, Shape, histogram};
 use crate::failure::Outcome;
 use crate::targets::{Answer, Connection};
 
-/// Sends a session's next request: (connection, session, how many it has sent).
+/// Sends a session's next request. The arguments are the connection, the session's index, and the number of
+/// requests sent so far.
 pub(super) type Send = dyn Fn(&dyn Connection, usize, u64) -> Answer<()> + std::marker::Send + Sync;
 
-/// What one session measured.
+/// The latencies and operation count of one session.
 struct Tally {
     times: Histogram<u64>,
     operations: u64,
 }
 
-/// Runs `send` on every connection for as long as the shape says.
+/// Runs `send` in a closed loop on every connection for the configured duration.
 pub(super) async fn run(
     label: &str,
     connections: Vec<Box<dyn Connection>>,
@@ -63,7 +64,8 @@ pub(super) async fn run(
     Ok(figures)
 }
 
-/// Awaits the oldest request only: a waiting session is woken once for many answers.
+/// Drives a session whose responses arrive in order. Awaiting only the oldest request lets one wakeup handle
+/// many responses.
 async fn in_order(
     connection: &dyn Connection,
     session: usize,
@@ -88,7 +90,7 @@ async fn in_order(
     }
 }
 
-/// Awaits whichever is answered first.
+/// Drives a session whose responses may arrive in any order.
 async fn in_any_order(
     connection: &dyn Connection,
     session: usize,
@@ -121,7 +123,7 @@ impl Tally {
     }
 }
 
-/// Whole microseconds, 1 at least: a histogram has no zero.
+/// Converts a duration to whole microseconds, with a minimum of 1 for the histogram.
 pub(super) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }

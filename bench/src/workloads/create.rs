@@ -1,4 +1,4 @@
-//! Create: each session creates persistent nodes below a node of its own.
+//! Create workload: each session creates persistent nodes under its own parent.
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Failover: kills the leader under load, and measures the time from the signal to the first acknowledgement
 //! of a write that was sent after it.
 //!
-//! Every session keeps writes under way. It also sends one every few milliseconds, so that there is always a
-//! write about to be sent.
+//! Every session keeps writes in flight. It also sends a probe write every few milliseconds, so that recovery
+//! is detected even while the earlier writes are stuck.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -17,16 +17,16 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::targets::{Connection, within};
 
-/// Between two writes that wait for nothing.
+/// Interval between probe writes, which do not wait for earlier responses.
 const PROBE: Duration = Duration::from_millis(5);
-/// For one write.
+/// Timeout of a single write.
 const WRITE_PATIENCE: Duration = Duration::from_secs(5);
-/// For the cluster to write again.
+/// Maximum time for the cluster to accept writes again after the kill.
 const FAILOVER_PATIENCE: Duration = Duration::from_secs(60);
-/// Load before a kill, and after everybody is back.
+/// Time for which the load runs before each kill.
 const SETTLE: Duration = Duration::from_secs(2);
 
-/// When the leader was killed, and what came first afterwards.
+/// Records when the leader was killed and when the first later write was acknowledged.
 #[derive(Default)]
 struct Watcher {
     killed_and_first: Mutex<(Option<Instant>, Option<Instant>)>,
@@ -74,7 +74,7 @@ async fn one_kill(cluster: &mut Cluster, shape: &Shape) -> Outcome<Duration> {
     let mut load = JoinSet::new();
     let endpoints = cluster.endpoints();
     for index in 0..shape.connections {
-        // Every session may go on at another member.
+        // Give each session all endpoints, so that it can fail over to another member.
         let mut own = endpoints.clone();
         own.rotate_left(index % endpoints.len());
         let connection: Arc<dyn Connection> = cluster.protocol().connect(&own).await?.into();
@@ -96,7 +96,7 @@ async fn one_kill(cluster: &mut Cluster, shape: &Shape) -> Outcome<Duration> {
     Ok(outage)
 }
 
-/// Writes, one after the other, whatever happens.
+/// Sends writes sequentially until cancelled, retrying after errors.
 async fn write_on(connection: Arc<dyn Connection>, path: String, value: Bytes, watcher: Arc<Watcher>) {
     loop {
         let sent = Instant::now();
@@ -107,7 +107,7 @@ async fn write_on(connection: Arc<dyn Connection>, path: String, value: Bytes, w
     }
 }
 
-/// Writes every few milliseconds; dropping it drops the writes that are under way.
+/// Sends a write every few milliseconds. Dropping the future cancels the writes in flight.
 async fn probe(connection: Arc<dyn Connection>, path: String, value: Bytes, watcher: Arc<Watcher>) {
     let mut under_way = JoinSet::new();
     let mut ticks = tokio::time::interval(PROBE);

@@ -1,8 +1,8 @@
 //! Fan-out: one writer sets a node, and many watchers get the event, each on a connection of its own.
 //!
-//! The next set is sent when the last watcher has the event of the one before. The time until then is
-//! measured from the sending and from the acknowledgement. If the acknowledgement comes after the last
-//! delivery, that time counts as 1 µs.
+//! The next set is sent once every watcher has received the previous event. The time to the last delivery is
+//! measured both from sending the set and from its acknowledgement. If the acknowledgement arrives after the
+//! last delivery, the second measurement counts as 1 µs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -17,9 +17,9 @@ use super::{Figures, Meter, Shape, Subject, ensure, histogram};
 use crate::failure::Outcome;
 use crate::targets::{Freshness, within};
 
-/// For all watchers to hear of one change.
+/// Maximum time for one change to reach all watchers.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Watchers that connect at a time.
+/// Maximum number of concurrent connection attempts.
 const CONNECTING: usize = 32;
 
 pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
@@ -29,13 +29,13 @@ pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures
     writer.set(path, &shape.value()).await?;
 
     let heard = Arc::new(AtomicUsize::new(0));
-    // The last of a round tells when; one round is under way at a time.
+    // The last watcher to receive an event reports the time. Only one round is in flight at once.
     let (told, mut all_heard) = mpsc::channel::<Outcome<Instant>>(1 + shape.connections);
     let mut watchers = JoinSet::new();
     let standing: Vec<_> = futures_util::stream::iter(0..shape.connections)
         .map(|index| async move {
             let connection = subject.connect(index + 1).await?;
-            // A member that is behind would else tell of the first set.
+            // Catch up first, or a lagging member would send an event for the initial set.
             connection.get(path, Freshness::Linearizable).await?;
             let changes = connection.watch(path).await?;
             Outcome::Ok((connection, changes))
@@ -54,7 +54,7 @@ pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures
                     Ok(()) => continue,
                     Err(error) => Err(error),
                 };
-                // Full or closed: the run has failed or is over.
+                // If the channel is full or closed, the run has already failed or finished.
                 let _ = told.try_send(word);
             }
             drop(connection);
@@ -71,11 +71,11 @@ pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures
         writer.set(path, &value).await?;
         let answered = Instant::now();
         let last = within(PATIENCE, "the last delivery", async {
-            all_heard.recv().await.ok_or("the watchers are gone")?
+            all_heard.recv().await.ok_or("all watcher tasks have exited")?
         });
         let last = last.await.map_err(|error| {
             format!(
-                "{error}; {} of {} heard",
+                "{error}; {} of {} watchers received the event",
                 heard.load(Ordering::Relaxed) % shape.connections,
                 shape.connections
             )

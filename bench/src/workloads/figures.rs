@@ -1,4 +1,4 @@
-//! The figures of a workload, and the meter that measures them.
+//! The statistics of a workload run, and the recorder that collects them.
 
 use std::time::Instant;
 
@@ -7,34 +7,34 @@ use serde::Serialize;
 
 use crate::cluster::processes;
 
-/// One row of the report. What a workload does not measure is absent.
+/// One row of the report. Statistics that the workload does not measure are `None`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Figures {
-    /// What was measured.
+    /// The row label, which names the workload.
     pub label: String,
-    /// Operations a second.
+    /// Operations per second.
     pub throughput: Option<f64>,
-    /// Median time of an operation, in µs.
+    /// Median latency, in µs.
     pub p50: Option<f64>,
-    /// 99th percentile, in µs.
+    /// 99th percentile latency, in µs.
     pub p99: Option<f64>,
-    /// 99.9th percentile, in µs.
+    /// 99.9th percentile latency, in µs.
     pub p999: Option<f64>,
-    /// CPU time of all servers together an operation, in µs.
+    /// Total CPU time of all servers per operation, in µs.
     pub server_cpu: Option<f64>,
-    /// CPU time of this process an operation, in µs.
+    /// CPU time of the load generator per operation, in µs.
     pub client_cpu: Option<f64>,
     /// Resident memory of the largest server, in MiB.
     pub resident: Option<f64>,
 }
 
 impl Figures {
-    /// Nothing but a label.
+    /// Creates a row with a label and no statistics.
     pub fn named(label: impl Into<String>) -> Figures {
         Figures { label: label.into(), ..Figures::default() }
     }
 
-    /// With times in µs.
+    /// Sets the latency percentiles from a histogram of microseconds.
     pub fn with_times(mut self, times: &Histogram<u64>) -> Figures {
         if !times.is_empty() {
             let at = |quantile| Some(times.value_at_quantile(quantile) as f64);
@@ -44,12 +44,12 @@ impl Figures {
     }
 }
 
-/// An empty histogram of µs with three significant digits.
+/// Creates an empty latency histogram with three significant digits.
 pub fn histogram() -> Histogram<u64> {
-    Histogram::new(3).expect("three digits are among those allowed")
+    Histogram::new(3).expect("3 significant digits is a valid histogram precision")
 }
 
-/// Counts CPU time from its start on.
+/// Measures elapsed time and the CPU time of the servers and of this process.
 pub struct Meter {
     pids: Vec<u32>,
     servers: u64,
@@ -58,18 +58,18 @@ pub struct Meter {
 }
 
 impl Meter {
-    /// Starts.
+    /// Starts measuring. `pids` are the server processes.
     pub fn start(pids: &[u32]) -> Meter {
         let client = processes::cpu_micros(&[std::process::id()]);
         Meter { pids: pids.to_vec(), servers: processes::cpu_micros(pids), client, started: Instant::now() }
     }
 
-    /// When it was started.
+    /// Returns the time at which the measurement started.
     pub fn started(&self) -> Instant {
         self.started
     }
 
-    /// Ends: so many operations have been done since the start.
+    /// Stops measuring and computes throughput and CPU time per operation.
     pub fn finish(self, label: impl Into<String>, operations: u64) -> Figures {
         let each = |micros: u64| (operations > 0).then(|| micros as f64 / operations as f64);
         let elapsed = self.started.elapsed().as_secs_f64();

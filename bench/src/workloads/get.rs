@@ -1,4 +1,4 @@
-//! Get: each session reads its own 100 nodes in turn.
+//! Get workload: each session reads its own 100 nodes round-robin.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ pub(super) async fn run(subject: &Subject, shape: &Shape, freshness: Freshness) 
     let value = shape.value();
     for (index, connection) in connections.iter().enumerate() {
         ensure_hundred(&**connection, &format!("/bench/get/{index}"), &value).await;
-        // A local read may go to a member that has not applied the last creation yet.
+        // Catch up with a linearizable read, because the member may not have applied the last create yet.
         connection.get(&format!("/bench/get/{index}/99"), Freshness::Linearizable).await?;
     }
     let paths = hundred("/bench/get", connections.len());

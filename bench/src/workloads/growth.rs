@@ -6,16 +6,16 @@ use super::{Figures, Meter, Shape, Subject, closed_loop, tree};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
 
-/// Nodes of the small tree.
+/// Number of nodes in the small tree.
 const SMALL: u64 = 1000;
-/// So much longer than other workloads: what a server does at intervals, checkpoints say, counts.
+/// Duration multiplier, so that the run includes periodic server work such as checkpoints.
 const LONGER: u32 = 4;
 
 pub(super) async fn run(cluster: &Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
     let subject = Subject::of(cluster);
     let mut figures = Vec::new();
     tree::fill(cluster, shape, 0, SMALL.min(shape.nodes)).await?;
-    // Once to warm up, as a server that has been up for a while is.
+    // Discard one warm-up run, so that the server behaves like a long-running one.
     measure(&subject, shape, "", SMALL).await?;
     figures.push(measure(&subject, shape, "set in a small tree", SMALL).await?);
     let meter = Meter::start(&subject.pids);

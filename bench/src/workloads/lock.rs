@@ -1,5 +1,5 @@
-//! Lock: contenders pass one lock on as fast as they can. An operation is an acquisition, and its time is the
-//! wait for it.
+//! Lock workload: contenders acquire and release one lock as fast as possible. Each acquisition counts as an
+//! operation, and its latency is the time spent waiting for the lock.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use super::{Figures, Meter, Shape, Subject, ensure, histogram, unique};
 use crate::failure::{Failure, Outcome};
 use crate::targets::within;
 
-/// For one acquisition: longer means that the hand-over has stalled.
+/// Timeout of one acquisition. Exceeding it means that the lock hand-over has stalled.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {

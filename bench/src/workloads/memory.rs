@@ -1,11 +1,11 @@
-//! Memory: what a member holds with a large tree, some time after the load.
+//! Measures a member's memory usage with a large tree, after the load has stopped.
 
 use std::time::Duration;
 
 use super::{Figures, Shape};
 use crate::cluster::{Cluster, processes};
 
-/// For what the load left behind to be written and freed.
+/// Time for the members to flush pending writes and free memory after the load.
 const SETTLE: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(cluster: &Cluster, shape: &Shape) -> Vec<Figures> {

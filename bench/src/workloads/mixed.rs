@@ -1,4 +1,4 @@
-//! Mixed: nine local reads to one set, all on the session's own 100 nodes.
+//! Mixed workload: nine local reads per set, all on the session's own 100 nodes.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures
     let paths = hundred("/bench/mixed", connections.len());
     let send: Arc<closed_loop::Send> = Arc::new(move |connection, session, count| {
         let path = &paths[session][count as usize % 100];
-        // Sessions do not write in step.
+        // Offset by the session index, so that the sessions do not all write at the same time.
         if (count + session as u64).is_multiple_of(10) {
             return connection.set(path, &value);
         }

@@ -1,10 +1,11 @@
-//! Workloads, one a file.
+//! The benchmark workloads, one per file.
 //!
-//! - steady ones run for a while on a cluster that stays up: set, create, get, mixed, fan_out, churn, lock,
-//!   unary, beside;
-//! - hard ones kill members or fill the tree, and get a cluster of their own: rest, failover, growth (cost
-//!   of a set, then memory), restart; tree fills it;
-//! - closed_loop: sessions that keep a number of requests under way; figures: the results.
+//! - Steady-state workloads run for a fixed time on a shared cluster.
+//! - Disruptive workloads get a dedicated cluster, because they kill members, populate a large tree or need
+//!   an idle cluster.
+//!
+//! `closed_loop` drives sessions with a fixed number of requests in flight, `tree` populates a large tree,
+//! and [`Figures`] holds the results.
 
 pub mod beside;
 mod churn;
@@ -36,63 +37,65 @@ use crate::targets::{Connection, Freshness, Protocol};
 
 pub use figures::{Figures, Meter, histogram};
 
-/// Servers are at rest when they use less than a tenth of one processor for so long.
+/// Servers count as idle once they use less than 10% of one CPU over this interval.
 const SETTLE_LOOK: Duration = Duration::from_secs(1);
-/// Longer is not waited for that.
+/// Maximum time to wait for the servers to become idle.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(60);
 
-/// What to run.
+/// A benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
 pub enum Workload {
-    /// Set one of 100 nodes a session: 8 sessions, 32 in flight each.
+    /// Set 100 nodes per session: 8 sessions, 32 requests in flight each.
     Set,
-    /// The same, one session and one in flight.
+    /// Set nodes with one session and one request in flight.
     SetOne,
-    /// Create persistent nodes: 8 × 32.
+    /// Create persistent nodes: 8 sessions, 32 requests in flight each.
     Create,
-    /// Read from the asked member: 8 × 32.
+    /// Read from the connected member's local state: 8 sessions, 32 requests in flight each.
     Get,
-    /// Read linearizably: 8 × 32.
+    /// Read linearizably: 8 sessions, 32 requests in flight each.
     GetLinearizable,
-    /// Nine reads to one set: 64 × 4.
+    /// Mix 90% reads with 10% sets: 64 sessions, 4 requests in flight each.
     Mixed,
-    /// One writer, 1,000 watchers on connections of their own.
+    /// Notify 1,000 watchers, each on its own connection, of one writer's sets.
     FanOut,
-    /// Connect, create an ephemeral node, leave: 16 at a time.
+    /// Connect, create an ephemeral node and disconnect: 16 concurrent clients.
     Churn,
-    /// One lock, 16 contenders. More wait with `--in-flight`.
+    /// Contend for one lock with 16 sessions. Use `--in-flight` to add contenders.
     Lock,
-    /// Unary gRPC creations: 8 × 8. ZooKeeper's protocol has none.
+    /// Create nodes with unary gRPC calls: 8 connections, 8 in flight each. Not for ZooKeeper.
     Unary,
-    /// Set, one in flight, while 25 sessions have four sets of 1 MB each under way.
+    /// Send small sets one at a time while 25 sessions each keep four 1 MB sets in flight.
     Beside,
-    /// Nothing: what the servers use by themselves.
+    /// Measure the resource usage of an idle cluster.
     Rest,
-    /// kill -9 of the leader under load: until the next write is acknowledged.
+    /// Kill the leader under load and measure the time until the next write is acknowledged.
     Failover,
-    /// Cost of a set in a tree of 1,000 and of `--nodes` nodes, and memory.
+    /// Measure the cost of a set in trees of 1,000 and of `--nodes` nodes, then memory usage.
     Growth,
-    /// kill -9 of a follower with `--nodes` nodes: until it serves the last write.
+    /// Kill a follower with `--nodes` nodes and measure the time from its restart until it serves the latest
+    /// write.
     Restart,
 }
 
 impl Workload {
-    /// Whether it needs a cluster of its own.
+    /// Returns whether the workload needs a dedicated cluster.
     pub fn is_hard(self) -> bool {
         matches!(self, Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart)
     }
 
-    /// Whether this target has what the workload asks for.
+    /// Returns whether the workload can run against `protocol`.
     pub fn suits(self, protocol: Protocol) -> bool {
         match self {
             Workload::Unary => protocol.has_unary_calls(),
-            // Under this load ZooKeeper loses its sessions, and within seconds etcd's database reaches its limit.
+            // Under this load ZooKeeper loses its sessions, and etcd reaches its database size limit within
+            // seconds.
             Workload::Beside => !matches!(protocol, Protocol::Zookeeper | Protocol::Etcd),
             _ => true,
         }
     }
 
-    /// Sessions and requests in flight each, where they are not set otherwise.
+    /// Returns the default number of sessions and of requests in flight per session.
     pub fn shape(self) -> (usize, usize) {
         match self {
             Workload::SetOne | Workload::Beside => (1, 1),
@@ -106,43 +109,43 @@ impl Workload {
     }
 }
 
-/// How a workload is run.
+/// The parameters of a workload run.
 #[derive(Clone, Debug)]
 pub struct Shape {
-    /// Sessions.
+    /// Number of sessions.
     pub connections: usize,
-    /// Requests that each keeps in flight.
+    /// Requests in flight per session.
     pub in_flight: usize,
-    /// Bytes of a value.
+    /// Size of each value, in bytes.
     pub value_bytes: usize,
-    /// How long; a tenth of it is warm-up.
+    /// Duration of the run. The first tenth is warm-up.
     pub duration: Duration,
-    /// Nodes of a grown tree.
+    /// Number of nodes in the large tree.
     pub nodes: u64,
-    /// How often a member is killed.
+    /// Number of times that a member is killed.
     pub kills: usize,
 }
 
 impl Shape {
-    /// A value.
+    /// Returns a value of the configured size.
     pub fn value(&self) -> Bytes {
         Bytes::from(vec![b'x'; self.value_bytes])
     }
 }
 
-/// Whom a steady workload is run against.
+/// The cluster that a steady-state workload runs against.
 #[derive(Clone, Debug)]
 pub struct Subject {
-    /// How it is spoken to.
+    /// The client protocol to use.
     pub protocol: Protocol,
-    /// Its members; session i goes to member i modulo their number.
+    /// The members' client endpoints. Sessions are assigned to them round-robin.
     pub endpoints: Vec<String>,
-    /// Their processes, for CPU time and memory; may be empty.
+    /// The members' process ids, for measuring CPU time and memory. May be empty.
     pub pids: Vec<u32>,
 }
 
 impl Subject {
-    /// A cluster that this program has started.
+    /// Describes a cluster that the benchmark has started.
     pub fn of(cluster: &Cluster) -> Subject {
         Subject { protocol: cluster.protocol(), endpoints: cluster.endpoints(), pids: cluster.pids() }
     }
@@ -152,7 +155,7 @@ impl Subject {
         self.protocol.connect(&[endpoint]).await
     }
 
-    /// Waits until the servers have done what an earlier workload left them to do (bounded).
+    /// Waits, for at most a minute, until the servers have finished background work from earlier workloads.
     pub async fn settle(&self) {
         let until = Instant::now() + SETTLE_PATIENCE;
         while !self.pids.is_empty() && Instant::now() < until {
@@ -174,7 +177,7 @@ impl Subject {
     }
 }
 
-/// Runs a steady workload, once the servers are at rest.
+/// Waits until the servers are idle, then runs a steady-state workload.
 pub async fn run_steady(workload: Workload, subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
     subject.settle().await;
     match workload {
@@ -190,12 +193,12 @@ pub async fn run_steady(workload: Workload, subject: &Subject, shape: &Shape) ->
         Workload::Unary => unary::run(subject, shape).await,
         Workload::Beside => beside::run(subject, shape, 100).await,
         Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart => {
-            Err("this workload needs a cluster of its own: use `compare`".into())
+            Err("this workload needs a dedicated cluster; run it with `quorate-bench compare`".into())
         }
     }
 }
 
-/// Runs hard workloads, in their order, on one cluster: growth leaves restart its tree.
+/// Runs a disruptive workload. These share one cluster, so `Restart` reuses the tree from `Growth`.
 pub async fn run_hard(workload: Workload, cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
     match workload {
         Workload::Rest => Ok(rest::run(cluster).await),
@@ -206,7 +209,7 @@ pub async fn run_hard(workload: Workload, cluster: &mut Cluster, shape: &Shape) 
             Ok(figures)
         }
         Workload::Restart => restart::run(cluster, shape).await,
-        steady => Err(format!("{steady:?} needs no cluster of its own").into()),
+        steady => Err(format!("{steady:?} is a steady-state workload, not a disruptive one").into()),
     }
 }
 
@@ -214,7 +217,7 @@ pub async fn run_hard(workload: Workload, cluster: &mut Cluster, shape: &Shape) 
 async fn ensure(connection: &dyn Connection, path: &str) {
     let ends = path.match_indices('/').map(|(end, _)| end).skip(1).chain([path.len()]);
     for end in ends {
-        // It may exist from an earlier round; whatever else is wrong, the workload will say.
+        // The node may exist from an earlier round. Any other error resurfaces in the workload.
         let _ = connection.create(&path[..end], &Bytes::new()).await;
     }
 }
@@ -223,16 +226,16 @@ async fn ensure(connection: &dyn Connection, path: &str) {
 async fn ensure_hundred(connection: &dyn Connection, path: &str, value: &Bytes) {
     ensure(connection, path).await;
     let creations = (0..100).map(|node| connection.create(&format!("{path}/{node}"), value));
-    // As above.
+    // Ignore errors, because the nodes may exist from an earlier round.
     let _ = futures_util::future::join_all(creations).await;
 }
 
-/// Paths of the 100 nodes a session of some workload.
+/// Returns the paths of each session's 100 nodes under `root`.
 fn hundred(root: &str, sessions: usize) -> Vec<Vec<String>> {
     (0..sessions).map(|session| (0..100).map(|node| format!("{root}/{session}/{node}")).collect()).collect()
 }
 
-/// Names that no earlier run on the same cluster has used.
+/// Returns a random name that does not collide with earlier runs on the same cluster.
 fn unique() -> String {
     format!("{:016x}", fastrand::u64(..))
 }

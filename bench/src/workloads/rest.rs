@@ -1,13 +1,13 @@
-//! Rest: what three members use that nobody asks for anything.
+//! Measures the CPU and memory usage of an idle three-member cluster.
 
 use std::time::Duration;
 
 use super::{Figures, Meter};
 use crate::cluster::Cluster;
 
-/// Until what belongs to a start is done.
+/// Time to wait for startup work to finish.
 const STARTED: Duration = Duration::from_secs(5);
-/// Long enough for what is done once in some seconds.
+/// Measurement period, long enough to include periodic tasks that run every few seconds.
 const WATCHED: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(cluster: &Cluster) -> Vec<Figures> {

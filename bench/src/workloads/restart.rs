@@ -1,5 +1,5 @@
-//! Restart: kills a follower with a large tree, acknowledges a write without it, and starts it again. The
-//! time runs from its exec until it serves that write itself.
+//! Restart workload: kills a follower that holds a large tree, commits a write while it is down, and restarts
+//! it. Measures the time from the spawn until the follower serves that write.
 
 use std::time::{Duration, Instant};
 
@@ -12,13 +12,13 @@ use crate::cluster::{Cluster, MEMBERS};
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, within};
 
-/// Between two looks.
+/// Interval between polls of the restarted member.
 const ASK_AGAIN: Duration = Duration::from_millis(2);
-/// For one look: a member that accepts connections may not answer yet.
+/// Timeout of one poll. A member may accept connections before it responds to requests.
 const LOOK_PATIENCE: Duration = Duration::from_secs(2);
-/// For the member to serve.
+/// Maximum time for the restarted member to serve the latest write.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Whose data says what was last acknowledged.
+/// The node that is written while the follower is down.
 const MARKER: &str = "/tree/marker";
 
 pub(super) async fn run(cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
@@ -42,7 +42,7 @@ pub(super) async fn run(cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Fig
         let started = cluster.launch(follower)?;
         let served = within(PATIENCE, "the restarted member", async {
             loop {
-                if let Ok(Some(at)) = within(LOOK_PATIENCE, "a look", look(cluster, follower, &marker)).await
+                if let Ok(Some(at)) = within(LOOK_PATIENCE, "the marker read", look(cluster, follower, &marker)).await
                 {
                     return Ok(at);
                 }
@@ -55,9 +55,9 @@ pub(super) async fn run(cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Fig
     Ok(vec![Figures::named("restart of a follower").with_times(&times)])
 }
 
-/// When the member showed the marker, or nothing if it shows an older one.
+/// Reads the marker from `member`. Returns the time of the read, or `None` if the value is stale.
 async fn look(cluster: &Cluster, member: usize, marker: &Bytes) -> Outcome<Option<Instant>> {
-    // Clients back off when nobody listens; this does not.
+    // Poll the port directly, because the client libraries would add reconnect backoff to the measurement.
     while TcpStream::connect(cluster.endpoint(member)).await.is_err() {
         tokio::time::sleep(ASK_AGAIN).await;
     }

@@ -1,4 +1,4 @@
-//! Set: each session sets its own 100 nodes in turn.
+//! Set workload: each session sets its own 100 nodes round-robin.
 
 use std::sync::Arc;
 

@@ -10,14 +10,14 @@ use crate::cluster::{Cluster, MEMBERS};
 use crate::failure::Outcome;
 use crate::targets::Connection;
 
-/// Nodes below one parent.
+/// Number of children per parent.
 const CHILDREN: u64 = 1000;
-/// Nodes of one transaction: etcd's default limit is 128 operations.
+/// Nodes per transaction, within etcd's default limit of 128 operations.
 const BATCH: u64 = 100;
 /// Transactions that each session keeps in flight.
 const IN_FLIGHT: usize = 4;
 
-/// The path of node `index`.
+/// Returns the path of node `index`.
 pub(super) fn path(index: u64) -> String {
     format!("/tree/{}/{}", index / CHILDREN, index % CHILDREN)
 }
@@ -30,7 +30,7 @@ pub async fn fill(cluster: &Cluster, shape: &Shape, from: u64, to: u64) -> Outco
         (from / CHILDREN..to.div_ceil(CHILDREN)).map(|parent| format!("/tree/{parent}")).collect();
     for some in parents.chunks(BATCH as usize) {
         let creations = some.iter().map(|path| first.create(path, &bytes::Bytes::new()));
-        // The first may exist from an earlier part.
+        // The first parent may exist from an earlier call.
         let _ = futures_util::future::join_all(creations).await;
     }
     first.close().await?;
