@@ -1,4 +1,4 @@
-# Two stages: build with the pinned toolchain, run on a slim base with the two binaries.
+# Builds with the pinned toolchain, then copies the two binaries into a slim runtime image.
 ARG BUILD_BASE=rust:1.95.0-bookworm
 ARG RUN_BASE=debian:bookworm-slim
 
@@ -9,8 +9,8 @@ RUN cargo build --profile dist --locked -p quorate-server -p quorate-cli --featu
  && strip --strip-unneeded target/dist/quorated target/dist/quorate
 
 FROM ${RUN_BASE}
-# Numbers, for Kubernetes cannot check a name; and always the same ones, for volumes keep them. Any other user that may write to
-# the volume works as well.
+# The user is numeric because Kubernetes cannot verify runAsNonRoot for a name, and fixed because volumes store file ownership.
+# Any other user with write access to the volume also works.
 RUN groupadd --system --gid 999 quorate \
  && useradd --system --uid 999 --gid 999 --home-dir /var/lib/quorate quorate \
  && install -d -o quorate -g quorate /var/lib/quorate

@@ -1,4 +1,4 @@
-# Three members on one machine, each with a volume of its own.
+# Runs a three-member cluster on one machine, with one volume per member.
 #   docker compose up --build
 #   docker compose exec quorate-1 quorate --endpoints unix:/var/lib/quorate/admin.sock cluster status
 x-member: &member

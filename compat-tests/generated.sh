@@ -1,11 +1,11 @@
 # shellcheck shell=bash disable=SC2154
-# For scripts to source: what tests of clients generated from the .proto files share. Before, `here` is the
-# script's folder, with a requirements.txt.
+# Shared setup for tests whose clients are generated from the .proto files. Before sourcing this file, set `here` to the
+# test's directory, which must contain a requirements.txt.
 #
-# Now:              root (of the checkout), work (a folder that goes at the end), python (with the requirements)
-# prepare_stubs:    stubs in $work/stubs
-# start_cluster:    the same, and a cluster of three from $port on as process $server, which serves by then and ends
-#                   with us; the array `further` has more options of quorated dev
+# Sourcing sets:    root (the checkout), work (a temporary directory), python (an interpreter with the requirements installed)
+# prepare_stubs:    generates the gRPC stubs in $work/stubs
+# start_cluster:    generates the stubs, starts a three-member cluster (base port $port, pid $server) and waits until it serves.
+#                   The cluster is stopped on exit. The array `extra_args` holds additional options for `quorated dev`.
 #
 # QUORATED=path     use this server instead of target/debug/quorated (built if it is missing)
 root="$(cd "$here/../.." && pwd)"
@@ -24,7 +24,7 @@ finish() {
     wait "$server" 2>/dev/null || true
   fi
   if [ "$status" -ne 0 ] && [ -s "$work/server.log" ]; then
-    echo "--- the server's last lines" >&2
+    echo "--- last lines of the server log" >&2
     tail -n 40 "$work/server.log" >&2
   fi
   rm -rf -- "$work"
@@ -62,6 +62,6 @@ start_cluster() {
     kill -0 "$server"
     sleep 0.1
   done
-  echo "$name: the cluster does not serve after a minute" >&2
+  echo "$name: the cluster did not start within 60 s" >&2
   exit 1
 }

@@ -1,4 +1,4 @@
-"""A second cluster for tests of clients: the one under test links it as `west`, and calls itself `east`."""
+"""Starts a second cluster for client tests. The cluster under test, `east`, links to it under the name `west`."""
 
 import os
 import subprocess
@@ -15,7 +15,7 @@ CALL = 20.0
 
 
 class Linked:
-    """Runs for as long as the block."""
+    """A context manager that runs the linked cluster and yields a client of its registry."""
 
     def __init__(self, endpoint: str, service: str) -> None:
         self.endpoint, self.service = endpoint, service
@@ -35,8 +35,8 @@ class Linked:
                 links_pb2_grpc.LinksStub(there).Export(export, timeout=CALL, wait_for_ready=True)
                 break
             except grpc.RpcError:
-                # It has not founded its cluster yet.
-                assert time.monotonic() - began < 60, "the linked cluster does not serve"
+                # The member has not finished bootstrapping yet.
+                assert time.monotonic() - began < 60, "the linked cluster did not start within 60 s"
         link = links_pb2.Link(name="west", endpoints=[f"127.0.0.1:{port}"], own_name="east")
         here = links_pb2_grpc.LinksStub(grpc.insecure_channel(self.endpoint))
         here.Create(links_pb2.CreateLinkRequest(link=link, replace=True), timeout=CALL)

@@ -1,6 +1,6 @@
-"""Ports for programs that a test is about to start.
+"""Allocates ports for programs that a test is about to start.
 
-They are below those that the kernel hands out, so no other socket gets one by chance before its program listens.
+The ports are below the kernel's ephemeral range, so no outgoing connection can take one before the program binds it.
 """
 
 import random
@@ -21,8 +21,8 @@ def is_free(port: int) -> bool:
 
 
 def free_port(offsets: Sequence[int] = (0,)) -> int:
-    """A number from which each of these offsets leads to a free port. None is given twice."""
-    # Above the port that compat-tests/dns/run.sh names, and below that of compat-tests/tls/run.sh.
+    """Returns a base port for which every `base + offset` is free. No port is handed out twice."""
+    # The range lies between the fixed ports of compat-tests/dns/run.sh and compat-tests/tls/run.sh.
     for base in random.sample(range(16000, 31000), 1000):
         ports = [base + offset for offset in offsets]
         if all(map(is_free, ports)):
@@ -32,5 +32,5 @@ def free_port(offsets: Sequence[int] = (0,)) -> int:
 
 
 def dev_port(members: int) -> int:
-    """A `--port` for `quorated dev`: with room for each member's clients, peers, metrics and console."""
+    """Returns a `--port` for `quorated dev` at which each member's client, peer, HTTP and console ports are free."""
     return free_port([10 * member + offset for member in range(members) for offset in (0, 1, 80, 85)])

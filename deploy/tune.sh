@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Builds the fastest quorated, by profile-guided optimisation: builds one that counts how often its code runs, gives three
-# of them work on loopback, and builds again with their counts. Puts it into target/tuned, beside quorate-bench.
-# The steps are those of https://doc.rust-lang.org/rustc/profile-guided-optimization.html
+# Builds quorated with profile-guided optimisation: makes an instrumented build, runs a training load on three members on
+# loopback, and rebuilds with the collected profile. Installs quorated and quorate-bench in target/tuned.
+# The steps follow https://doc.rust-lang.org/rustc/profile-guided-optimization.html
 #
-# Arguments go to cargo, such as `--features otlp`.
-# LLVM_PROFDATA=program   LLVM's tool for the counts, if it is neither rustup's nor on the PATH
+# Arguments are passed to cargo, for example `--features otlp`.
+# LLVM_PROFDATA=program   path of llvm-profdata, if it is neither installed by rustup nor on PATH
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mkdir -p "${CARGO_TARGET_DIR:-target}"
@@ -12,7 +12,7 @@ target=$(cd "${CARGO_TARGET_DIR:-target}" && pwd)
 host=$(rustc -vV | sed -n 's/^host: //p')
 llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
 
-# The format of the counts changes with LLVM's version.
+# llvm-profdata must match rustc's LLVM version, because the profile format changes between versions.
 profdata=
 for program in "${LLVM_PROFDATA:-}" "$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata" "llvm-profdata-$llvm" llvm-profdata; do
   if [[ $("$program" --version 2>/dev/null) == *"version $llvm."* ]]; then
@@ -31,7 +31,7 @@ built=$work/$host/dist/quorated
 options=("$@")
 read -ra own_flags <<<"${RUSTFLAGS:-}"
 
-# Builds quorated with these flags of rustc. With --target, build scripts and macros do not get them.
+# Builds quorated with the given rustc flags. --target keeps them from applying to build scripts and proc macros.
 build() {
   local flags
   flags=$(printf '%s\037' ${own_flags[@]+"${own_flags[@]}"} "$@")
@@ -39,19 +39,19 @@ build() {
     cargo build --locked --profile dist -p quorate-server --target "$host" --target-dir "$work" ${options[@]+"${options[@]}"}
 }
 
-echo "1/4 the load generator" >&2
+echo "1/4 building the load generator" >&2
 cargo build --locked --profile dist -p quorate-bench
 
-echo "2/4 a member that counts" >&2
+echo "2/4 building the instrumented server" >&2
 build "-Cprofile-generate=$work/counts"
 
-echo "3/4 work for three of them" >&2
+echo "3/4 running the training load" >&2
 QUORATED=$built "$target/dist/quorate-bench" train
 "$profdata" merge --output "$work/counts.profdata" "$work/counts"
 
-echo "4/4 the tuned member" >&2
+echo "4/4 building the optimised server" >&2
 tuning=("-Cprofile-use=$work/counts.profdata")
-# Keeps code that never ran apart, so that it takes no memory. lld, the linker of this host, must be told; GNU ld does it anyway.
+# Keep cold code in a separate section, so that it is never paged in. lld (this target's linker) needs a flag; GNU ld does not.
 if [[ $host == x86_64-unknown-linux-gnu ]]; then tuning+=("-Clink-arg=-Wl,-z,keep-text-section-prefix"); fi
 build "${tuning[@]}"
 

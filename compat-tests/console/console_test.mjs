@@ -1,5 +1,5 @@
-// The console in a browser, on a cluster of three: each page shows what is there and changes what it offers, users' text stays text, and a
-// member that is killed while somebody looks is seen to be gone. run.sh says what is read from the environment.
+// Browser test of the web console against a three-member cluster. Checks that each page shows the cluster's data, that its
+// actions work, that user-supplied text is escaped, and that a killed member is reported. run.sh documents the environment.
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, openSync, writeFileSync } from "node:fs";
@@ -13,22 +13,22 @@ const QUORATE = join(QUORATED, "..", "quorate");
 const HOSTILE = "<img src=x onerror=document.title=666>";
 const CHILDREN = Number(process.env.CHILDREN ?? 30_000);
 const MEMBERS = [1, 2, 3];
-/** Where the member of a cluster of its own stands, with what a former release has stored. */
+/** Port slot of the single-member cluster that runs on data written by an earlier release. */
 const OLD = 4;
 const log = openSync(join(WORK, "server.log"), "a");
 const processes = [];
-// Whatever ends us, these end with us.
+// Kill all child processes on exit, whatever the cause.
 process.on("exit", () => processes.forEach((started) => started.kill("SIGKILL")));
 for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exit(1));
 
-/** Whether nobody listens there. */
+/** Resolves to whether the port can be bound. */
 const isFree = (port) => new Promise((resolve) => {
   const server = createServer();
   server.once("error", () => resolve(false));
   server.listen(port, "127.0.0.1", () => server.close(() => resolve(true)));
 });
 
-/** The first of some free ports, below those that the kernel draws for outgoing connections. */
+/** Returns the base of a block of free ports below the kernel's ephemeral range. */
 async function freePorts() {
   for (;;) {
     const base = 12_000 + 10 * Math.floor(Math.random() * 1900);
@@ -42,7 +42,7 @@ const address = (id, offset = 0) => `127.0.0.1:${base + 10 * (id - 1) + offset}`
 const environment = { ...process.env, QUORATE_ENDPOINTS: MEMBERS.map((id) => address(id)).join() };
 
 function start(program, ...words) {
-  // Commands that hold a lock run `cat`, which ends when we do.
+  // Lock holders run `cat`, which exits when this process closes its stdin.
   const started = spawn(program, words.map(String), { env: environment, stdio: ["pipe", "ignore", log] });
   processes.push(started);
   return started;
@@ -54,7 +54,7 @@ function quorate(words, input) {
   return done.stdout;
 }
 
-/** A member at the ports of this place. */
+/** Starts a member on the ports of the given slot. */
 function serve(place, id, folder, founders, ...more) {
   return start(QUORATED, "serve", "--member-id", id, "--data-dir", join(WORK, folder), "--initial-cluster", founders, "--client-listen", address(place), "--peer-listen", address(place, 1), "--http-listen", address(place, 80), ...more);
 }
@@ -66,13 +66,13 @@ function startMember(id) {
   return serve(id, id, `member-${id}`, founders, ...(id === 1 ? withConsole(id) : []));
 }
 
-/** Until these members serve. Before their ports are open, a command ends at once. */
+/** Waits until the endpoints serve requests. Retries because the CLI fails at once while the ports are closed. */
 function waitFor(endpoints) {
   const words = ["--endpoints", endpoints, "--timeout", "60s", "sync"];
   while (spawnSync(QUORATE, words, { env: environment }).status !== 0);
 }
 
-/** What there is to see. */
+/** Creates the nodes, services, locks and election that the pages display. */
 function fill() {
   waitFor(environment.QUORATE_ENDPOINTS);
   quorate(["create", "/config"]);
@@ -93,7 +93,7 @@ function fill() {
   service("search", "search-1", "--port", "8083", "--zone", "eu-1a");
   quorate(["create", "/locks"]);
   quorate(["create", "/locks/nightly-report"]);
-  // One after the other, as they are to queue in this order.
+  // Start the contenders one at a time, so that they queue in this order.
   const hold = (who) => start(QUORATE, "lock", "/locks/nightly-report", "--data", who, "--", "cat");
   hold("ann at worker-7");
   const waitsFor = (number) => {
@@ -145,7 +145,7 @@ async function look(browser) {
   await picture("node");
   await open("tree/config/key", "00 01 02 fd fe ff 41");
 
-  // By keyboard alone: a path, and then a name among very many.
+  // Using only the keyboard, go to a path and then jump to one name in a long child list.
   const started = performance.now();
   await page.keyboard.press("/");
   await page.keyboard.type("/many");
@@ -172,7 +172,7 @@ async function look(browser) {
 
   await open("locks", "ann at worker-7", HOSTILE, "scheduler-2");
   await picture("locks");
-  // The sessions are at several members, and this one need not lead.
+  // The list must include sessions on other members, even if this member is not the leader.
   await open("sessions", "3 in all");
   const rows = page.locator("tbody tr");
   await page.getByText(/ ago$/).nth(2).waitFor();
@@ -194,7 +194,7 @@ async function look(browser) {
   await context.close();
 }
 
-/** Somebody without a role finishes the upgrade of a former release's member: refused until the operator gives the roles. */
+/** Finishes the upgrade of a cluster from an earlier release. The request is rejected until the user is granted the admin role. */
 async function upgrade(browser) {
   const unpacked = spawnSync("tar", ["-xzf", RELEASED, "-C", WORK, "stopped"], { encoding: "utf8" });
   assert.equal(unpacked.status, 0, unpacked.stderr);
@@ -222,14 +222,14 @@ async function upgrade(browser) {
   await page.close();
 }
 
-/** What the pages offer to change, as somebody does it who reads no manual. */
+/** Exercises the console's write actions through their visible labels. */
 async function change(page, open, picture) {
   const press = (name) => page.getByRole("button", { name, exact: true }).first().click();
   const dialog = page.getByRole("dialog");
   const done = () => dialog.waitFor({ state: "detached", timeout: 10_000 });
   const value = (path) => quorate(["get", path]).trim();
 
-  // Somebody else is faster: the second try sees what they wrote.
+  // A concurrent write makes the first save fail. The second attempt starts from the new value.
   await open("tree/config/plain", "one");
   await press("Change value");
   quorate(["set", "/config/plain", "two"]);
@@ -272,7 +272,7 @@ async function change(page, open, picture) {
   await done();
   await page.waitForURL(/#\/tree\/config$/);
 
-  // What was exported and then deleted comes back.
+  // Importing an export restores a node that was deleted in between.
   await open("tree/config", "children");
   const [saved] = await Promise.all([page.waitForEvent("download"), page.getByRole("link", { name: "Export" }).click()]);
   quorate(["delete", "/config/plain"]);
@@ -362,7 +362,7 @@ try {
   });
   await look(browser);
   await upgrade(browser);
-  console.log("console: every page shows what is there");
+  console.log("console: all checks passed");
 } finally {
   await browser?.close();
   const running = processes.filter((started) => started.exitCode === null && started.signalCode === null);

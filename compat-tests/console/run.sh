@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Opens each page of the web console in a real browser, against a cluster of its own, and looks whether it shows what is there.
-# Leaves nothing behind but Debian's chromium, which it installs if there is none. Needs node and npm, with a registry that npm
-# reaches.
+# Starts a cluster and tests every page of the web console in a real browser.
+# Installs Debian's chromium if it is missing; everything else is removed on exit. Requires node, npm and an npm registry.
 #
-# QUORATED=path     use this server instead of target/debug/quorated; `quorate` stands beside it
+# QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 # CHROMIUM=path     use this browser instead of the one on PATH
-# CHILDREN=100000   give one node so many children instead of 30,000; creating them takes most of the time
-# PICTURES=folder   keep a picture of each page there: light, dark, and as a phone shows it
+# CHILDREN=100000   number of children of the large node (default 30,000); creating them dominates the run time
+# PICTURES=dir      save screenshots of each page there: light, dark and phone width
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$(cd "$here/../.." && pwd)"
@@ -16,7 +15,7 @@ finish() {
   status=$?
   trap - EXIT
   if [ "$status" -ne 0 ] && [ -s "$work/server.log" ]; then
-    echo "--- the server's last lines" >&2
+    echo "--- last lines of the server log" >&2
     tail -n 40 "$work/server.log" >&2
   fi
   rm -rf -- "$work"

@@ -1,4 +1,4 @@
-"""What resolvers say of services. run.sh starts the cluster; its first member answers DNS."""
+"""Tests service discovery with real DNS resolvers. run.sh starts the cluster, whose first member serves DNS."""
 
 import os
 import subprocess
@@ -18,7 +18,7 @@ def short(*arguments, port=DNS):
     return sorted(dig("+short", *arguments, port=port).split("\n")[:-1])
 
 
-def test_a_service_has_addresses_ports_and_texts(registry):
+def test_a_service_has_address_srv_txt_and_ptr_records(registry):
     registry.register("web", "w-1", "10.0.0.1", 8080, weight=2, version="7")
     registry.register("web", "w-2", "10.0.0.2", 8081)
     registry.register("web", "w-3", "2001:db8::3", 8082)
@@ -34,7 +34,7 @@ def test_a_service_has_addresses_ports_and_texts(registry):
     assert short("-x", "10.0.0.2") == [f"w-2.{name}."]
 
 
-def test_nobody_is_not_no_such_name(registry):
+def test_an_empty_service_returns_nodata_not_nxdomain(registry):
     registry.register("four", "f-1", "10.0.1.1")
     wait_for("an address", ["10.0.1.1"], lambda: short(f"four.default.{DOMAIN}", "A"))
     for name, kind, expected in [
@@ -49,30 +49,30 @@ def test_nobody_is_not_no_such_name(registry):
         assert expected == "REFUSED" or "SOA" in answer, answer
 
 
-def test_what_does_not_fit_is_cut_short_and_whole_over_tcp(registry):
+def test_large_answers_are_truncated_over_udp_and_complete_over_tcp(registry):
     for number in range(300):
         registry.register("many", f"m-{number}", f"10.1.{number // 250}.{number % 250 + 1}")
     name = f"many.default.{DOMAIN}"
-    wait_for("all of them", 300, lambda: len(short("+tcp", name, "A")))
+    wait_for("all 300 addresses", 300, lambda: len(short("+tcp", name, "A")))
     for options in (["+noedns"], ["+bufsize=1232"], ["+bufsize=65000"]):
         answer = dig("+ignore", *options, name, "A")
         assert " tc" in answer.split("flags:")[1].split(";")[0], answer[:400]
-    assert len(short(name, "A")) == 300, "dig asks again over TCP"
+    assert len(short(name, "A")) == 300, "dig should retry over TCP"
     assert len(short("+tcp", f"_http._tcp.{name}", "SRV")) == 300
 
 
-def test_a_linked_cluster_answers_when_nobody_here_does(registry):
+def test_linked_instances_are_returned_when_there_are_no_local_ones(registry):
     name = f"spread.default.{DOMAIN}"
     with Linked(f"127.0.0.1:{PORT}", "spread") as there:
         instance = registry_pb2.Instance(id="s-1", address="10.9.0.1", ports={"http": 80})
         there.Register(registry_pb2.RegisterRequest(service="spread", instance=instance), timeout=CALL)
-        wait_for("the linked cluster's", ["10.9.0.1"], lambda: short(name, "A"))
+        wait_for("the linked cluster's instance", ["10.9.0.1"], lambda: short(name, "A"))
         assert short(f"s-1.west.{name}", "A") == ["10.9.0.1"]
         registry.register("spread", "s-1", "10.3.0.1")
-        wait_for("this cluster's", ["10.3.0.1"], lambda: short(name, "A"))
+        wait_for("the local instance", ["10.3.0.1"], lambda: short(name, "A"))
 
 
-def test_unbound_finds_services_and_forgets_in_time(registry):
+def test_unbound_resolves_services_and_sees_changes(registry):
     config = os.path.join(WORK, "unbound.conf")
     with open(config, "w", encoding="utf-8") as file:
         file.write(f"""
@@ -100,7 +100,7 @@ stub-zone:
             wait_for("unbound", ["10.2.0.1"], lambda: short(name, "A", port="15354"))
             registry.register("kept", "k-2", "10.2.0.2")
             registry.deregister("kept", "k-1")
-            took = wait_for("unbound later", ["10.2.0.2"], lambda: short(name, "A", port="15354"))
+            took = wait_for("unbound after the change", ["10.2.0.2"], lambda: short(name, "A", port="15354"))
             print(f"  a change is seen through unbound after {took:.1f} s")
         finally:
             unbound.terminate()

@@ -1,6 +1,6 @@
-"""Programs that people run in front of services, or beside them, follow a service as docs/mesh.md tells them to.
+"""Tests that nginx, HAProxy, dnsmasq and Prometheus track a service when configured as in docs/mesh.md.
 
-Instances are HTTP servers on loopback that answer with their own name.
+The instances are HTTP servers on loopback that respond with their own name.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ from services import DNS, DOMAIN, PORT, WORK, Registry, run, wait_for
 
 
 class Instances:
-    """HTTP servers of one service, on addresses of their own and, if wanted, one port."""
+    """The HTTP servers of one service. Each has its own loopback address; `port` optionally fixes their port."""
 
     def __init__(self, registry: Registry, service: str, port: int = 0) -> None:
         self.registry, self.service, self.port = registry, service, port
@@ -43,7 +43,7 @@ class Instances:
         address = f"127.0.0.{len(self.servers) + 2}"
         class Server(ThreadingHTTPServer):
             def handle_error(self, *_: object) -> None:
-                pass  # health checks hang up
+                pass  # health checks close their connections abruptly
 
         server = Server((address, self.port), Who)
         threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -51,7 +51,7 @@ class Instances:
         self.registry.register(self.service, name, address, server.server_port)
 
     def replace(self, old: str, new: str, follows: Callable[[], None]) -> None:
-        """As an orderly release does: the old one goes when nobody calls it any more."""
+        """Replaces an instance as a rolling deployment does: the old one stops only after it has been drained."""
         self.start(new)
         self.registry.drain(self.service, old)
         follows()
@@ -61,7 +61,7 @@ class Instances:
 
 
 def ask(port: int) -> str:
-    """The name of the instance that answers, or why nobody does."""
+    """Sends a request and returns the name of the responding instance, or the error message."""
     try:
         with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=10) as answer:
             return answer.read().decode().split('"')[1]
@@ -92,9 +92,9 @@ def write(name: str, text: str) -> str:
 
 
 def follows_without_a_failure(port: int, instances: Instances, name: str) -> None:
-    """Calls go on while an instance takes the place of another, and the new one gets them in the end."""
+    """Replaces an instance under load, and checks that traffic moves to the new one without failed requests."""
     instances.start("a")
-    wait_for(f"{name} finds the first", "a", lambda: ask(port))
+    wait_for(f"{name} routes to the first instance", "a", lambda: ask(port))
     over, answers = threading.Event(), []
 
     def call() -> None:
@@ -105,9 +105,9 @@ def follows_without_a_failure(port: int, instances: Instances, name: str) -> Non
     caller.start()
 
     def only_the_new_one() -> None:
-        took = wait_for(f"{name} finds the second", {"b"}, lambda: {ask(port) for _ in range(8)})
+        took = wait_for(f"{name} routes to the second instance", {"b"}, lambda: {ask(port) for _ in range(8)})
         print(f"  {name}: a change is seen after {took:.1f} s")
-        time.sleep(5)  # as long as a caller may still know the old one: the answers' 2 s, 1 s to ask, and HAProxy's 2 s
+        time.sleep(5)  # the old address may be cached for: DNS TTL 2 s + resolve interval 1 s + HAProxy hold 2 s
 
     try:
         instances.replace("a", "b", only_the_new_one)
@@ -118,7 +118,7 @@ def follows_without_a_failure(port: int, instances: Instances, name: str) -> Non
     print(f"  {name}: {len(answers)} calls, and none failed")
 
 
-def test_nginx_follows(registry: Registry) -> None:
+def test_nginx_tracks_instance_changes(registry: Registry) -> None:
     port, behind = free_port(), free_port()
     config = write("nginx.conf", f"""
 daemon off;
@@ -141,7 +141,7 @@ http {{
         follows_without_a_failure(port, Instances(registry, "behind-nginx", behind), "nginx")
 
 
-def test_haproxy_follows(registry: Registry) -> None:
+def test_haproxy_tracks_instance_changes(registry: Registry) -> None:
     port = free_port()
     config = write("haproxy.cfg", f"""
 resolvers quorate
@@ -168,7 +168,7 @@ backend greeter
         follows_without_a_failure(port, Instances(registry, "behind-haproxy"), "haproxy")
 
 
-def test_dnsmasq_passes_questions_on(registry: Registry) -> None:
+def test_dnsmasq_forwards_queries(registry: Registry) -> None:
     port = free_port()
     options = ("--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--bind-interfaces", "--pid-file=")
     with program("dnsmasq", "dnsmasq", *options, "--listen-address=127.0.0.1", f"--port={port}",
@@ -183,10 +183,10 @@ def test_dnsmasq_passes_questions_on(registry: Registry) -> None:
         wait_for("dnsmasq", ["10.3.0.1"], addresses)
         registry.register("kept-by", "k-2", "10.3.0.2")
         registry.deregister("kept-by", "k-1")
-        wait_for("dnsmasq later", ["10.3.0.2"], addresses)
+        wait_for("dnsmasq after the change", ["10.3.0.2"], addresses)
 
 
-def test_prometheus_scrapes_what_is_registered(registry: Registry) -> None:
+def test_prometheus_scrapes_registered_instances(registry: Registry) -> None:
     port = free_port()
     config = write("prometheus.yml", f"""
 scrape_configs:
@@ -217,7 +217,7 @@ scrape_configs:
         instances.start("a")
         wait_for("prometheus", {"watched/a": "up"}, scraped)
         instances.replace("a", "b", lambda: None)
-        wait_for("prometheus later", {"watched/b": "up"}, scraped)
+        wait_for("prometheus after the change", {"watched/b": "up"}, scraped)
 
 
 run(globals())

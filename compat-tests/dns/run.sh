@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Proves that programs which know nothing of Quorate find its services. Resolvers: dig, dnsmasq, and unbound, which asks in mixed
-# letters and keeps what it is told. Callers: nginx, HAProxy and Prometheus. Leaves nothing behind but these programs, which it
-# installs from Debian's packages if they are missing.
-# Needs python3 with venv and a package index that pip reaches.
+# Tests service discovery with unmodified programs: the resolvers dig, dnsmasq and unbound (which caches answers and randomises
+# the case of queries), and the consumers nginx, HAProxy and Prometheus. Installs these from Debian if they are missing;
+# everything else is removed on exit. Requires python3 with venv, and a package index for pip.
 #
-# QUORATED=path     use this server instead of target/debug/quorated; `quorate` stands beside it
+# QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 for program in dig:bind9-dnsutils unbound:unbound dnsmasq:dnsmasq-base nginx:nginx-light haproxy:haproxy prometheus:prometheus; do

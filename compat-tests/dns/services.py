@@ -1,4 +1,4 @@
-"""For the tests of this folder: the registry of the cluster that run.sh starts, and a way to run tests."""
+"""Shared helpers of the DNS tests: a registry client for the cluster that run.sh starts, and a test runner."""
 
 import os
 import subprocess
@@ -36,15 +36,15 @@ class Registry:
 
 
 def wait_for(what: str, expected: Seen, look: Callable[[], Seen]) -> float:
-    """Seconds until it is so."""
+    """Polls until the result equals `expected` and returns the elapsed seconds. Fails after 20 s."""
     began = time.monotonic()
     while (found := look()) != expected:
-        assert time.monotonic() - began < 20, f"{what}: {found} instead of {expected}"
+        assert time.monotonic() - began < 20, f"{what}: expected {expected}, got {found}"
     return time.monotonic() - began
 
 
 def run(names: dict[str, object]) -> None:
-    """Runs each `test_…(registry)` of a file, and ends the process with the outcome."""
+    """Runs every `test_*(registry)` function in `names`, then exits with status 1 if any failed."""
     registry = Registry()
     failed = 0
     for name, test in [each for each in names.items() if each[0].startswith("test_")]:

@@ -1,8 +1,10 @@
 #!/usr/bin/env bash
-# Runs the Go clients' own test suites against Quorate. The tests start, kill and restart members. Debian's
-# golang-github-samuel-go-zookeeper-dev is fetched with apt-get; GO_ZOOKEEPER names a checkout of its
-# successor, go-zookeeper/zk, to be run as well. Arguments go to `go test`: `compat-tests/go/run.sh -run Lock`.
-# QUORATED names a program to test instead of a debug build made here. Needs golang-go.
+# Runs the test suites of the Go ZooKeeper clients against Quorate. The tests start, kill and restart members.
+# Downloads Debian's golang-github-samuel-go-zookeeper-dev. Arguments are passed to `go test`:
+# `compat-tests/go/run.sh -run Lock`. Requires golang-go.
+#
+# GO_ZOOKEEPER=dir  also test this checkout of the newer fork, go-zookeeper/zk
+# QUORATED=path     use this server instead of making a debug build
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -16,9 +18,9 @@ export QUORATED
 work=$(mktemp -d)
 export QUORATE_GO_PIDS="$work/pids"
 touch "$QUORATE_GO_PIDS"
-# shellcheck disable=SC2317  # the trap calls it
+# shellcheck disable=SC2317  # called by the EXIT trap
 finish() {
-  # A test that panics leaves its members behind.
+  # Kill any members that a panicking test left running.
   while read -r process; do
     if [[ $(readlink "/proc/$process/exe") == "$QUORATED" ]]; then kill -9 "$process"; fi
   done <"$QUORATE_GO_PIDS"
@@ -38,10 +40,10 @@ echo "== samuel/go-zookeeper (Debian)"
 (cd "$work" && apt-get download golang-github-samuel-go-zookeeper-dev >/dev/null && dpkg -x ./golang-github-samuel-*.deb unpacked)
 mkdir -p "$GOPATH"
 cp -r "$work/unpacked/usr/share/gocode/src" "$GOPATH/"
-# This client of 2018 knows no ZooKeeper whose mean latency has a fraction (3.5.4 and later): it would wait for ever
-# for the servers that it starts. Its successor reads it thus.
+# This 2018 client cannot parse the fractional average latency that ZooKeeper 3.5.4 and later report, so it would wait
+# forever for its servers. Apply the pattern that go-zookeeper/zk uses.
 sed -i 's|min/avg/max: (\\d+)/(\\d+)/|min/avg/max: (\\d+)/([0-9.]+)/|' "$GOPATH/src/github.com/samuel/go-zookeeper/zk/flw.go"
-# Its tests of the codec panic with the Go of today, before they have seen a server.
+# The codec tests panic on current Go versions, before they contact any server.
 rm "$GOPATH/src/github.com/samuel/go-zookeeper/zk/structs_test.go"
 (cd "$GOPATH/src/github.com/samuel/go-zookeeper/zk" && GO111MODULE=off go test -timeout 500s "$@" .) || failed=1
 

@@ -1,4 +1,4 @@
-"""Lets kazoo's own test suite talk TLS: a plugin of pytest, for `run.sh` with KAZOO_TLS=1."""
+"""A pytest plugin that makes kazoo's test suite connect over TLS. run.sh loads it when KAZOO_TLS=1."""
 
 import os
 import socket
@@ -16,7 +16,7 @@ _plain_init = KazooClient.__init__
 
 @cache
 def _files(key: bytes, certificate: bytes, authority: bytes) -> dict[str, str]:
-    """Files with what the suite made for the clients of a cluster; some tests begin with another one."""
+    """Writes the suite's client credentials to files. Cached per certificate, since some tests start a new cluster."""
     folder = tempfile.mkdtemp(prefix="kazoo-tls-")
     files = {}
     for option, contents in (("keyfile", key), ("certfile", certificate), ("ca", authority)):
@@ -36,7 +36,7 @@ def _init(self: KazooClient, hosts: Any = "127.0.0.1:2181", *arguments: Any, **o
 
 
 def _command(self: KazooClient, cmd: bytes = b"ruok") -> str:
-    """A four-letter word, which kazoo cannot say over TLS: it takes the port for the host's name. So in plain text."""
+    """Sends a four-letter command in plaintext. Over TLS, kazoo mistakenly uses the port as the host name."""
     connected = self._live.is_set() and self._connection._socket
     secure_port = connected.getpeername()[1] if connected else None
     server = next((one for one in get_global_cluster() if one.secure_client_port == secure_port), None)
@@ -51,5 +51,5 @@ _plain_command = KazooClient.command
 KazooClient.command = _command
 KazooClient.__init__ = _init
 ManagedZooKeeper.address = ManagedZooKeeper.secure_address
-# kazoo reads the machine's authorities anew for each connection, which takes longer than all else. The suite has its own.
+# kazoo reloads the system CAs for every connection, which dominates the run time. The suite uses its own CA, so skip that.
 ssl.SSLContext.load_default_certs = lambda self, purpose=None: None

@@ -1,7 +1,7 @@
-"""Writes a zoo.cfg anew, beside itself, with its Java key stores as PEM files.
+"""Copies a zoo.cfg to zoo.cfg.pem, with its Java key stores converted to PEM files.
 
-Clients are not asked for a certificate: the suite's own is of X.509 version 1, which no modern
-library verifies. server/tests/zookeeper_tls.rs shows client certificates.
+Client authentication is disabled, because the suite's client certificate is X.509 version 1, which modern
+TLS libraries reject. server/tests/zookeeper_tls.rs covers client certificates.
 """
 
 import base64

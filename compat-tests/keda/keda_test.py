@@ -1,4 +1,4 @@
-"""A service without instances is woken by those who wait for it, grows with its load, and sleeps when nobody calls it."""
+"""Tests the KEDA scaler: a service scales up from zero for waiting callers, grows with load, and scales to zero."""
 
 import json
 import os
@@ -30,12 +30,12 @@ SERVICES = RegistryStub(channel(0))
 def until(what: str, holds: Callable[[], bool]) -> None:
     deadline = time.monotonic() + PATIENCE_S
     while not holds():
-        assert time.monotonic() < deadline, f"not in {PATIENCE_S} s: {what}"
+        assert time.monotonic() < deadline, f"timed out after {PATIENCE_S} s waiting until {what}"
         time.sleep(0.1)
 
 
 def metric(name: str) -> list[float]:
-    """A metric's value as each member tells it."""
+    """Returns the metric's value as reported by each member."""
     asked = keda.GetMetricsRequest(scaledObjectRef=TRIGGER, metricName=name)
     answers = [scaler.GetMetrics(asked, wait_for_ready=True, timeout=10) for scaler in SCALERS]
     return [answer.metricValues[0].metricValueFloat for answer in answers]
@@ -62,10 +62,10 @@ def main() -> None:
     ]
     until("all members serve", lambda: active() == [False] * 3)
     changes = SCALERS[1].StreamIsActive(TRIGGER)
-    assert next(changes).result is False, "a stream begins with what is"
+    assert next(changes).result is False, "the stream should start with the current state"
 
     wait_for(25)
-    assert active() == [True] * 3, "those who wait wake it"
+    assert active() == [True] * 3, "waiting callers should activate the service"
     assert next(changes).result is True
     assert metric("quorate-waiting") == [25] * 3
     command = [os.environ["QUORATE"], "--endpoints", f"127.0.0.1:{PORT}", "-o", "json", "service", "scale", "orders", "--dry-run"]
@@ -74,21 +74,21 @@ def main() -> None:
     for name in ("a", "b"):
         instance = registry.Instance(id=name, address="10.0.0.1", ports={"main": 80})
         SERVICES.Register(registry.RegisterRequest(service="orders", instance=instance))
-    assert metric("quorate-load") == [1] * 3, "who does not say how busy it is has what it should have"
+    assert metric("quorate-load") == [1] * 3, "instances without a load report should count as at the target load"
     report(900)
-    until("the load is known", lambda: metric("quorate-load") == [1.8] * 3)
+    until("all members report the load", lambda: metric("quorate-load") == [1.8] * 3)
 
     wait_for(0)
     report(0)
-    until("it may sleep", lambda: active() == [False] * 3)
+    until("the service is inactive", lambda: active() == [False] * 3)
     assert next(changes).result is False
 
     try:
         SCALERS[0].IsActive(keda.ScaledObjectRef(name="orders"))
-        raise AssertionError("a trigger without a service is refused")
+        raise AssertionError("a trigger without a service should be rejected")
     except grpc.RpcError as error:
         assert error.code() == grpc.StatusCode.INVALID_ARGUMENT and "service" in error.details(), error
-    print("a service woke up, grew and went to sleep")
+    print("passed: the service scaled up from zero, grew with load and scaled back to zero")
 
 
 main()

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Plays KEDA's calls with a client generated from its .proto: a service wakes up, grows, and goes to sleep again. Leaves
-# nothing behind. Needs python3 with venv and a package index that pip reaches. QUORATED names a server to test instead of
-# target/debug/quorated; `quorate` stands beside it.
+# Tests the external scaler API with a client generated from KEDA's .proto file. Cleans up on exit.
+# Requires python3 with venv, and a package index for pip.
+#
+# QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 # shellcheck source=compat-tests/generated.sh

@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# Patroni manages three PostgreSQL servers with a Quorate cluster in place of ZooKeeper. It elects a leader,
-# fails over when the leader is killed, takes the old one back, keeps its leader when Quorate's own is killed,
-# stops writing without a quorum and goes on when it is back. Debian's packages: apt-get install patroni
-# python3-kazoo postgresql curl. QUORATED names a program to test instead of a debug build made here.
-# Everything listens on loopback and lives in a temporary folder.
+# Runs Patroni with three PostgreSQL servers, using Quorate in place of ZooKeeper. Checks that Patroni elects a primary,
+# fails over when the primary is killed, rejoins the old primary as a replica, keeps its primary when Quorate's leader is
+# killed, and stops accepting writes while Quorate has no quorum. Everything runs on loopback in a temporary directory.
+# Requires: apt-get install patroni python3-kazoo postgresql curl
+#
+# QUORATED=path     use this server instead of making a debug build
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -17,14 +18,14 @@ binaries=${versions[-1]}
 work=$(mktemp -d)
 base=$((12000 + RANDOM % 1500 * 10))
 
-# PostgreSQL refuses to run as root.
+# PostgreSQL cannot run as root.
 unprivileged=(env LC_ALL=C.UTF-8)
 if [[ $(id -u) == 0 ]]; then
   unprivileged=(setpriv --reuid=postgres --regid=postgres --init-groups --reset-env env LC_ALL=C.UTF-8 PATH="$PATH")
 fi
 
 declare -A members patronis
-# postmaster N: the process id of that PostgreSQL, if it runs.
+# postmaster N: prints the pid of PostgreSQL node N, if it is running.
 postmaster() { head -1 "$work/node-$1/data/postmaster.pid" 2>/dev/null || true; }
 finish() {
   for process in "${patronis[@]}"; do kill -9 "$process" 2>/dev/null || true; done
@@ -44,13 +45,13 @@ fail() {
   exit 1
 }
 
-# until_true SECONDS WHAT COMMAND...: waits until the command succeeds; says how long that took.
+# until_true SECONDS WHAT COMMAND...: retries the command until it succeeds and prints the elapsed time. Fails after SECONDS.
 until_true() {
   local limit=$1 what=$2 started=${EPOCHREALTIME/./} now
   shift 2
   until "$@" >/dev/null 2>&1; do
     now=${EPOCHREALTIME/./}
-    if ((now - started > limit * 1000000)); then fail "not in $limit s: $what"; fi
+    if ((now - started > limit * 1000000)); then fail "timed out after $limit s: $what"; fi
     sleep 0.1
   done
   now=${EPOCHREALTIME/./}
@@ -61,14 +62,14 @@ start_member() {
   "$QUORATED" serve --zoo-cfg "$work/member-$1/zoo.cfg" >>"$work/member-$1/log" 2>&1 &
   members[$1]=$!
 }
-word() {
+four_letter_command() {
   exec 3<>"/dev/tcp/127.0.0.1/$((base + $1))" || return 1
   printf '%s' "$2" >&3
   timeout 5 cat <&3
   exec 3>&-
 }
-serves() { word "$1" srvr 2>/dev/null | grep -q '^Mode: '; }
-leads() { word "$1" srvr 2>/dev/null | grep -q '^Mode: leader'; }
+serves() { four_letter_command "$1" srvr 2>/dev/null | grep -q '^Mode: '; }
+leads() { four_letter_command "$1" srvr 2>/dev/null | grep -q '^Mode: leader'; }
 kill_member() {
   if kill -9 "${members[$1]}"; then wait "${members[$1]}" 2>/dev/null || true; fi
   unset "members[$1]"
@@ -104,7 +105,7 @@ for id in 1 2 3; do until_true 60 "member $id of Quorate serves" serves "$id"; d
 
 for id in 1 2 3; do
   mkdir -p "$work/node-$id"
-  cat >"$work/node-$id.yml" <<WORDS
+  cat >"$work/node-$id.yml" <<YAML
 scope: demo
 name: node-$id
 zookeeper: {hosts: [$hosts]}
@@ -123,7 +124,7 @@ postgresql:
     replication: {username: replicator, password: secret}
   parameters: {unix_socket_directories: '$work/node-$id', max_connections: 20, shared_buffers: 16MB}
   pg_hba: ['host all all 127.0.0.1/32 scram-sha-256', 'host replication all 127.0.0.1/32 scram-sha-256', 'local all all trust']
-WORDS
+YAML
 done
 if [[ $(id -u) == 0 ]]; then
   chmod 755 "$work"
@@ -136,28 +137,28 @@ first=$(leader)
 sql "$first" "create table kept (number serial primary key)"
 writes "$first"
 for id in 1 2 3; do
-  if [[ "$id" != "$first" ]]; then until_true 120 "node $id follows node $first" has_rows "$id" 1; fi
+  if [[ "$id" != "$first" ]]; then until_true 120 "node $id replicates from node $first" has_rows "$id" 1; fi
 done
 
 process=$(postmaster "$first")
 kill -9 "${patronis[$first]}" "$process"
-until_true 60 "node $first was killed; another one leads" leader_but "$first"
+until_true 60 "another node is primary after node $first was killed" leader_but "$first"
 second=$(leader)
-has_rows "$second" 1 || fail "the row was lost"
+has_rows "$second" 1 || fail "the row was lost in the failover"
 writes "$second"
 start_patroni "$first"
 until_true 120 "node $first is back as a replica" is "$first" replica
-until_true 60 "it has both rows" has_rows "$first" 2
+until_true 60 "node $first has both rows" has_rows "$first" 2
 
 for id in 1 2 3; do if leads "$id"; then quorum_leader=$id; fi; done
 kill_member "$quorum_leader"
-writes "$second" || fail "no write while Quorate elects"
+writes "$second" || fail "a write failed during Quorate's leader election"
 for _ in $(seq 30); do
-  is "$second" primary || fail "node $second lost its lead with Quorate's leader"
+  is "$second" primary || fail "node $second was demoted when Quorate's leader was killed"
   sleep 0.5
 done
 writes "$second"
-echo "member $quorum_leader, which led Quorate, was killed: node $second led on for 15 s"
+echo "node $second stayed primary for 15 s after Quorate's leader (member $quorum_leader) was killed"
 start_member "$quorum_leader"
 until_true 60 "member $quorum_leader serves again" serves "$quorum_leader"
 
@@ -167,16 +168,16 @@ for id in 1 2 3; do if [[ "$id" != "$second" ]]; then others+=("$id"); fi; done
   { cat "$work/switchover"; fail "switchover"; }
 until_true 60 "switchover to node ${others[0]}" is "${others[0]}" primary
 third=${others[0]}
-until_true 60 "it takes writes" writes "$third"
+until_true 60 "the new primary accepts writes" writes "$third"
 rows=$(sql "$third" "select count(*) from kept")
 
 kill_member 1
 kill_member 2
-until_true 60 "two members of three were killed: no node takes writes" nobody_writes
+until_true 60 "no node accepts writes without a Quorate quorum" nobody_writes
 start_member 1
 start_member 2
-until_true 120 "they are back: a node leads and takes writes" leader_writes
+until_true 120 "a primary accepts writes after the quorum is restored" leader_writes
 all=$(sql "$fourth" "select count(*) from kept")
-((all > rows)) || fail "of $rows rows $all are left"
+((all > rows)) || fail "expected more than $rows rows, found $all"
 for id in 1 2 3; do until_true 120 "node $id has all $all rows" has_rows "$id" "$all"; done
 "${unprivileged[@]}" patronictl -c "$work/node-1.yml" list

@@ -1,7 +1,7 @@
-"""What a client in another language relies on, against a running cluster of three.
+"""Tests the gRPC API from Python against a running three-member cluster.
 
-Uses only what grpcio-tools generates from the .proto files. run.sh starts the cluster, says where it
-is in QUORATE_PORT, and puts the generated stubs on the path. Each test_* function is one claim.
+Uses only the stubs that grpcio-tools generates from the .proto files. run.sh starts the cluster, passes
+its port in QUORATE_PORT, and puts the stubs on PYTHONPATH. Each test_* function checks one guarantee.
 """
 
 import os
@@ -36,11 +36,11 @@ from quorate.v1 import (
 
 BASE = int(os.environ["QUORATE_PORT"])
 ADDRESSES = [f"127.0.0.1:{BASE + 10 * member}" for member in range(3)]
-CALL = 15.0  # seconds that any one call may take
+CALL = 15.0  # per-call timeout in seconds
 
 
 class Api:
-    """All services of one member."""
+    """Client stubs for all gRPC services of one member."""
 
     def __init__(self, address, compression=None):
         self.channel = grpc.insecure_channel(address, compression=compression)
@@ -55,7 +55,7 @@ class Api:
 
 
 def refusal(call):
-    """The gRPC code and the ErrorDetail of a call that must be refused."""
+    """Runs a call that must fail, and returns its gRPC status code and ErrorDetail."""
     try:
         call()
     except grpc.RpcError as error:
@@ -66,8 +66,8 @@ def refusal(call):
                     detail = common_pb2.ErrorDetail()
                     if any_detail.Unpack(detail):
                         return error.code(), detail
-        raise AssertionError(f"refused without an ErrorDetail: {error}") from error
-    raise AssertionError("was not refused")
+        raise AssertionError(f"the call failed without an ErrorDetail: {error}") from error
+    raise AssertionError("the call should have been rejected")
 
 
 def request_id():
@@ -85,7 +85,7 @@ def test_a_created_node_is_read_on_another_member(a, b):
     assert got.stat.czxid == created.zxid and got.zxid >= created.zxid
 
 
-def test_compressed_calls_are_answered_compressed(a, b):
+def test_compressed_calls_round_trip(a, b):
     compressing = Api(ADDRESSES[0], grpc.Compression.Gzip)
     text = b"a configuration repeats itself\n" * 1000
     compressing.znodes.Create(znodes_pb2.CreateRequest(path="/compressed", data=text), timeout=CALL)
@@ -100,7 +100,7 @@ def test_null_data_is_not_empty_data(a, b):
     assert b.znodes.Get(znodes_pb2.GetRequest(path="/py/empty"), timeout=CALL).HasField("data")
 
 
-def test_a_conditional_set_is_refused_with_a_typed_error(a, b):
+def test_a_conditional_set_is_rejected_with_a_typed_error(a, b):
     a.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"2", version=0), timeout=CALL)
     code, detail = refusal(
         lambda: b.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"3", version=0), timeout=CALL)
@@ -138,7 +138,7 @@ def test_a_multi_is_all_or_nothing(a, b):
     assert done.results[0].created.stat.czxid == done.zxid
 
 
-def test_a_subtree_goes_in_one_transaction(a, b):
+def test_a_subtree_is_deleted_in_one_transaction(a, b):
     a.znodes.Create(znodes_pb2.CreateRequest(path="/tree"), timeout=CALL)
     for number in range(5):
         a.znodes.Create(znodes_pb2.CreateRequest(path=f"/tree/{number}"), timeout=CALL)
@@ -148,7 +148,7 @@ def test_a_subtree_goes_in_one_transaction(a, b):
     assert gone.count == 6
 
 
-def test_an_acl_keeps_others_out(a, b):
+def test_an_acl_denies_other_clients(a, b):
     alice = common_pb2.Credential(scheme="digest", credential=b"alice:secret")
     mine = common_pb2.Acl(entries=[common_pb2.AclEntry(permissions=31, scheme="auth", id="")])
     a.znodes.Create(
@@ -218,7 +218,7 @@ def test_a_watch_streams_events_in_order_with_values(a, b):
     assert positions == sorted(set(positions))
 
 
-def test_a_watch_resumes_behind_its_position_on_another_member(a, b):
+def test_a_watch_resumes_after_its_position_on_another_member(a, b):
     a.znodes.Create(znodes_pb2.CreateRequest(path="/resume"), timeout=CALL)
     first = a.znodes.Watch(
         znodes_pb2.WatchRequest(path="/resume", kind=common_pb2.WATCH_KIND_RECURSIVE), timeout=CALL
@@ -239,7 +239,7 @@ def test_a_watch_resumes_behind_its_position_on_another_member(a, b):
     for number in range(5):
         a.znodes.Create(znodes_pb2.CreateRequest(path=f"/resume/{number}"), timeout=CALL)
     follow(first, "/resume/4")
-    for number in range(5, 10):  # nobody watches
+    for number in range(5, 10):  # written while no watch is open
         a.znodes.Create(znodes_pb2.CreateRequest(path=f"/resume/{number}"), timeout=CALL)
     second = b.znodes.Watch(
         znodes_pb2.WatchRequest(path="/resume", kind=common_pb2.WATCH_KIND_RECURSIVE, since=position),
@@ -273,11 +273,11 @@ def test_a_lock_is_acquired_extended_and_released_with_growing_tokens(a, b):
     )
     waiting.start()
     time.sleep(0.3)
-    assert not granted, "two hold the lock"
+    assert not granted, "the lock has two holders"
     a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL)
     waiting.join(CALL)
     assert granted and granted[0].token > first.token
-    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL)  # repeating it is harmless
+    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL)  # Release is idempotent
     b.locks.Release(locks_pb2.ReleaseRequest(lease=granted[0]), timeout=CALL)
 
 
@@ -307,7 +307,7 @@ def test_a_fencing_token_guards_a_transaction(a, b):
     a.locks.Release(locks_pb2.ReleaseRequest(lease=second), timeout=CALL)
 
 
-def test_a_lease_that_is_not_extended_ends(a, b):
+def test_a_lease_that_is_not_extended_expires(a, b):
     lease = a.locks.Acquire(locks_pb2.AcquireRequest(path="/short", ttl_ms=4_000), timeout=CALL).lease
     started = time.monotonic()
     next_lease = b.locks.Acquire(locks_pb2.AcquireRequest(path="/short", ttl_ms=4_000), timeout=30).lease
@@ -335,7 +335,7 @@ def test_an_election_has_one_leader_whose_value_is_seen(a, b):
         elections_pb2.CampaignRequest(path="/election", ttl_ms=10_000, value=b"two"), timeout=CALL
     )
     time.sleep(0.2)
-    assert not campaign.done(), "two lead"
+    assert not campaign.done(), "the election has two leaders"
     a.elections.Resign(elections_pb2.ResignRequest(lease=first), timeout=CALL)
     second = campaign.result().lease
     assert second.token > first.token
@@ -364,7 +364,7 @@ def follow_leaders(stream, seen, until):
 
 
 class SessionStream:
-    """One stream of a session: the greeting is read, frames are sent and read by hand."""
+    """A raw session stream. The constructor performs the handshake; the test sends and reads all other frames."""
 
     def __init__(self, api, connect, acknowledged=0):
         self.frames = []
@@ -470,14 +470,14 @@ def test_a_registered_instance_is_discovered_on_another_member(a, b):
     assert (summary.namespace, summary.instances, summary.usable) == ("default", 2, 2)
 
 
-def test_heartbeats_keep_an_instance_and_their_end_removes_it(a, b):
+def test_an_instance_is_removed_when_its_heartbeats_stop(a, b):
     kept = register(a, "py-beat", "kept")
     register(b, "py-beat", "forgotten")
     deadline = time.monotonic() + 60
     while ids(discover(b, "py-beat").instances) != ["kept"]:
         beat = b.registry.Heartbeat(registry_pb2.HeartbeatRequest(lease=kept.lease), timeout=CALL)
         assert beat.ttl_ms == 4000
-        assert time.monotonic() < deadline, "the forgotten instance stays"
+        assert time.monotonic() < deadline, "the instance without heartbeats was not removed"
         time.sleep(0.5)
     gone = b.registry.Deregister(registry_pb2.DeregisterRequest(lease=kept.lease), timeout=CALL)
     assert gone.zxid > 0 and not discover(a, "py-beat").instances
@@ -496,12 +496,12 @@ def test_a_stream_keeps_an_instance_and_a_lease_carries_it_to_another_member(a, 
     request.lease.CopyFrom(lease)
     again = b.registry.Keep(request)
     assert next(again).lease.session_id == lease.session_id
-    next(again)  # kept for another third of its time
+    next(again)  # the lease is renewed after a third of its TTL
     assert ids(discover(a, "py-kept").instances) == ["s-1"]
     again.cancel()
 
 
-def test_duplicates_hostile_names_and_large_metadata_are_refused_by_name(a, b):
+def test_duplicates_and_invalid_fields_are_rejected(a, b):
     register(a, "py-dup", "d-1", generation=5)
     code, detail = refusal(lambda: register(b, "py-dup", "d-1", generation=5))
     assert code == grpc.StatusCode.ALREADY_EXISTS and detail.kind == common_pb2.ERROR_KIND_NODE_EXISTS
@@ -518,7 +518,7 @@ def test_duplicates_hostile_names_and_large_metadata_are_refused_by_name(a, b):
         assert code == grpc.StatusCode.INVALID_ARGUMENT and field in detail.detail, (field, detail)
 
 
-def test_a_watch_tells_a_snapshot_then_changes_and_resumes(a, b):
+def test_a_watch_sends_a_snapshot_then_changes_and_resumes(a, b):
     register(a, "py-watch", "w-1", ttl_ms=0)
     stream = b.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-watch"))
     first = next(stream)
@@ -534,10 +534,10 @@ def test_a_watch_tells_a_snapshot_then_changes_and_resumes(a, b):
     )
     news = next(resumed)
     if news.snapshot:
-        # Nobody knows any more who was allowed to hear of an instance that has gone.
+        # The member sent a snapshot because it cannot check who may read an instance that has been removed.
         assert ids(news.put) == ["w-2"] and not news.removed, news
     else:
-        # This member had not heard of it yet: the first answer says so, the removal follows.
+        # The member had not applied the removal yet, so an empty response comes first and the removal follows.
         assert not news.put and not news.removed and news.version == second.version, news
         news = next(resumed)
         assert not news.snapshot and list(news.removed) == ["w-1"] and not news.put, news
@@ -569,7 +569,7 @@ def test_reports_change_the_health_and_a_drained_instance_gets_no_keys(a, b):
     assert ids(discover(b, "py-report", filter=usable).instances) == ["r-3"]
 
 
-def test_everyone_at_a_version_names_the_same_owner(a, b):
+def test_all_members_return_the_same_owner_for_a_ring_version(a, b):
     for number in range(4):
         register(a, "py-ring", f"n-{number}", address=f"10.0.1.{number}", ttl_ms=0)
     ring = a.ring.GetRing(ring_pb2.GetRingRequest(service="py-ring"), timeout=CALL)
@@ -619,7 +619,7 @@ def test_a_policy_is_versioned_and_comes_with_the_service(a, b):
 
 
 def documented():
-    """The Python blocks of docs/grpc.md, in order."""
+    """Returns the Python code blocks of docs/grpc.md, in order."""
     with open(os.path.join(os.environ["QUORATE_DOCS"], "grpc.md"), encoding="utf-8") as file:
         return [block.split("```")[0] for block in file.read().split("```python\n")[1:]]
 
@@ -627,7 +627,7 @@ def documented():
 def test_the_examples_of_the_documentation_run_in_their_order(a, b):
     told = {"print": lambda *_: None}
     for block in documented():
-        exec(block.replace("127.0.0.1:7400", ADDRESSES[0]), told)  # noqa: S102  # the page in docs/
+        exec(block.replace("127.0.0.1:7400", ADDRESSES[0]), told)  # noqa: S102  # trusted input from docs/grpc.md
     found = b.znodes.Get(znodes_pb2.GetRequest(path="/greeting"), timeout=CALL)
     assert found.data == b"under the lock"
     threading.Thread(target=told["follow"], daemon=True).start()
@@ -653,7 +653,7 @@ def test_a_configuration_value_is_put_as_documented_and_keeps_a_bounded_history(
     kept = [child for part in b.znodes.List(request, timeout=CALL) for child in part.children]
     assert [child.name for child in kept] == [f"{revision:010}" for revision in range(9, 41)]
     assert kept[0].data == b"read: 8s"
-    # Whoever judged an old version is refused, and nothing of its change is there.
+    # A write that is conditional on an outdated version is rejected.
     stale = operations_pb2.MultiOperation(
         set_data=operations_pb2.SetData(path=path, data=b"stale", version=3)
     )
@@ -661,7 +661,7 @@ def test_a_configuration_value_is_put_as_documented_and_keeps_a_bounded_history(
     assert detail.kind == common_pb2.ERROR_KIND_BAD_VERSION, (code, detail)
 
 
-def test_the_cluster_tells_its_members_and_their_digests_agree(a, b):
+def test_the_cluster_lists_its_members_and_their_digests_agree(a, b):
     status = a.cluster.Status(cluster_pb2.StatusRequest(), timeout=CALL)
     assert [member.id for member in status.members] == [1, 2, 3]
     assert all(member.role == cluster_pb2.MEMBER_ROLE_VOTER for member in status.members)
@@ -671,7 +671,7 @@ def test_the_cluster_tells_its_members_and_their_digests_agree(a, b):
     assert all(member.digest == member.recomputed for member in digest.digests)
 
 
-def test_health_says_serving(a, b):
+def test_health_reports_serving(a, b):
     for api in (a, b):
         answer = api.health.Check(health_pb2.HealthCheckRequest(), timeout=CALL)
         assert answer.status == health_pb2.HealthCheckResponse.SERVING, answer
@@ -704,7 +704,7 @@ def main():
             test(a, b)
             passed += 1
             verdict = "ok"
-        except Exception:  # noqa: BLE001  # a failed claim must not hide the others
+        except Exception:  # noqa: BLE001  # keep running the remaining tests
             failed += 1
             verdict = "FAILED"
             traceback.print_exc()
@@ -714,7 +714,7 @@ def main():
 
 
 if __name__ == "__main__":
-    # Streams that were not read to their end must not keep the process alive.
+    # Use os._exit, because unfinished streams would otherwise keep the process alive.
     code = main()
     sys.stdout.flush()
     os._exit(code)

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Proves that the API works from another language: a Python client, generated from the .proto files
-# by grpcio-tools, against a cluster of three. Leaves nothing behind. Needs python3 with venv and a
-# package index that pip reaches; no protoc.
-# QUORATED names a server to test instead of target/debug/quorated.
+# Tests the gRPC API against a three-member cluster, with a Python client that grpcio-tools generates from the .proto files.
+# Cleans up on exit. Requires python3 with venv, and a package index for pip; protoc is not needed.
+#
+# QUORATED=path     use this server instead of target/debug/quorated
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 # shellcheck source=compat-tests/generated.sh

@@ -1,11 +1,11 @@
-"""Who owns a key: gRPC's own ring_hash, a real Envoy and this cluster must name the same instance.
+"""Checks that gRPC's ring_hash, a real Envoy and Quorate map every key to the same instance.
 
-Backends that tell their address are registered; the ring that the cluster tells (sizes, members, their
-order and weights) is given to gRPC by a small xDS server in here and to Envoy by a file; then each key
-is sent through both, and whoever answers must be whom `Ring.Locate` names. No hash is computed here.
+The test registers backends that respond with their own address. It passes the cluster's ring (sizes, members,
+their order and weights) to gRPC through a small embedded xDS server, and to Envoy through a config file. Each key
+is then sent through both, and must reach the backend that `Ring.Locate` returns. The test computes no hashes.
 
-run.sh starts the cluster, says where it is in QUORATE_PORT, puts generated stubs on the path, and names
-Envoy's program in ENVOY (without it only gRPC is asked).
+run.sh starts the cluster, passes its port in QUORATE_PORT, puts the generated stubs on PYTHONPATH, and passes
+the Envoy executable in ENVOY. Without ENVOY, only gRPC is tested.
 """
 
 import json
@@ -30,11 +30,11 @@ from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
 
 PORT = int(os.environ["QUORATE_PORT"])
 ENVOY = os.environ.get("ENVOY")
-CALL = 15.0  # seconds that any one call may take
+CALL = 15.0  # per-call timeout in seconds
 KEYS = 1000
 HEADER = "x-key"
 METHOD = "/test.Backend/WhoAreYou"
-# gRPC's clients take no larger ring than this unless their channel says otherwise.
+# The maximum ring size of gRPC clients, unless a channel option raises it.
 GRPC_CAP = 4096
 
 
@@ -42,11 +42,11 @@ def raw(data):
     return data
 
 
-# --- those who are called ---------------------------------------------------------------------
+# --- backends ---------------------------------------------------------------------------------
 
 
 class Backends:
-    """Servers on loopback, each of which answers with its own address."""
+    """gRPC servers on loopback, each of which responds with its own address."""
 
     def __init__(self, count):
         self.servers, self.addresses = [], []
@@ -72,7 +72,7 @@ class Backends:
 
 
 def answers(channel, keys):
-    """Who answers for each key."""
+    """Sends one call per key and returns the addresses of the backends that responded."""
     ask = channel.unary_unary(METHOD, request_serializer=raw, response_deserializer=raw)
     calls = []
     for key in keys:
@@ -111,7 +111,7 @@ class Cluster:
         return self.ring.GetRing(ring_pb2.GetRingRequest(service=service), timeout=CALL)
 
     def owners(self, service, version, keys):
-        """Whom `Ring.Locate` names for each key, all at one version."""
+        """Returns the owner of each key according to `Ring.Locate`, all at the given ring version."""
         calls = []
         for key in keys:
             request = ring_pb2.LocateRequest(service=service, key=key.encode(), version=version)
@@ -123,7 +123,7 @@ class Cluster:
         return located
 
 
-# --- gRPC, told by xDS ------------------------------------------------------------------------
+# --- gRPC, configured by xDS ------------------------------------------------------------------
 
 
 class Xds(ads_pb2_grpc.AggregatedDiscoveryServiceServicer):
@@ -138,14 +138,14 @@ class Xds(ads_pb2_grpc.AggregatedDiscoveryServiceServicer):
 
     def StreamAggregatedResources(self, requests, context):
         waiting = queue.Queue()
-        # Whoever reads the requests ends with the stream.
+        # Read requests on a separate thread, which exits when the stream ends.
         reader = futures.ThreadPoolExecutor(max_workers=1)
         reader.submit(lambda: [waiting.put(request) for request in requests] and None)
         context.add_callback(lambda: waiting.put(None))
         told = {}
         while (request := waiting.get()) is not None:
             if request.HasField("error_detail"):
-                print(f"  gRPC refuses: {request.error_detail.message}", flush=True)
+                print(f"  NACK from gRPC: {request.error_detail.message}", flush=True)
             names = tuple(request.resource_names)
             if told.get(request.type_url) == names:
                 continue
@@ -205,7 +205,7 @@ def through_grpc(xds, service, ring, keys):
         return answers(channel, keys)
 
 
-# --- Envoy, told by a file --------------------------------------------------------------------
+# --- Envoy, configured by a file --------------------------------------------------------------
 
 
 def envoy_config(ring, port):
@@ -293,16 +293,18 @@ def through_envoy(ring, keys):
                 envoy.terminate()
 
 
-# --- what is compared -------------------------------------------------------------------------
+# --- comparison -------------------------------------------------------------------------------
 
 
 def compare(cluster, xds, service, what, change=lambda ring: None):
-    """How many keys each client sends elsewhere than `Ring.Locate` says. `change` spoils the ring that
-    they are told."""
+    """Returns, per client, the number of keys that it routes differently from `Ring.Locate`.
+
+    `change` may alter the ring before it is passed to the clients.
+    """
     keys = [f"{service}-customer-{number}" for number in range(KEYS)]
     ring = cluster.get_ring(service)
     owners = cluster.owners(service, ring.version, keys)
-    assert len(set(owners)) == len(ring.members), "not everybody owns something: the keys are too few"
+    assert len(set(owners)) == len(ring.members), "too few keys: some instances own none"
     change(ring)
     asked = {"grpc": through_grpc(xds, f"{service}-{ring.version}-{ring.min_ring_size}", ring, keys)}
     if ENVOY:
@@ -310,7 +312,7 @@ def compare(cluster, xds, service, what, change=lambda ring: None):
     elsewhere = {
         who: sum(owner != other for owner, other in zip(owners, answered)) for who, answered in asked.items()
     }
-    told = ", ".join(f"{who}: {count} of {KEYS} elsewhere" for who, count in elsewhere.items())
+    told = ", ".join(f"{who}: {count} of {KEYS} misrouted" for who, count in elsewhere.items())
     print(f"{what}: {len(ring.members)} members, {ring.points} points; {told}", flush=True)
     return list(elsewhere.values())
 
@@ -329,10 +331,10 @@ def main():
         ],
         "node": {"id": "ring-test"},
     }
-    # Read when the first xds channel is made.
+    # gRPC reads this variable when the first xds channel is created.
     os.environ["GRPC_XDS_BOOTSTRAP_CONFIG"] = json.dumps(bootstrap)
     if not ENVOY:
-        print("Envoy is not asked: ENVOY names no program")
+        print("skipping Envoy: ENVOY is not set")
     wrong = []
 
     def fill(service, weights):
@@ -342,34 +344,34 @@ def main():
     fill("ring-equal", [1] * 4)
     wrong += compare(cluster, xds, "ring-equal", "equal weights")
     cluster.deregister("ring-equal", "r-1")
-    wrong += compare(cluster, xds, "ring-equal", "one of them gone")
+    wrong += compare(cluster, xds, "ring-equal", "one instance removed")
     cluster.register("ring-equal", "r-0b", backends.addresses[9], 1)
-    wrong += compare(cluster, xds, "ring-equal", "one more, the second in the order")
+    wrong += compare(cluster, xds, "ring-equal", "one instance added in second position")
     fill("ring-weights", [1, 3, 7, 10, 2])
     wrong += compare(cluster, xds, "ring-weights", "unequal weights")
     fill("ring-large", [1] * 24)
-    wrong += compare(cluster, xds, "ring-large", "more points than gRPC's own limit, which is raised")
+    wrong += compare(cluster, xds, "ring-large", "more points than gRPC's default cap")
     fill("ring-fixed", [1, 2, 3])
     cluster.ring_points("ring-fixed", 1024, GRPC_CAP)
-    wrong += compare(cluster, xds, "ring-fixed", "a policy with sizes of its own")
+    wrong += compare(cluster, xds, "ring-fixed", "a policy with explicit ring sizes")
     fill("ring-capped", [5] * 20)
     cluster.ring_points("ring-capped", 0, GRPC_CAP)
-    wrong += compare(cluster, xds, "ring-capped", "a policy that keeps to gRPC's own limit")
+    wrong += compare(cluster, xds, "ring-capped", "a policy within gRPC's default cap")
 
     def double(ring):
         ring.min_ring_size *= 2
 
-    # Would this see a difference?
-    control = compare(cluster, xds, "ring-equal", "control: told a ring of twice the size", double)
+    # Negative control: a different ring must produce mismatches.
+    control = compare(cluster, xds, "ring-equal", "control: clients get a ring of twice the size", double)
     backends.stop()
-    print("all agree" if not any(wrong) else f"{sum(wrong)} keys went elsewhere")
+    print("all agree" if not any(wrong) else f"{sum(wrong)} keys were misrouted")
     if not all(control):
-        print("the control sees no difference: this test proves nothing")
+        print("the negative control found no mismatches, so the comparison is not valid")
     return 0 if all(control) and not any(wrong) else 1
 
 
 if __name__ == "__main__":
     status = main()
     sys.stdout.flush()
-    # Streams of the xDS server that are still open must not keep the process.
+    # Use os._exit, because open xDS streams would otherwise keep the process alive.
     os._exit(status)

@@ -1,4 +1,4 @@
-"""Passes connections on to a service, so that a test can take the way to it away: relay.py LISTEN TARGET."""
+"""A TCP proxy that a test can kill to simulate an outage. Usage: relay.py LISTEN_PORT TARGET_PORT"""
 
 import asyncio
 import sys

@@ -1,10 +1,9 @@
 #!/usr/bin/env bash
-# Proves that a backup in a bucket is as good as one in a directory, against moto's S3: made, listed, verified, restored; whole
-# although the service was away for a while; and what is said of a missing bucket and of a service that is away. Leaves nothing
-# behind. Needs python3 with venv, and a package index that pip reaches.
+# Tests S3 backups against moto: run, list, verify and restore; recovery from an S3 outage; and the errors for a missing
+# bucket and an unreachable endpoint. Cleans up on exit. Requires python3 with venv, and a package index for pip.
 #
 # QUORATED=path     use this server instead of target/debug/quorated
-# QUORATE=path      use this command line, built with --features quorate-cli/s3
+# QUORATE=path      use this CLI, which must be built with --features quorate-cli/s3
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
@@ -44,7 +43,7 @@ quorate backup verify --from "$place"
 quorate backup restore --from "$place" --at "$zxid" --subtree /kept
 [[ $(quorate get /kept) == two ]]
 
-# A bucket that is away for a while costs no entry: what was not stored is stored later.
+# An S3 outage must not lose entries: the backup uploads them once S3 is reachable again.
 wait_for() {
   local what=$1
   shift
@@ -92,10 +91,10 @@ wait "$run"
 refused() {
   local words=$1
   shift
-  if "$@" 2>"$work/refused"; then echo "it was not refused: $*"; exit 1; fi
+  if "$@" 2>"$work/refused"; then echo "expected this command to fail: $*"; exit 1; fi
   grep --fixed-strings "$words" "$work/refused" || { cat "$work/refused"; exit 1; }
 }
 refused "there is no such bucket" quorate backup run --once --to s3://missing/x
 refused "holds no backup" quorate backup list --from s3://backups/elsewhere
 AWS_ENDPOINT=http://127.0.0.1:1 refused "cannot" quorate backup list --from "$place"
-echo "passed: a backup in a bucket"
+echo "passed: backup to S3"

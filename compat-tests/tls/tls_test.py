@@ -1,4 +1,4 @@
-"""What foreign clients rely on with TLS. run.sh starts the cluster and makes the certificates."""
+"""Tests mutual TLS with third-party clients. run.sh starts the cluster and creates the certificates."""
 
 import os
 import subprocess
@@ -26,11 +26,11 @@ ENVOY = os.environ["ENVOY"]
 GRPCURL = os.environ["GRPCURL"]
 QUORATE = os.environ["QUORATE"]
 FOREIGN = Path(os.environ["FOREIGN"])
-CALL = 15.0  # seconds that any one call may take
+CALL = 15.0  # per-call timeout in seconds
 
 
 def channel(name, folder=CERTIFICATES):
-    """A connection that shows this certificate, or none."""
+    """Opens a TLS channel with the named client certificate, or without one if `name` is None."""
     ca = (CERTIFICATES / "ca.pem").read_bytes()
     key = (folder / f"{name}-key.pem").read_bytes() if name else None
     certificate = (folder / f"{name}.pem").read_bytes() if name else None
@@ -48,12 +48,12 @@ def kazoo(name):
 
 
 def refusal(call):
-    """The code and the words of a call that must be refused."""
+    """Runs a call that must fail, and returns its gRPC status code and message."""
     try:
         call()
     except grpc.RpcError as error:
         return error.code(), error.details()
-    raise AssertionError("it was not refused")
+    raise AssertionError("the call should have been rejected")
 
 
 def refused_get(connection, path):
@@ -68,20 +68,20 @@ def test_grpcio_connects_with_a_certificate():
         assert znodes.Get(znodes_pb2.GetRequest(path="/grpc"), timeout=CALL).data == b"x"
 
 
-def test_nobody_gets_in_without_a_certificate_of_the_authority():
+def test_clients_without_a_trusted_certificate_are_rejected():
     for stranger in [channel(None), channel("web", FOREIGN)]:
         code, _ = refused_get(stranger, "/")
         assert code == grpc.StatusCode.UNAVAILABLE, code
         stranger.close()
 
 
-def test_plain_text_is_refused_in_words():
+def test_plaintext_is_rejected_with_an_explanation():
     with grpc.insecure_channel(GRPC) as plain:
         code, words = refused_get(plain, "/")
         assert code == grpc.StatusCode.INVALID_ARGUMENT and "requires TLS" in words, (code, words)
 
 
-def test_a_client_without_a_role_does_not_look_after_the_cluster():
+def test_a_client_without_a_role_cannot_administer_the_cluster():
     with channel("web") as web:
         cluster = cluster_pb2_grpc.ClusterStub(web)
         code, words = refusal(lambda: cluster.RemoveMember(cluster_pb2.RemoveMemberRequest(id=3), timeout=CALL))
@@ -91,7 +91,7 @@ def test_a_client_without_a_role_does_not_look_after_the_cluster():
         assert status.certificate_end_ms > 0 and not status.administration_is_open, status
 
 
-def test_an_acl_names_a_certificate_for_both_doors():
+def test_an_acl_matches_a_certificate_on_both_frontends():
     web = kazoo("web")
     web.start(timeout=CALL)
     mine = ACL(31, Id("spiffe", "spiffe://quorate.internal/client/web"))
@@ -101,7 +101,7 @@ def test_an_acl_names_a_certificate_for_both_doors():
     other.start(timeout=CALL)
     try:
         other.get("/mine")
-        raise AssertionError("another client reads it")
+        raise AssertionError("a client with a different certificate could read the node")
     except NoAuthError:
         pass
     other.stop()
@@ -113,11 +113,11 @@ def test_an_acl_names_a_certificate_for_both_doors():
         assert code == grpc.StatusCode.PERMISSION_DENIED, code
 
 
-def test_kazoo_without_tls_is_refused():
+def test_kazoo_without_tls_is_rejected():
     plain = KazooClient(hosts=ZOOKEEPER)
     try:
         plain.start(timeout=3)
-        raise AssertionError("it was not refused")
+        raise AssertionError("the plaintext connection should have been rejected")
     except KazooTimeoutError:
         pass
     finally:
@@ -146,9 +146,9 @@ class Hello(BaseHTTPRequestHandler):
         pass
 
 
-def test_envoy_follows_services_with_a_certificate():
+def test_envoy_discovers_services_with_a_certificate():
     if not ENVOY:
-        print("       without ENVOY it is left out")
+        print("       skipped: ENVOY is not set")
         return
     server = ThreadingHTTPServer(("127.0.0.1", 0), Hello)
     threading.Thread(target=server.serve_forever, daemon=True).start()
@@ -171,7 +171,7 @@ def test_envoy_follows_services_with_a_certificate():
                 assert urllib.request.urlopen(asked, timeout=CALL).read() == b"hello"
                 return
             except OSError as error:
-                assert time.monotonic() < deadline, f"Envoy does not find the service: {error}"
+                assert time.monotonic() < deadline, f"Envoy did not discover the service: {error}"
                 time.sleep(0.1)
     finally:
         envoy.terminate()
@@ -180,7 +180,7 @@ def test_envoy_follows_services_with_a_certificate():
 
 def test_grpcurl_lists_and_calls():
     if not GRPCURL:
-        print("       without grpcurl it is left out")
+        print("       skipped: grpcurl is not available")
         return
     files = ["-cacert", CERTIFICATES / "ca.pem", "-cert", CERTIFICATES / "web.pem", "-key", CERTIFICATES / "web-key.pem"]
 
@@ -200,7 +200,7 @@ def main():
         try:
             test()
             print(f"ok     {name[5:].replace('_', ' ')}")
-        except Exception:  # noqa: BLE001 - each test says what broke, and the others go on
+        except Exception:  # noqa: BLE001 - report the failure and run the remaining tests
             failed += 1
             print(f"FAILED {name[5:].replace('_', ' ')}")
             traceback.print_exc()

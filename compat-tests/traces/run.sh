@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
-# Proves that a member sends traces of calls to an OpenTelemetry collector, and that a call belongs to its caller's trace. Leaves
-# nothing behind. Needs python3 with venv and a package index that pip reaches.
-# QUORATED names a server that was built with --features quorate-server/otlp; without it, one is built.
+# Checks that a member exports spans to an OpenTelemetry collector, and that they join the caller's trace. Cleans up on exit.
+# Requires python3 with venv, and a package index for pip.
+#
+# QUORATED=path     use this server, which must be built with --features quorate-server/otlp; default: build one
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 if [ -z "${QUORATED:-}" ]; then

@@ -1,4 +1,4 @@
-"""A collector that keeps what it gets, a member that sends there, and a caller with a trace of its own."""
+"""Sends a call with a `traceparent` header, and checks the spans that the member exports to an in-memory collector."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-// gRPC's client for Node, for xds_test.py. Each line that comes in asks for calls, and each that goes out has their answers:
+// A Node gRPC client driven by callers.py. Each JSON line on stdin requests a batch of calls; each line on stdout has the results:
 //   {"service": "orders", "count": 2, "keys": ["a", "b"]}  ->  {"answers": ["127.0.0.1:4000", "127.0.0.1:4001"], "failures": []}
 const readline = require('node:readline');
 const grpc = require('@grpc/grpc-js');

@@ -1,7 +1,7 @@
-"""For the tests of this folder: servers that answer with their own address, and the clients that call them.
+"""Shared helpers of the xDS tests: backends that respond with their own address, and the clients that call them.
 
-Instances are gRPC servers on loopback. They are called by grpcio and by Node's gRPC as `xds:///SERVICE`, and through an Envoy
-that `quorate xds bootstrap --envoy` has configured.
+The backends are gRPC servers on loopback. grpcio and Node's gRPC call them as `xds:///SERVICE`. They are also called
+through an Envoy that is configured by `quorate xds bootstrap --envoy`.
 """
 
 import json
@@ -21,8 +21,8 @@ ENVOY = os.environ["ENVOY"]
 NODE = os.environ.get("NODE_MODULES", "")
 METHOD = "/tests.Who/Ask"
 KEY = "quorate-key"
-ZONE = "near"  # where all callers are
-CALL = 20.0  # seconds that any one call may take
+ZONE = "near"  # the zone of all callers
+CALL = 20.0  # per-call timeout in seconds
 
 
 def quorate(endpoints, *arguments):
@@ -31,11 +31,11 @@ def quorate(endpoints, *arguments):
 
 
 class Instances:
-    """Servers, registered or not."""
+    """The backend servers of one service, and their registrations."""
 
     def __init__(self, registry, service):
         self.registry, self.service, self.servers = registry, service, {}
-        self.connections = set()  # of all callers
+        self.connections = set()  # (instance name, peer address) of every connection seen
 
     def start(self, name, **fields):
         server = grpc.server(futures.ThreadPoolExecutor(max_workers=8))
@@ -60,7 +60,7 @@ class Instances:
         self.registry.Register(request, timeout=CALL)
 
     def take_out(self, name):
-        """As an orderly instance leaves: no new calls, then those under way, then the end."""
+        """Removes an instance gracefully: drains it, deregisters it, and lets in-flight calls finish."""
         request = registry_pb2.SetModeRequest(service=self.service, instance_id=name, mode=registry_pb2.MODE_DRAINING)
         self.registry.SetMode(request, timeout=CALL)
         time.sleep(0.3)
@@ -92,15 +92,15 @@ class Caller:
         return answers
 
     def follows(self, wanted):
-        """Seconds until exactly these are called."""
+        """Waits until calls reach exactly the given addresses, and returns the elapsed seconds."""
         began = time.monotonic()
         while set(self.who(4 * len(wanted))) != set(wanted):
-            assert time.monotonic() - began < 30, f"{set(self.who(20))} instead of {wanted}"
+            assert time.monotonic() - began < 30, f"expected {wanted}, got {set(self.who(20))}"
         return time.monotonic() - began
 
 
 class NodeCaller(Caller):
-    """Calls a service as Node's gRPC does, through the process that runs caller.js."""
+    """Calls a service with Node's gRPC client, through the process that runs caller.js."""
 
     def __init__(self, process, service):
         self.process, self.service = process, service
@@ -132,7 +132,7 @@ class NodeFailure(grpc.RpcError):
         return self.args[0]
 
     def details(self):
-        return "told by Node"
+        return "reported by the Node client"
 
 
 def start_envoy(endpoints, name, variant):
@@ -152,13 +152,13 @@ def through(port, service):
 
 
 class Clients:
-    """grpcio, Node's gRPC if there is one, and an Envoy in each variant of xDS, as the command line configures them."""
+    """The xDS clients under test: grpcio, Node's gRPC if installed, and Envoy with delta and state-of-the-world xDS."""
 
     def __init__(self, endpoints):
         bootstrap = os.path.join(WORK, "bootstrap.json")
         with open(bootstrap, "w", encoding="utf-8") as file:
             file.write(quorate(endpoints, "xds", "bootstrap", "--zone", ZONE, "--node", "grpcio"))
-        # Read when the first xds channel is made.
+        # gRPC reads this variable when the first xds channel is created.
         os.environ["GRPC_XDS_BOOTSTRAP"] = bootstrap
         self.node, self.envoys = None, {}
         if NODE:
@@ -170,7 +170,7 @@ class Clients:
             pipe = subprocess.PIPE
             self.node = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, text=True)
         if ENVOY:
-            for name, variant in (("envoy-delta", "DELTA_GRPC"), ("envoy-whole", "GRPC")):
+            for name, variant in (("envoy-delta", "DELTA_GRPC"), ("envoy-sotw", "GRPC")):
                 self.envoys[name] = start_envoy(endpoints, name, variant)
 
     def of(self, service):
@@ -187,7 +187,7 @@ class Clients:
 
 
 class Load:
-    """Calls through each caller, one after the other, for as long as the block runs and until each has made so many."""
+    """Sends sequential calls through every caller until the `with` block ends and each has made at least `calls`."""
 
     def __init__(self, callers, calls):
         self.callers, self.calls = callers, calls

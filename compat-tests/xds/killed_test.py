@@ -1,5 +1,5 @@
-"""The member that clients follow services from is killed under load: no call fails, nobody connects anew to an instance, and
-once the member is back its clients hear of changes again.
+"""Kills the member that serves xDS while clients are under load. No call may fail, no client may reconnect to a backend,
+and the clients must receive updates again after the member restarts.
 """
 
 import os
@@ -17,7 +17,7 @@ CALLS = int(os.environ.get("CALLS", "4000"))
 
 
 class Members:
-    """Three processes."""
+    """A three-member cluster with one process per member."""
 
     def __init__(self):
         ports = [[free_port() for _ in range(3)] for _ in range(3)]
@@ -52,7 +52,7 @@ def wait_until_ready(registry):
             registry.ListServices(registry_pb2.ListServicesRequest(), timeout=2)
             return
         except grpc.RpcError:
-            assert time.monotonic() < deadline, "the cluster is not ready"
+            assert time.monotonic() < deadline, "the cluster did not become ready within 60 s"
             time.sleep(0.1)
 
 
@@ -61,7 +61,7 @@ def main():
     registries = [registry_pb2_grpc.RegistryStub(grpc.insecure_channel(endpoint)) for endpoint in members.endpoints]
     for registry in registries:
         wait_until_ready(registry)
-    # They know the first member alone.
+    # The clients know only the first member, so they cannot fail over.
     clients = Clients(members.endpoints[0])
     try:
         instances = Instances(registries[1], "steady")
@@ -79,14 +79,14 @@ def main():
         members.start(0)
         wanted.append(instances.start("d"))
         took = {name: caller.follows(wanted) for name, caller in callers.items()}
-        print("  back again: " + ", ".join(f"{name} {seconds:.1f} s" for name, seconds in took.items()))
-        print("passed: a member that is killed is not noticed")
+        print("  updates after the restart: " + ", ".join(f"{name} {seconds:.1f} s" for name, seconds in took.items()))
+        print("passed: killing the xDS member does not affect calls")
     finally:
         clients.stop()
         for process in members.processes:
             process.kill()
     sys.stdout.flush()
-    os._exit(0)  # gRPC's threads may still wait
+    os._exit(0)  # do not wait for gRPC's background threads
 
 
 main()

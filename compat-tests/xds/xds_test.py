@@ -1,4 +1,4 @@
-"""What clients that know nothing of Quorate see of its services over xDS. run.sh starts the cluster."""
+"""Tests service discovery over xDS with unmodified gRPC and Envoy clients. run.sh starts the cluster."""
 
 import json
 import os
@@ -14,12 +14,12 @@ from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
 
 PORT = int(os.environ["QUORATE_PORT"])
 ENDPOINTS = ",".join(f"127.0.0.1:{PORT + 10 * member}" for member in range(3))
-CALLS = int(os.environ.get("CALLS", "4000"))  # of each client
+CALLS = int(os.environ.get("CALLS", "4000"))  # per client
 CHANGES = int(os.environ.get("CHANGES", "8"))
 KEYS = int(os.environ.get("KEYS", "1000"))
 
 
-def test_instances_come_and_go(registry, callers_of):
+def test_clients_track_added_and_removed_instances(registry, callers_of):
     service = "orders"
     instances = Instances(registry, service)
     callers = callers_of(service)
@@ -72,14 +72,14 @@ def test_keys_have_one_owner(registry, callers_of):
             began = time.monotonic()
             while (asked := caller.who(len(keys), keys)) != owners:
                 elsewhere = sum(one != other for one, other in zip(asked, owners))
-                assert time.monotonic() - began < 20, f"{name}: {elsewhere} keys elsewhere {change} a change"
+                assert time.monotonic() - began < 20, f"{name}: {elsewhere} keys misrouted {change} a change"
         if change == "before":
             instances.take_out("i-1")
             instances.start("i-9", weight=2)
     instances.stop()
 
 
-def test_a_split_holds(registry, callers_of):
+def test_a_traffic_split_follows_its_weights(registry, callers_of):
     service = "split"
     instances = Instances(registry, service)
     new = instances.start("new", version="2")
@@ -92,12 +92,12 @@ def test_a_split_holds(registry, callers_of):
         caller.who(10)
         time.sleep(0.2)
         share = caller.who(CALLS).count(new) / CALLS
-        # Five standard deviations.
+        # Allow five standard deviations of the binomial distribution.
         assert abs(share - 0.1) < 5 * (0.09 / CALLS) ** 0.5, f"{name}: {share:.3f} instead of 0.1"
     instances.stop()
 
 
-def test_own_zone_then_own_cluster_then_the_linked_one(registry, callers_of):
+def test_failover_order_is_zone_then_cluster_then_linked_cluster(registry, callers_of):
     service = "everywhere"
     policy = registry_pb2.SetPolicyRequest(service=service, policy=registry_pb2.Policy(zone_aware=True))
     registry.SetPolicy(policy, timeout=CALL)
@@ -120,7 +120,7 @@ def test_own_zone_then_own_cluster_then_the_linked_one(registry, callers_of):
     own.stop()
 
 
-def test_nobody_refuses_anything():
+def test_no_client_sent_a_nack():
     for client in json.loads(quorate(ENDPOINTS, "xds", "clients", "-o", "json"))["clients"]:
         assert not client["refusals"], client
         assert client["accepted_ms"], client
@@ -148,7 +148,7 @@ def main():
     finally:
         clients.stop()
     sys.stdout.flush()
-    os._exit(1 if failed else 0)  # gRPC's threads may still wait
+    os._exit(1 if failed else 0)  # do not wait for gRPC's background threads
 
 
 main()

@@ -14,18 +14,18 @@ import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.framework.recipes.locks.InterProcessSemaphoreV2;
 import org.apache.curator.retry.ExponentialBackoffRetry;
 
-/** Curator's recipes: locks, a leader latch, a counter, a semaphore, a cache. The argument is the servers. */
+/** Tests Curator's lock, leader latch, counter, semaphore and cache recipes. The argument is the connect string. */
 public class Recipes {
     private static CuratorFramework connect(String servers) throws Exception {
         CuratorFramework client = CuratorFrameworkFactory.newClient(servers, 10000, 5000, new ExponentialBackoffRetry(100, 5));
         client.start();
-        check(client.blockUntilConnected(10, TimeUnit.SECONDS), "connects");
+        check(client.blockUntilConnected(10, TimeUnit.SECONDS), "the client connects");
         return client;
     }
 
     private static void check(boolean holds, String what) {
         if (!holds) {
-            throw new IllegalStateException("not so: " + what);
+            throw new IllegalStateException("check failed: " + what);
         }
     }
 
@@ -44,8 +44,8 @@ public class Recipes {
                 try {
                     InterProcessMutex mutex = new InterProcessMutex(client, "/curator/lock");
                     for (int round = 0; round < 25; round++) {
-                        check(mutex.acquire(30, TimeUnit.SECONDS), "the lock is taken");
-                        check(inside.incrementAndGet() == 1, "one holder");
+                        check(mutex.acquire(30, TimeUnit.SECONDS), "the lock is acquired within 30 s");
+                        check(inside.incrementAndGet() == 1, "the lock has exactly one holder");
                         rounds.incrementAndGet();
                         inside.decrementAndGet();
                         mutex.release();
@@ -60,8 +60,8 @@ public class Recipes {
         for (Thread thread : threads) {
             thread.join();
         }
-        check(failures.isEmpty(), "no failure but " + failures);
-        check(rounds.get() == 100, "all rounds");
+        check(failures.isEmpty(), "no thread fails, but got " + failures);
+        check(rounds.get() == 100, "all 100 lock rounds complete");
 
         List<LeaderLatch> latches = new ArrayList<>();
         for (CuratorFramework client : clients) {
@@ -78,7 +78,7 @@ public class Recipes {
                 }
                 Thread.sleep(5);
             }
-            check(leader != null, "somebody leads");
+            check(leader != null, "a leader is elected within 30 s");
             leader.close();
             latches.remove(leader);
         }
@@ -86,16 +86,16 @@ public class Recipes {
         for (CuratorFramework client : clients) {
             DistributedAtomicLong counter = new DistributedAtomicLong(client, "/curator/counter", new ExponentialBackoffRetry(10, 10));
             for (int round = 0; round < 10; round++) {
-                check(counter.increment().succeeded(), "the counter counts");
+                check(counter.increment().succeeded(), "the increment succeeds");
             }
         }
-        // Asked of the last that wrote: another's member may not have applied the end yet.
+        // Read through the client that wrote last, because another client's member may not have applied the last write yet.
         check(new DistributedAtomicLong(clients.get(3), "/curator/counter", new ExponentialBackoffRetry(10, 10)).get().postValue() == 40, "the counter is exact");
 
         InterProcessSemaphoreV2 semaphore = new InterProcessSemaphoreV2(clients.get(0), "/curator/semaphore", 2);
         var leases = semaphore.acquire(2, 10, TimeUnit.SECONDS);
-        check(leases != null, "two leases");
-        check(new InterProcessSemaphoreV2(clients.get(1), "/curator/semaphore", 2).acquire(200, TimeUnit.MILLISECONDS) == null, "no third");
+        check(leases != null, "two leases are granted");
+        check(new InterProcessSemaphoreV2(clients.get(1), "/curator/semaphore", 2).acquire(200, TimeUnit.MILLISECONDS) == null, "a third lease is denied");
         semaphore.returnAll(leases);
 
         CountDownLatch seen = new CountDownLatch(30);
@@ -106,7 +106,7 @@ public class Recipes {
         for (int index = 0; index < 29; index++) {
             clients.get(1).create().forPath("/curator/cache/" + index, new byte[] {(byte) index});
         }
-        check(seen.await(30, TimeUnit.SECONDS), "the cache hears of all");
+        check(seen.await(30, TimeUnit.SECONDS), "the cache sees all 30 creations");
         cache.close();
         clients.get(1).delete().deletingChildrenIfNeeded().forPath("/curator");
         for (CuratorFramework client : clients) {

@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# A cut-over under load: Debian's ZooKeeper, three members, is written without pause; `quorate import
-# zookeeper --follow` copies it into Quorate all the while, and goes on when a ZooKeeper member is killed and
-# comes back. The writer stops, the import is told to end, both sides' digests must be equal; an export
-# back then finds nothing to write, and the clients go on at Quorate's own door. SECONDS_LONG says how long
-# there is writing (30), NODES how many nodes there are before (5000). QUORATED and QUORATE name programs to
-# test instead of a debug build made here. apt-get install zookeeper default-jre-headless python3-kazoo.
+# Tests a live migration from a three-member ZooKeeper under continuous writes. `quorate import zookeeper --follow` copies
+# the tree into Quorate, and must survive the restart of a ZooKeeper member. After the writer and the import stop, both
+# digests must match, an export back must have nothing to write, and the same client must work on Quorate's ZooKeeper frontend.
+# Requires: apt-get install zookeeper default-jre-headless python3-kazoo
+#
+# SECONDS_LONG=30   duration of the write load, in seconds
+# NODES=5000        number of nodes created before the import starts
+# QUORATED=path     with QUORATE=path: use these executables instead of making a debug build
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -34,7 +36,7 @@ start_member() {
 serves() {
   exec 3<>"/dev/tcp/127.0.0.1/$((base + $1))" && printf srvr >&3 && timeout 5 cat <&3 | grep -q '^Mode: '
 } 2>/dev/null
-# until_true WHAT COMMAND...: waits until the command succeeds.
+# until_true WHAT COMMAND...: retries the command until it succeeds. Fails after 600 attempts.
 until_true() {
   local what=$1
   shift
@@ -42,7 +44,7 @@ until_true() {
     if "$@"; then return; fi
     sleep 0.1
   done
-  echo "not in 60 s: $what"
+  echo "timed out waiting until $what"
   tail -5 "$work"/*log* "$work"/member-*/log || true
   exit 1
 }
@@ -64,24 +66,24 @@ server=$!
 for id in 1 2 3; do until_true "ZooKeeper $id serves" serves "$id"; done
 until_true "Quorate serves" grep -q "members run" "$work/quorate.log"
 export QUORATE_ENDPOINTS=127.0.0.1:$((base + 200))
-door=127.0.0.1:$((base + 230)),127.0.0.1:$((base + 231)),127.0.0.1:$((base + 232))
+frontend=127.0.0.1:$((base + 230)),127.0.0.1:$((base + 231)),127.0.0.1:$((base + 232))
 
-# Debian's kazoo belongs to Debian's python.
+# Debian's python3-kazoo is visible only to the system Python.
 /usr/bin/python3 "$here/writer.py" "$hosts" 0 "${NODES:-5000}"
 "$QUORATE" create /followed "" >/dev/null
-"$QUORATE" create /followed/ours "no business of the import" >/dev/null
+"$QUORATE" create /followed/ours "not created by the import" >/dev/null
 
 /usr/bin/python3 "$here/writer.py" "$hosts" 1 >"$work/writer.log" 2>&1 &
 writer=$!
 "$QUORATE" import zookeeper --from "$hosts" --follow >"$work/import.log" 2>"$work/import.errors" &
 import=$!
 follows() {
-  kill -0 "$import" 2>/dev/null || { cat "$work/import.log" "$work/import.errors"; echo "the import has ended"; exit 1; }
+  kill -0 "$import" 2>/dev/null || { cat "$work/import.log" "$work/import.errors"; echo "the import exited unexpectedly"; exit 1; }
   grep -q "following" "$work/import.errors"
 }
-until_true "the import follows" follows
+until_true "the import is following changes" follows
 sleep $((${SECONDS_LONG:-30} / 2))
-echo "a member of ZooKeeper is killed and comes back"
+echo "killing and restarting a ZooKeeper member"
 kill -9 "${members[2]}"
 wait "${members[2]}" 2>/dev/null || true
 start_member 2
@@ -90,7 +92,7 @@ sleep $((${SECONDS_LONG:-30} / 2))
 
 kill "$writer"
 wait "$writer" || { cat "$work/writer.log"; exit 1; }
-echo "written meanwhile: $(cat "$work/writer.log")"
+echo "writes during the import: $(cat "$work/writer.log")"
 sleep 2
 follows
 kill -INT "$import"
@@ -98,15 +100,15 @@ ended=0
 wait "$import" || ended=$?
 import=""
 cat "$work/import.log" "$work/import.errors"
-[[ $ended == 0 ]] || { echo "the import failed: $ended"; exit 1; }
+[[ $ended == 0 ]] || { echo "the import failed with exit status $ended"; exit 1; }
 grep -q "^equal" "$work/import.log"
 
-# From the other side: nothing is left to write.
-[[ $("$QUORATE" get /followed/ours) == "no business of the import" ]] || { echo "the import deleted what is not its own"; exit 1; }
+# The import must keep nodes that it did not create, and an export back to ZooKeeper must have nothing to write.
+[[ $("$QUORATE" get /followed/ours) == "not created by the import" ]] || { echo "the import deleted a node that it did not create"; exit 1; }
 "$QUORATE" delete /followed/ours >/dev/null
 output=$("$QUORATE" export zookeeper --to "$hosts" --path /followed)
 printf '%s\n' "$output"
-grep -q " 0 created, 0 changed, 0 deleted" <<<"$output" || { echo "the import left what the source had deleted"; exit 1; }
+grep -q " 0 created, 0 changed, 0 deleted" <<<"$output" || { echo "the import kept nodes that were deleted in ZooKeeper"; exit 1; }
 grep -q "^equal" <<<"$output"
-/usr/bin/python3 "$here/writer.py" "$door" 2 100
-echo "the same client writes at Quorate's door: done"
+/usr/bin/python3 "$here/writer.py" "$frontend" 2 100
+echo "passed: the same client writes to Quorate's ZooKeeper frontend"

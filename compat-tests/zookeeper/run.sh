@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
-# ZooKeeper clients of several languages do a session of real work each on a cluster of three:
-# Debian's zkCli.sh and C client (packages zookeeper, zookeeper-bin), node-zookeeper-client (npm), Curator's
-# recipes (package libcurator-recipes-java, or CURATOR_JARS=folder). Then `quorate export` and `import`
-# copy a tree to a ZooKeeper and back. What is not installed is named and left out. QUORATED and QUORATE name
-# programs to test instead of a debug build made here.
+# Runs ZooKeeper clients in several languages against a three-member cluster: Debian's zkCli.sh and C client (packages
+# zookeeper, zookeeper-bin), node-zookeeper-client (npm), and Curator's recipes (package libcurator-recipes-java).
+# Then copies a tree to ZooKeeper and back with `quorate export` and `quorate import`. Missing clients are reported as skipped.
+#
+# CURATOR_JARS=dir  use the Curator jars in this directory
+# QUORATED=path     with QUORATE=path: use these executables instead of making a debug build
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -24,8 +25,8 @@ finish() {
 }
 trap finish EXIT
 
-# Ports with room for three members, below those that the kernel gives to outgoing connections, and at which
-# nobody listens.
+# is_free BASE: succeeds if all ports of a three-member cluster at BASE are unused.
+# The bases tried below are under the kernel's ephemeral port range.
 is_free() {
   local offset
   for offset in 0 1 80 10 11 90 20 21 100 200 201 202; do
@@ -44,18 +45,18 @@ for _ in $(seq 600); do
   sleep 0.1
 done
 
-# expect NAME OUTPUT TEXT...: every text is in the output.
+# expect NAME OUTPUT TEXT...: exits with an error unless OUTPUT contains every TEXT.
 expect() {
   local name=$1 output=$2
   shift 2
   for text in "$@"; do
-    grep -qF -- "$text" <<<"$output" || { printf '%s\n' "$output"; echo "$name: no $text"; exit 1; }
+    grep -qF -- "$text" <<<"$output" || { printf '%s\n' "$output"; echo "$name: the output does not contain: $text"; exit 1; }
   done
   echo "$name: done"
 }
 
 if [[ -x /usr/share/zookeeper/bin/zkCli.sh ]]; then
-  output=$(/usr/share/zookeeper/bin/zkCli.sh -server "$servers" <<'WORDS' 2>&1
+  output=$(/usr/share/zookeeper/bin/zkCli.sh -server "$servers" <<'COMMANDS' 2>&1
 create /cli one
 get -s -w /cli
 set /cli two
@@ -75,12 +76,12 @@ whoami
 deleteall /cli
 ls /
 quit
-WORDS
+COMMANDS
 )
   expect zkCli.sh "$output" "Created /cli" "type:NodeDataChanged path:/cli" "Created /cli/job-0000000000" \
     "/cli/here" "'digest,'ann:" "Node not empty: /cli" "dataVersion = 1" "[zookeeper]"
 else
-  echo "zkCli.sh: left out (apt-get install zookeeper)"
+  echo "zkCli.sh: skipped (apt-get install zookeeper)"
 fi
 
 if [[ -x /usr/lib/zookeeper/bin/cli_mt ]]; then
@@ -88,7 +89,7 @@ if [[ -x /usr/lib/zookeeper/bin/cli_mt ]]; then
     "exists /c" quit | timeout 60 /usr/lib/zookeeper/bin/cli_mt "$servers" 2>&1 || true)
   expect cli_mt "$output" "name = /c" "two" "/c/here" "DELETED_EVENT state = CONNECTED_STATE for path /c" "Error -101 for /c"
 else
-  echo "cli_mt: left out (apt-get install zookeeper-bin)"
+  echo "cli_mt: skipped (apt-get install zookeeper-bin)"
 fi
 
 if command -v npm >/dev/null; then
@@ -96,7 +97,7 @@ if command -v npm >/dev/null; then
   (cd "$work" && npm install --silent --no-fund --no-audit node-zookeeper-client@1.1.3 >/dev/null)
   (cd "$work" && timeout 120 node session.js "$servers")
 else
-  echo "node-zookeeper-client: left out (no npm)"
+  echo "node-zookeeper-client: skipped (no npm)"
 fi
 
 if [[ -n "${CURATOR_JARS:-}" ]]; then
@@ -108,7 +109,7 @@ if [[ -n "${classes:-}" ]] && command -v javac >/dev/null; then
   javac -cp "$classes" -d "$work" "$here/Recipes.java"
   timeout 300 java -cp "$work:$classes" Recipes "$servers" 2>"$work/curator.log" || { tail -40 "$work/curator.log"; exit 1; }
 else
-  echo "Curator: left out (apt-get install libcurator-recipes-java default-jdk-headless)"
+  echo "Curator: skipped (apt-get install libcurator-recipes-java default-jdk-headless)"
 fi
 
 if [[ -e /usr/share/java/zookeeper.jar ]] && command -v java >/dev/null; then
@@ -132,5 +133,5 @@ if [[ -e /usr/share/java/zookeeper.jar ]] && command -v java >/dev/null; then
   expect import "$(quorate import zookeeper --from "127.0.0.1:$port" --path /moved)" "302 nodes: 302 created" "equal"
   expect "import: the ACL" "$(quorate acl get /moved/child)" "anyone"
 else
-  echo "import, export: left out (apt-get install zookeeper default-jre-headless)"
+  echo "import, export: skipped (apt-get install zookeeper default-jre-headless)"
 fi

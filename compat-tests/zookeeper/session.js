@@ -1,4 +1,4 @@
-// node-zookeeper-client: a session of work. The first argument is the servers.
+// Tests basic operations with node-zookeeper-client. The first argument is the connect string.
 const assert = require("assert");
 const zookeeper = require("node-zookeeper-client");
 

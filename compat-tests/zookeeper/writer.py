@@ -1,8 +1,9 @@
-"""Writes to a ZooKeeper ensemble without pause until it is told to stop by a signal: creates, sets,
-deletes, changes ACLs, makes sequential names, moves whole branches. Then it says how much it did.
+"""Writes to a ZooKeeper ensemble continuously until SIGTERM, then prints a count per operation.
 
-`writer.py HOSTS SEED [NODES]`, with a number of nodes only to create so many at first; needs kazoo (Debian's
-python3-kazoo)."""
+The load mixes creates, sets, deletes, ACL changes, sequential nodes, transactions and recursive deletes.
+Usage: `writer.py HOSTS SEED [NODES]`. With NODES, it only creates that many nodes and exits.
+Requires kazoo (Debian's python3-kazoo).
+"""
 
 import random
 import signal

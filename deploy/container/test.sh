@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
-# Starts docker-compose.yml under a project name of its own, puts new containers in the place of the old ones, and removes all:
-# the data must outlive the containers. The image `quorate` must be there; ports of docker-compose.yml must be free.
+# Checks that the cluster's data survives recreating its containers. Runs docker-compose.yml under a separate project name and
+# removes everything on exit. Requires the `quorate` image, and the ports in docker-compose.yml must be free.
 #
-# COMPOSE="docker compose"   what to call; `docker-compose` with podman's socket in DOCKER_HOST works as well
+# COMPOSE="docker compose"   the Compose command; `docker-compose` with podman's socket in DOCKER_HOST also works
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 read -ra compose <<<"${COMPOSE:-docker compose} --project-name quorate-test"
 compose() { "${compose[@]}" "$@"; }
 trap 'compose down --volumes --timeout 30' EXIT
 quorate() { compose exec -T "quorate-$1" quorate --endpoints unix:/var/lib/quorate/admin.sock "${@:2}"; }
-# All members see the same state.
+# Waits until the state digests of all members match. Fails after 60 attempts.
 wait_for_all() {
   for _ in {1..60}; do
     if quorate 1 cluster digest >/dev/null 2>&1; then return; fi

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Makes quorate_VERSION_ARCH.deb in target/debian with Debian's own dpkg-deb. Needs help2man, too.
+# Builds target/debian/quorate_VERSION_ARCH.deb. Requires dpkg-deb and help2man.
 #
-# PROGRAMS=folder   take quorated and quorate from there instead of building them with the profile `dist`
+# PROGRAMS=dir      package quorated and quorate from this directory instead of building them with the `dist` profile
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
@@ -32,7 +32,7 @@ for page in "$work/manual/"*; do put 644 "$page" "usr/share/man/man1/${page##*/}
 "$PROGRAMS/quorate" completions bash >"$work/completions"
 put 644 "$work/completions" usr/share/bash-completion/completions/quorate
 "$PROGRAMS/quorated" config --print-default >"$work/quorate.toml"
-# A package starts nothing, so nobody's id is guessed: whoever configures the member sets it.
+# Comment out member_id, so that the member cannot start until the operator has chosen its id.
 sed --in-place -e 's/^member_id = .*/# member_id = 1/' -e 's#^data_dir = .*#data_dir = "/var/lib/quorate"#' \
   -e 's/^#* *admin_access = .*/admin_access = "roles"/' "$work/quorate.toml"
 put 644 "$work/quorate.toml" etc/quorate/quorate.toml
@@ -54,9 +54,9 @@ Section: net
 Priority: optional
 Homepage: https://github.com/quorate/quorate
 Description: coordination service with locks, watches and a service registry
- Three or five members keep a tree of small nodes for configuration, locks,
- leader elections and service discovery, and agree on every change by Raft.
- Clients use gRPC, the shell, or ZooKeeper's protocol.
+ Three or five members store a tree of small nodes for configuration, locks,
+ leader elections and service discovery, and replicate every change with Raft.
+ Clients use gRPC, the command line, or the ZooKeeper protocol.
 CONTROL
 echo /etc/quorate/quorate.toml >"$package/DEBIAN/conffiles"
 for script in postinst postrm; do install --mode 755 "$here/$script" "$package/DEBIAN/$script"; done

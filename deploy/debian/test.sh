@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Installs, upgrades and removes the package in a copy of this machine's files that nobody else sees and that goes at the end.
-# A member runs meanwhile, as the unit's user. Needs root, for the namespace, and the packages lintian and systemd.
+# Installs, upgrades and purges the package in a temporary overlay of the root file system, while a member runs as the
+# service user. Requires root (for the mount namespace), lintian and systemd.
 #
-# PROGRAMS=folder   see build.sh
+# PROGRAMS=dir      see build.sh
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 deb=$("$here/build.sh" | tail -1)
@@ -11,17 +11,17 @@ lintian --allow-root --fail-on error,warning "$deb"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 cp "$deb" "$work/quorate.deb"
-# The same as a later version.
+# Repackage with a higher version number, to test the upgrade.
 dpkg-deb --raw-extract "$deb" "$work/later"
 sed --in-place 's/^Version: .*/Version: 99.0.0/' "$work/later/DEBIAN/control"
 dpkg-deb --root-owner-group --build "$work/later" "$work/later.deb" >/dev/null
 
 if ! unshare --mount true 2>/dev/null; then
-  echo "there are no namespaces here: only lintian has looked at the package"
+  echo "namespaces are unavailable: ran lintian only, skipped the installation test"
   exit 0
 fi
 mkdir "$work/layers" "$work/root"
-# shellcheck disable=SC2016  # the script's own variables
+# shellcheck disable=SC2016  # the inner shell expands these variables
 unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   work=$1
   mount -t tmpfs tmpfs "$work/layers"
@@ -35,7 +35,7 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
 ' bash "$work" '
   dpkg --install /packages/quorate.deb >/dev/null
   systemd-analyze verify /lib/systemd/system/quorated.service
-  test ! -e /var/lib/quorate/LOCK  # nothing was started
+  test ! -e /var/lib/quorate/LOCK  # installing must not start the service
   if quorated serve --config /etc/quorate/quorate.toml 2>/tmp/refused; then exit 1; fi
   grep --quiet member_id /tmp/refused
   sed --in-place "s/^# member_id/member_id/; s/^disk_reserve_mb.*/disk_reserve_mb = 1/" /etc/quorate/quorate.toml
@@ -47,7 +47,7 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   for _ in $(seq 100); do if $admin create /kept 1 >/dev/null 2>&1; then break; fi; sleep 0.1; done
   $admin get /kept
   dpkg --install /packages/later.deb >/dev/null
-  kill -0 $member  # it goes on with the old version
+  kill -0 $member  # the upgrade must not stop the running member
   $admin get /kept
   grep --quiet "^member_id = 1" /etc/quorate/quorate.toml
   dpkg --purge quorate
@@ -55,4 +55,4 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   wait $member
   test -d /var/lib/quorate/log
 '
-echo "installed, upgraded under a running member, and removed; its data stays"
+echo "passed: install, upgrade with a running member, and purge without data loss"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Checks the chart: helm's linter, Kubernetes' own schemas, and three members that found a cluster with the configuration that it
-# makes. Needs helm, python3 with venv, and a package index that pip reaches; for the members, root and iproute2.
+# Checks the chart with `helm lint` and the Kubernetes schemas, then bootstraps three members from the rendered configuration.
+# Requires helm, python3 with venv, and a package index for pip. Starting the members also requires root and iproute2.
 #
-# QUORATED=path     use this server instead of target/debug/quorated; `quorate` stands beside it
+# QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 set -euo pipefail
 cd "$(dirname "$0")"
 quorated=$(realpath "${QUORATED:-${CARGO_TARGET_DIR:-../../target}/debug/quorated}")
@@ -19,7 +19,7 @@ python3 -m venv "$work/venv"
 "$work/venv/bin/kubernetes-validate" --strict "$work/plain.yaml" "$work/other.yaml"
 
 if ! unshare --mount --net true 2>/dev/null; then
-  echo "there are no namespaces here: no member was started"
+  echo "namespaces are unavailable: skipped starting the members"
   exit 0
 fi
 "$work/venv/bin/python" - "$work" <<'PY'
@@ -33,7 +33,7 @@ for name, text in maps[0]["data"].items():
     with open(f"{sys.argv[1]}/{name}", "w", encoding="utf-8") as file:
         file.write(text)
 PY
-# shellcheck disable=SC2016  # the script's own variables
+# shellcheck disable=SC2016  # the inner shell expands these variables
 unshare --mount --net --pid --fork --kill-child bash -euo pipefail -c '
   work=$1 quorated=$2
   ip link set lo up

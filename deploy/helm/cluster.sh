@@ -1,19 +1,19 @@
 #!/usr/bin/env bash
-# Runs a command in a small Kubernetes of one node, to try the chart where kind cannot run:
+# Runs a command against a single-node Kubernetes cluster, for testing the chart on machines where kind cannot run:
 #   deploy/helm/cluster.sh bash -c 'helm install quorate deploy/helm/quorate && kubectl rollout status statefulset/quorate'
-# Everything is in namespaces without a way out and in a temporary folder, and ends with the command. Needs root, cgroups of
-# version 1, iproute2, nftables, openssl, and podman with an image of Quorate; from Debian containerd, runc and
-# containernetworking-plugins; from conda-forge, on PATH, kubernetes-server, kubernetes-node, kubernetes-client, kubernetes-helm,
-# etcd and coredns.
+# The cluster runs in isolated namespaces without network access, and is removed when the command exits. Requires root,
+# cgroup v1, iproute2, nftables, openssl, and podman with a Quorate image. Also requires containerd, runc and
+# containernetworking-plugins from Debian, and these conda-forge packages on PATH: kubernetes-server, kubernetes-node,
+# kubernetes-client, kubernetes-helm, etcd and coredns.
 #
-# IMAGE=name     use this image instead of quorate:latest. Kubernetes has it with the chart's release as its tag, and as `next`
+# IMAGE=name     use this image instead of quorate:latest. It is imported with two tags: the chart's appVersion and `next`
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 
 if [ -z "${CLUSTER_DIR:-}" ]; then
-  [ -d /sys/fs/cgroup/memory ] || { echo "needs cgroups of version 1" >&2; exit 1; }
+  [ -d /sys/fs/cgroup/memory ] || { echo "this script requires cgroup v1" >&2; exit 1; }
   for program in podman containerd runc nft helm kubectl kube-apiserver kubelet etcd coredns; do
-    command -v "$program" >/dev/null || { echo "needs $program" >&2; exit 1; }
+    command -v "$program" >/dev/null || { echo "$program not found on PATH" >&2; exit 1; }
   done
   CLUSTER_DIR=$(mktemp -d)
   export CLUSTER_DIR
@@ -21,7 +21,7 @@ if [ -z "${CLUSTER_DIR:-}" ]; then
   trap 'while grep --quiet . "${groups[0]}/cgroup.procs"; do sleep 0.1; done
     find "${groups[@]}" -depth -type d -exec rmdir {} +
     rm -r "$CLUSTER_DIR"' EXIT
-  # Groups of its own below those of this shell, for the containers'.
+  # Create a child of each of this shell's cgroups, to hold the containers' cgroups.
   for controller in /sys/fs/cgroup/*/; do
     name=$(basename "$controller")
     [ "$name" = unified ] && continue
@@ -130,7 +130,7 @@ for tag in "$(sed -n 's/^appVersion: //p' "$here/quorate/Chart.yaml")" next; do
   ctr --namespace k8s.io images tag --force "$image" "docker.io/library/quorate:$tag" >/dev/null
 done
 for volume in 1 2 3 4 5 6; do
-  mkdir -p "volumes/$volume/lost+found" # as on a new disk
+  mkdir -p "volumes/$volume/lost+found" # mimic a freshly formatted disk
   kubectl create -f - >/dev/null <<END
 apiVersion: v1
 kind: PersistentVolume
@@ -144,6 +144,6 @@ spec:
 END
 done
 until kubectl wait --for condition=Ready node/node >/dev/null 2>&1; do sleep 0.5; done
-echo "Kubernetes runs; its logs are in $CLUSTER_DIR/log" >&2
+echo "Kubernetes is ready; its logs are in $CLUSTER_DIR/log" >&2
 cd "$here/../.."
 "$@"

@@ -1,4 +1,4 @@
-# For each alert: what raises it, and that it ends when that is over. promtool test rules alerts.test.yml
+# Checks that each alert fires under its condition and then resolves. Run: promtool test rules alerts.test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
@@ -8,7 +8,7 @@ tests:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '0x9 1x9'}
       - {series: 'quorate_has_leader{job="quorate",instance="m2"}', values: '0x9 1x9'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateNoLeader, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: nothing can be written: there is no leader with a quorum'}}]}
+      - {eval_time: 5m, alertname: QuorateNoLeader, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: writes are unavailable: there is no leader with a quorum'}}]}
       - {eval_time: 15m, alertname: QuorateNoLeader, exp_alerts: []}
   - name: QuorateMemberWithoutQuorum
     interval: 1m
@@ -16,7 +16,7 @@ tests:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
       - {series: 'quorate_has_leader{job="quorate",instance="m2"}', values: '0x9 1x20'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateMemberWithoutQuorum, exp_alerts: [{exp_labels: {job: quorate, instance: m2, severity: warning}, exp_annotations: {summary: 'm2 is cut off from the leader and serves no clients'}}]}
+      - {eval_time: 5m, alertname: QuorateMemberWithoutQuorum, exp_alerts: [{exp_labels: {job: quorate, instance: m2, severity: warning}, exp_annotations: {summary: 'm2 cannot reach the leader and is not serving clients'}}]}
       - {eval_time: 15m, alertname: QuorateMemberWithoutQuorum, exp_alerts: []}
   - name: QuorateMemberDown
     interval: 1m
@@ -26,7 +26,7 @@ tests:
       - {series: 'quorate_peer_up{job="quorate",instance="m2",peer="1"}', values: '1x30'}
       - {series: 'quorate_peer_up{job="quorate",instance="m2",peer="3"}', values: '0x9 1x20'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "3", severity: warning}, exp_annotations: {summary: 'quorate: the others get no answer from member 3'}}]}
+      - {eval_time: 5m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "3", severity: warning}, exp_annotations: {summary: 'quorate: the other members cannot reach member 3'}}]}
       - {eval_time: 15m, alertname: QuorateMemberDown, exp_alerts: []}
   - name: QuorateQuorumAtRisk
     interval: 1m
@@ -37,7 +37,7 @@ tests:
       - {series: 'quorate_peer_up{job="quorate",instance="m2",peer="3"}', values: '0x9 1x20'}
       - {series: 'quorate_members{job="quorate",instance="m1",role="voter"}', values: '3x30'}
     alert_rule_test:
-      - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: one more member that fails, and nothing can be written'}}]}
+      - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: one more voter failure will lose the quorum'}}]}
       - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
   - name: QuorateClusterDown
     interval: 1m
@@ -55,7 +55,7 @@ tests:
       - {series: 'up{job="quorate",instance="m1"}', values: '0x30'}
     alert_rule_test:
       - {eval_time: 5m, alertname: QuorateClusterDown, exp_alerts: [{exp_labels: {severity: critical}, exp_annotations: {summary: "Quorate: no member can be scraped: all are down, or Prometheus cannot reach them"}}]}
-  - name: QuorateQuorumAtRisk by the evaluation
+  - name: QuorateQuorumAtRisk from quorate_cluster_spare_voters
     interval: 1m
     input_series:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x30'}
@@ -64,7 +64,7 @@ tests:
       - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '0x9 1x20'}
       - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m3"}', values: '-1x30'}
     alert_rule_test:
-      - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: "quorate: one more member that fails, and nothing can be written"}}]}
+      - {eval_time: 8m, alertname: QuorateQuorumAtRisk, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: "quorate: one more voter failure will lose the quorum"}}]}
       - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
   - name: One voter is not at risk
     interval: 1m
@@ -84,7 +84,7 @@ tests:
       - {series: 'quorate_cluster_spare_voters{job="quorate",instance="m1"}', values: '1x30'}
     alert_rule_test:
       - {eval_time: 15m, alertname: QuorateQuorumAtRisk, exp_alerts: []}
-      - {eval_time: 15m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "4", severity: warning}, exp_annotations: {summary: "quorate: the others get no answer from member 4"}}]}
+      - {eval_time: 15m, alertname: QuorateMemberDown, exp_alerts: [{exp_labels: {job: quorate, peer: "4", severity: warning}, exp_annotations: {summary: "quorate: the other members cannot reach member 4"}}]}
   - name: A dead observer is not critical before release 0.3.0 either
     interval: 1m
     input_series:
@@ -100,7 +100,7 @@ tests:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
       - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="commit_stalled",member="3",severity="warning"}', values: '1x9 stale'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateCommitsStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: critical}, exp_annotations: {summary: "quorate: member 3 leads, but commits nothing"}}]}
+      - {eval_time: 5m, alertname: QuorateCommitsStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: critical}, exp_annotations: {summary: "quorate: member 3 is the leader but is not committing entries"}}]}
       - {eval_time: 15m, alertname: QuorateCommitsStalled, exp_alerts: []}
   - name: QuorateDiskStalled
     interval: 1m
@@ -108,7 +108,7 @@ tests:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
       - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="disk_stalled",member="3",severity="warning"}', values: '1x9 stale'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateDiskStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: the disk of member 3 completes no writes"}}]}
+      - {eval_time: 5m, alertname: QuorateDiskStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: the disk of member 3 is not completing writes"}}]}
       - {eval_time: 15m, alertname: QuorateDiskStalled, exp_alerts: []}
   - name: QuorateReplicationStalled
     interval: 1m
@@ -116,7 +116,7 @@ tests:
       - {series: 'quorate_has_leader{job="quorate",instance="m1"}', values: '1x90'}
       - {series: 'quorate_cluster_findings{job="quorate",instance="m1",cause="replication_stalled",member="3",severity="warning"}', values: '1x9 stale'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateReplicationStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: member 3 does not keep up with the leader's log"}}]}
+      - {eval_time: 5m, alertname: QuorateReplicationStalled, exp_alerts: [{exp_labels: {job: quorate, member: "3", severity: warning}, exp_annotations: {summary: "quorate: member 3 is lagging behind the leader's log"}}]}
       - {eval_time: 15m, alertname: QuorateReplicationStalled, exp_alerts: []}
   - name: QuorateWritesStalled
     interval: 1m
@@ -156,7 +156,7 @@ tests:
       - {series: 'quorate_log_sync_seconds_bucket{job="quorate",instance="m1",le="1"}', values: '0+60x30 1800x40'}
       - {series: 'quorate_log_sync_seconds_bucket{job="quorate",instance="m1",le="+Inf"}', values: '0+60x30 1800x40'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: QuorateSlowDisk, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: one write in a hundred waits 995ms for the disk'}}]}
+      - {eval_time: 20m, alertname: QuorateSlowDisk, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: p99 log fsync latency is 995ms'}}]}
       - {eval_time: 50m, alertname: QuorateSlowDisk, exp_alerts: []}
   - name: QuorateSlowPeer
     interval: 1m
@@ -165,7 +165,7 @@ tests:
       - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="0.25"}', values: '0+60x30 1800x40'}
       - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="+Inf"}', values: '0+60x30 1800x40'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: QuorateSlowPeer, exp_alerts: [{exp_labels: {job: quorate, peer: "2", severity: warning}, exp_annotations: {summary: 'quorate: member 2 answers the others slowly'}}]}
+      - {eval_time: 20m, alertname: QuorateSlowPeer, exp_alerts: [{exp_labels: {job: quorate, peer: "2", severity: warning}, exp_annotations: {summary: 'quorate: member 2 has a p99 peer round-trip time above 150ms'}}]}
       - {eval_time: 50m, alertname: QuorateSlowPeer, exp_alerts: []}
   - name: QuorateFailingRequests
     interval: 1m
@@ -174,7 +174,7 @@ tests:
       - {series: 'quorate_requests_total{job="quorate",instance="m1",door="session",method="watch",outcome="cancelled"}', values: '0+600x80'}
       - {series: 'quorate_requests_total{job="quorate",instance="m1",door="session",method="write",outcome="unavailable"}', values: '0+60x30 1800x50'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: QuorateFailingRequests, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 fails 8.333% of all requests'}}]}
+      - {eval_time: 20m, alertname: QuorateFailingRequests, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 is failing 8.333% of all requests'}}]}
       - {eval_time: 50m, alertname: QuorateFailingRequests, exp_alerts: []}
   - name: QuorateDiskNearlyFull
     interval: 1m
@@ -182,7 +182,7 @@ tests:
       - {series: 'quorate_disk_free_bytes{job="quorate",instance="m1"}', values: '150x9 900x20'}
       - {series: 'quorate_disk_reserve_bytes{job="quorate",instance="m1"}', values: '100x30'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateDiskNearlyFull, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has 150B of disk left; below its reserve, nothing may grow'}}]}
+      - {eval_time: 5m, alertname: QuorateDiskNearlyFull, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has 150B of free disk space, less than twice its reserve'}}]}
       - {eval_time: 15m, alertname: QuorateDiskNearlyFull, exp_alerts: []}
   - name: QuorateDiskFull
     interval: 1m
@@ -190,7 +190,7 @@ tests:
       - {series: 'quorate_disk_free_bytes{job="quorate",instance="m1"}', values: '50x9 900x20'}
       - {series: 'quorate_disk_reserve_bytes{job="quorate",instance="m1"}', values: '100x30'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateDiskFull, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: critical}, exp_annotations: {summary: 'm1 has less disk left than its reserve: as the leader it refuses growth'}}]}
+      - {eval_time: 5m, alertname: QuorateDiskFull, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: critical}, exp_annotations: {summary: 'm1 has less free disk space than its reserve: as leader it rejects writes that add data'}}]}
       - {eval_time: 15m, alertname: QuorateDiskFull, exp_alerts: []}
   - name: QuorateOpenFiles
     interval: 1m
@@ -201,61 +201,61 @@ tests:
       - {series: 'process_open_fds{job="other",instance="o"}', values: '9x30'}
       - {series: 'process_max_fds{job="other",instance="o"}', values: '10x30'}
     alert_rule_test:
-      - {eval_time: 8m, alertname: QuorateOpenFiles, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has 90% of its files open; then it turns clients away'}}]}
+      - {eval_time: 8m, alertname: QuorateOpenFiles, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 is at 90% of its open file limit, at which it rejects clients'}}]}
       - {eval_time: 15m, alertname: QuorateOpenFiles, exp_alerts: []}
   - name: QuorateMembersDiffer
     interval: 1m
     input_series:
       - {series: 'quorate_digest_comparisons_total{job="quorate",instance="m1",outcome="different"}', values: '0 1x40'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateMembersDiffer, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: a member holds other data than the majority, and has been told to stop'}}]}
+      - {eval_time: 5m, alertname: QuorateMembersDiffer, exp_alerts: [{exp_labels: {job: quorate, severity: critical}, exp_annotations: {summary: 'quorate: a member has diverged from the majority and was ordered to stop'}}]}
       - {eval_time: 30m, alertname: QuorateMembersDiffer, exp_alerts: []}
   - name: QuorateMembersNotCompared
     interval: 1m
     input_series:
       - {series: 'quorate_digest_comparison_timestamp_seconds{job="quorate",instance="m1"}', values: '0x100 6060x30'}
     alert_rule_test:
-      - {eval_time: 90m, alertname: QuorateMembersNotCompared, exp_alerts: [{exp_labels: {job: quorate, severity: warning}, exp_annotations: {summary: 'quorate: the members'' data was not found equal for 1h 30m 0s'}}]}
+      - {eval_time: 90m, alertname: QuorateMembersNotCompared, exp_alerts: [{exp_labels: {job: quorate, severity: warning}, exp_annotations: {summary: 'quorate: no digest comparison between the members has succeeded for 1h 30m 0s'}}]}
       - {eval_time: 110m, alertname: QuorateMembersNotCompared, exp_alerts: []}
   - name: QuorateCheckpointOld
     interval: 1m
     input_series:
       - {series: 'quorate_checkpoint_timestamp_seconds{job="quorate",instance="m1"}', values: '0x100 6060x30'}
     alert_rule_test:
-      - {eval_time: 90m, alertname: QuorateCheckpointOld, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has made no checkpoint for 1h 30m 0s, and its log grows'}}]}
+      - {eval_time: 90m, alertname: QuorateCheckpointOld, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has not written a checkpoint for 1h 30m 0s, so its log keeps growing'}}]}
       - {eval_time: 110m, alertname: QuorateCheckpointOld, exp_alerts: []}
   - name: QuorateBackupStandsStill
     interval: 1m
     input_series:
       - {series: 'quorate_backup_timestamp_seconds{job="quorate",instance="m1",name="main"}', values: '0x100 6060x30'}
     alert_rule_test:
-      - {eval_time: 90m, alertname: QuorateBackupStandsStill, exp_alerts: [{exp_labels: {job: quorate, name: main, severity: warning}, exp_annotations: {summary: 'quorate: the backup main has stood still for 1h 30m 0s'}}]}
+      - {eval_time: 90m, alertname: QuorateBackupStandsStill, exp_alerts: [{exp_labels: {job: quorate, name: main, severity: warning}, exp_annotations: {summary: 'quorate: the backup main has made no progress for 1h 30m 0s'}}]}
       - {eval_time: 110m, alertname: QuorateBackupStandsStill, exp_alerts: []}
   - name: QuorateLinkSilent
     interval: 1m
     input_series:
       - {series: 'quorate_link_stale_services{job="quorate",instance="m1",link="west"}', values: '0 3x9 0x20'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateLinkSilent, exp_alerts: [{exp_labels: {job: quorate, link: west, severity: warning}, exp_annotations: {summary: 'quorate: the linked cluster west is silent, and 3 of its services are stale'}}]}
+      - {eval_time: 5m, alertname: QuorateLinkSilent, exp_alerts: [{exp_labels: {job: quorate, link: west, severity: warning}, exp_annotations: {summary: 'quorate: the linked cluster west is unreachable, and 3 of its services are stale'}}]}
       - {eval_time: 15m, alertname: QuorateLinkSilent, exp_alerts: []}
   - name: QuorateCertificateEnds
     interval: 1m
     input_series:
       - {series: 'quorate_certificate_end_timestamp_seconds{job="quorate",instance="m1"}', values: '86400x9 9999999x20'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateCertificateEnds, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: the certificate ends in 23h 55m 0s'}}]}
+      - {eval_time: 5m, alertname: QuorateCertificateEnds, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: the certificate expires in 23h 55m 0s'}}]}
       - {eval_time: 15m, alertname: QuorateCertificateEnds, exp_alerts: []}
   - name: QuorateClockWrong
     interval: 1m
     input_series:
       - {series: 'quorate_clock_ahead_seconds{job="quorate",instance="m1"}', values: '-9x9 0x20'}
     alert_rule_test:
-      - {eval_time: 8m, alertname: QuorateClockWrong, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: the clock is wrong by 9s'}}]}
+      - {eval_time: 8m, alertname: QuorateClockWrong, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: the clock is off by 9s'}}]}
       - {eval_time: 15m, alertname: QuorateClockWrong, exp_alerts: []}
   - name: QuorateClientsCutOff
     interval: 1m
     input_series:
       - {series: 'quorate_clients_cut_off_total{job="quorate",instance="m1"}', values: '0 1x40'}
     alert_rule_test:
-      - {eval_time: 5m, alertname: QuorateClientsCutOff, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 has cut clients off that do not read their events'}}]}
+      - {eval_time: 5m, alertname: QuorateClientsCutOff, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1 disconnected clients that were too slow to read their events'}}]}
       - {eval_time: 30m, alertname: QuorateClientsCutOff, exp_alerts: []}

@@ -1,10 +1,10 @@
-# Alerts for Prometheus: rule_files: [alerts.yml]. They expect one job for the members of one cluster.
-# docs/monitoring.md says what to do about each. Check changes with deploy/monitoring/check.sh.
+# Prometheus alerting rules. Load them with `rule_files: [alerts.yml]`. They assume one scrape job per cluster.
+# docs/monitoring.md has the runbook for each alert. Test changes with deploy/monitoring/check.sh.
 groups:
   - name: quorate
     rules:
       - alert: QuorateClusterDown
-        # The first part names a cluster whose metrics have ended. The second covers one that has had none for a day.
+        # The first clause matches a job whose metrics disappeared. The second fires if there have been no metrics at all for a day.
         expr: >-
           (count by (job) (last_over_time(quorate_has_leader[1d])) unless count by (job) (quorate_has_leader))
           or absent_over_time(quorate_has_leader[1d])
@@ -17,23 +17,23 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: nothing can be written: there is no leader with a quorum"
+          summary: "{{ $labels.job }}: writes are unavailable: there is no leader with a quorum"
       - alert: QuorateMemberWithoutQuorum
         expr: quorate_has_leader == 0 and on (job) max by (job) (quorate_has_leader) == 1
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is cut off from the leader and serves no clients"
+          summary: "{{ $labels.instance }} cannot reach the leader and is not serving clients"
       - alert: QuorateMemberDown
-        # A member that is cut off sees all others down; so the majority of views counts.
+        # A partitioned member sees all its peers as down, so require a majority of the reports.
         expr: avg by (job, peer) (quorate_peer_up) < 0.5
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the others get no answer from member {{ $labels.peer }}"
+          summary: "{{ $labels.job }}: the other members cannot reach member {{ $labels.peer }}"
       - alert: QuorateQuorumAtRisk
-        # Only members with a quorum count. The second part is for clusters in which all members run a release before
-        # 0.3.0; there any member that is down may be an observer.
+        # Only reports from members with a quorum are used. The second clause covers clusters in which all members run a
+        # release before 0.3.0. There, any member that is down might be an observer.
         expr: >-
           (max by (job) (quorate_cluster_spare_voters and on (job, instance) quorate_has_leader == 1) <= 0
           and max by (job) (quorate_members{role="voter"}) > 2)
@@ -45,7 +45,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: one more member that fails, and nothing can be written"
+          summary: "{{ $labels.job }}: one more voter failure will lose the quorum"
       - alert: QuorateCommitsStalled
         expr: >-
           max by (job, member) (quorate_cluster_findings{cause=~"commit_stalled"}
@@ -53,14 +53,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.member }} leads, but commits nothing"
+          summary: "{{ $labels.job }}: member {{ $labels.member }} is the leader but is not committing entries"
       - alert: QuorateDiskStalled
-        # A member measures this itself, so it counts with or without a quorum.
+        # Each member detects its own disk stall, so this does not require a quorum.
         expr: max by (job, member) (quorate_cluster_findings{cause="disk_stalled"})
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the disk of member {{ $labels.member }} completes no writes"
+          summary: "{{ $labels.job }}: the disk of member {{ $labels.member }} is not completing writes"
       - alert: QuorateReplicationStalled
         expr: >-
           max by (job, member) (quorate_cluster_findings{cause=~"replication_stalled|replication_lag"}
@@ -68,7 +68,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.member }} does not keep up with the leader's log"
+          summary: "{{ $labels.job }}: member {{ $labels.member }} is lagging behind the leader's log"
       - alert: QuorateWritesStalled
         expr: >-
           max by (job, member) (quorate_cluster_findings{cause=~"writes_stalled"}
@@ -104,89 +104,89 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: one write in a hundred waits {{ $value | humanizeDuration }} for the disk"
+          summary: "{{ $labels.instance }}: p99 log fsync latency is {{ $value | humanizeDuration }}"
       - alert: QuorateSlowPeer
         expr: >-
           histogram_quantile(0.99, sum by (job, peer, le) (rate(quorate_peer_round_trip_seconds_bucket[5m]))) > 0.15
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.peer }} answers the others slowly"
+          summary: "{{ $labels.job }}: member {{ $labels.peer }} has a p99 peer round-trip time above 150ms"
       - alert: QuorateFailingRequests
-        # Refusals that a client has earned, and calls that it gave up, are no failures.
+        # Client errors and requests that the client cancelled do not count as failures.
         expr: >-
           sum by (job, instance) (rate(quorate_requests_total{outcome=~"unavailable|unknown|internal|data_loss|deadline_exceeded"}[5m]))
           / sum by (job, instance) (rate(quorate_requests_total[5m])) > 0.01
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} fails {{ $value | humanizePercentage }} of all requests"
+          summary: "{{ $labels.instance }} is failing {{ $value | humanizePercentage }} of all requests"
       - alert: QuorateDiskNearlyFull
         expr: quorate_disk_free_bytes < 2 * quorate_disk_reserve_bytes
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk left; below its reserve, nothing may grow"
+          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of free disk space, less than twice its reserve"
       - alert: QuorateDiskFull
         expr: quorate_disk_free_bytes < quorate_disk_reserve_bytes
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has less disk left than its reserve: as the leader it refuses growth"
+          summary: "{{ $labels.instance }} has less free disk space than its reserve: as leader it rejects writes that add data"
       - alert: QuorateOpenFiles
         expr: process_open_fds / process_max_fds > 0.85 and on (job, instance) quorate_build_info
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its files open; then it turns clients away"
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of its open file limit, at which it rejects clients"
       - alert: QuorateMembersDiffer
         expr: sum by (job) (increase(quorate_digest_comparisons_total{outcome="different"}[10m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.job }}: a member holds other data than the majority, and has been told to stop"
+          summary: "{{ $labels.job }}: a member has diverged from the majority and was ordered to stop"
       - alert: QuorateMembersNotCompared
         expr: time() - max by (job) (quorate_digest_comparison_timestamp_seconds) > 3600
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the members' data was not found equal for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: no digest comparison between the members has succeeded for {{ $value | humanizeDuration }}"
       - alert: QuorateCheckpointOld
         expr: time() - quorate_checkpoint_timestamp_seconds > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has made no checkpoint for {{ $value | humanizeDuration }}, and its log grows"
+          summary: "{{ $labels.instance }} has not written a checkpoint for {{ $value | humanizeDuration }}, so its log keeps growing"
       - alert: QuorateBackupStandsStill
         expr: time() - max by (job, name) (quorate_backup_timestamp_seconds) > 3600
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the backup {{ $labels.name }} has stood still for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: the backup {{ $labels.name }} has made no progress for {{ $value | humanizeDuration }}"
       - alert: QuorateLinkSilent
         expr: max by (job, link) (quorate_link_stale_services) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: the linked cluster {{ $labels.link }} is silent, and {{ $value }} of its services are stale"
+          summary: "{{ $labels.job }}: the linked cluster {{ $labels.link }} is unreachable, and {{ $value }} of its services are stale"
       - alert: QuorateCertificateEnds
         expr: quorate_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the certificate ends in {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the certificate expires in {{ $value | humanizeDuration }}"
       - alert: QuorateClockWrong
         expr: abs(quorate_clock_ahead_seconds) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: the clock is wrong by {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: the clock is off by {{ $value | humanizeDuration }}"
       - alert: QuorateClientsCutOff
         expr: increase(quorate_clients_cut_off_total[10m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has cut clients off that do not read their events"
+          summary: "{{ $labels.instance }} disconnected clients that were too slow to read their events"
       - alert: QuorateUpgradeUnfinished
         expr: min by (job) (quorate_rules_version_known) > max by (job) (quorate_rules_version)
         for: 1w
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.job }}: all members run the new release: quorate cluster upgrade"
+          summary: "{{ $labels.job }}: all members run the new release; run `quorate cluster upgrade` to raise the cluster version"

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks the alerts with their tests, and that Prometheus understands every query of the dashboard. Needs promtool, which is in
-# Debian's package prometheus.
+# Runs the alert rule tests, and checks that every dashboard query is valid PromQL. Requires promtool, from Debian's
+# prometheus package.
 set -euo pipefail
 cd "$(dirname "$0")"
 promtool check rules alerts.yml

@@ -1,30 +1,30 @@
 image:
   repository: quorate
-  tag: ""            # the chart's appVersion
+  tag: ""            # default: the chart's appVersion
   pullPolicy: IfNotPresent
 
-# The ids of the members, one a pod, in the order of the pods. A pod that has lost its volume needs a new id: put it in the place
-# of the old one, and let it in with `quorate cluster replace OLD NEW`.
+# Member ids, one per pod, in pod order. A pod that has lost its volume needs a new id: replace the old id in this list, then run
+# `quorate cluster replace OLD NEW`.
 members: [1, 2, 3]
-# Those that start the cluster together. Leave this list as it is after the installation.
+# The initial members, which bootstrap the cluster. Do not change this list after installation.
 founders: [1, 2, 3]
 
-# Further keys of quorate.toml, the same for all members: docs/configuration.md
+# Additional quorate.toml settings for all members. See docs/configuration.md.
 settings:
   admin_access: roles
 
-# A secret with ca.pem, and with member-1.pem and member-1-key.pem for each member, as `quorate tls` makes them. The settings
-# client_tls, peer_tls and http_tls say which ports use it.
+# Name of a Secret that holds ca.pem, plus member-ID.pem and member-ID-key.pem for each member, as created by `quorate tls`.
+# The settings client_tls, peer_tls and http_tls select the ports that use TLS.
 tlsSecret: ""
 
-# Whether ZooKeeper's clients can connect, to port 2181.
+# Whether to accept ZooKeeper clients on port 2181.
 zookeeper: false
 
 storage:
   size: 10Gi
-  className: ""      # the cluster's default
+  className: ""      # default: the cluster's default StorageClass
 
-# The whole tree is in the memory of every member.
+# Every member holds the whole tree in memory, so size the memory request accordingly.
 resources:
   requests: {cpu: 500m, memory: 512Mi}
 

@@ -14,7 +14,7 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
-{{- /* The name under which others reach a pod: (list $ index) */ -}}
+{{- /* Returns a pod's stable DNS name. Arguments: (list $ index) */ -}}
 {{- define "quorate.host" -}}
 {{- $name := include "quorate.name" (index . 0) -}}
 {{ $name }}-{{ index . 1 }}.{{ $name }}-members.{{ (index . 0).Release.Namespace }}.svc.{{ (index . 0).Values.clusterDomain }}

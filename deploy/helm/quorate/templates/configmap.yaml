@@ -6,7 +6,7 @@ metadata:
 data:
   {{- $founders := list }}
   {{- range .Values.founders }}
-  {{- $founders = append $founders (int64 .) }}  {{- /* those of a file are no integers, those of --set are */}}
+  {{- $founders = append $founders (int64 .) }}  {{- /* Helm parses numbers from values files as floats, and from --set as integers */}}
   {{- end }}
   {{- range $index, $id := .Values.members }}
   {{- $host := include "quorate.host" (list $ $index) }}

@@ -1,4 +1,4 @@
-# For clients: the members that serve.
+# The client service, which routes only to ready members.
 apiVersion: v1
 kind: Service
 metadata:
@@ -12,7 +12,7 @@ spec:
     - {name: zookeeper, port: 2181, targetPort: zookeeper}
     {{- end }}
 ---
-# For the members themselves, which must find each other before they serve.
+# The headless peer service. It includes unready pods, because members must reach each other to become ready.
 apiVersion: v1
 kind: Service
 metadata:

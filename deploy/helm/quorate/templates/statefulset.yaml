@@ -7,7 +7,7 @@ metadata:
 spec:
   serviceName: {{ include "quorate.name" . }}-members
   replicas: {{ len .Values.members }}
-  # The first start needs all founders at once.
+  # Bootstrap requires all initial members to run at the same time.
   podManagementPolicy: Parallel
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
@@ -16,8 +16,8 @@ spec:
     metadata:
       labels: {{- include "quorate.labels" . | nindent 8 }}
       annotations:
-        # Changed settings restart the members, one after the other. A changed list of members does not: while one is being replaced,
-        # a restart of another would take the quorum away.
+        # Changing the settings triggers a rolling restart. Changing the member list does not, because restarting one member
+        # while another is being replaced would lose the quorum.
         quorate/settings: {{ list .Values.settings .Values.zookeeper .Values.clusterDomain | toJson | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
@@ -53,7 +53,7 @@ spec:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
-            # Here, for the image's own value would win over the file's.
+            # Set as a variable because the image's QUORATE_DATA_DIR would override the config file.
             - {name: QUORATE_DATA_DIR, value: /var/lib/quorate/data}
           ports:
             - {name: clients, containerPort: 7400}
@@ -62,7 +62,7 @@ spec:
             {{- if .Values.zookeeper }}
             - {name: zookeeper, containerPort: 2181}
             {{- end }}
-          # A member that waits for others is alive: a probe that needed a quorum would restart them all for ever.
+          # /healthz does not require a quorum. A liveness check that did would keep restarting all members during an outage.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
             periodSeconds: 5
@@ -76,7 +76,7 @@ spec:
             httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
             periodSeconds: 5
             timeoutSeconds: 5
-          # It goes on serving until new connections go to the others.
+          # Keep serving until the Service has stopped routing new connections to this pod.
           lifecycle:
             preStop:
               exec: {command: [sleep, "5"]}
