@@ -36,7 +36,7 @@ put 644 "$work/completions" usr/share/bash-completion/completions/quorate
 sed --in-place -e 's/^member_id = .*/# member_id = 1/' -e 's#^data_dir = .*#data_dir = "/var/lib/quorate"#' \
   -e 's/^#* *admin_access = .*/admin_access = "roles"/' "$work/quorate.toml"
 put 644 "$work/quorate.toml" etc/quorate/quorate.toml
-printf 'quorate (%s) stable; urgency=medium\n\n  * See https://github.com/quorate/quorate/blob/main/CHANGELOG.md\n\n -- The Quorate project <quorate@users.noreply.github.com>  %s\n' \
+printf 'quorate (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the source tree.\n\n -- The Quorate project <maintainers@quorate.invalid>  %s\n' \
   "$version" "$(date --rfc-email --date="@$commit_time")" \
   | gzip --best --no-name >"$work/changelog.gz"
 put 644 "$work/changelog.gz" usr/share/doc/quorate/changelog.gz
@@ -47,12 +47,11 @@ cat >"$package/DEBIAN/control" <<CONTROL
 Package: quorate
 Version: $version
 Architecture: $architecture
-Maintainer: The Quorate project <quorate@users.noreply.github.com>
+Maintainer: The Quorate project <maintainers@quorate.invalid>
 Installed-Size: $(du --summarize --apparent-size --block-size=1024 "$package" | cut -f1)
 Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1, systemd | systemd-standalone-sysusers
 Section: net
 Priority: optional
-Homepage: https://github.com/quorate/quorate
 Description: coordination service with locks, watches and a service registry
  Three or five members store a tree of small nodes for configuration, locks,
  leader elections and service discovery, and replicate every change with Raft.
