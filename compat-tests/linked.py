@@ -46,5 +46,5 @@ class Linked:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.process.terminate()
-        self.process.wait()
+        self.process.wait(timeout=60)
         self.folder.cleanup()

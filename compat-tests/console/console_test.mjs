@@ -30,11 +30,12 @@ const isFree = (port) => new Promise((resolve) => {
 
 /** Returns the base of a block of free ports below the kernel's ephemeral range. */
 async function freePorts() {
-  for (;;) {
+  for (let attempt = 0; attempt < 100; attempt++) {
     const base = 12_000 + 10 * Math.floor(Math.random() * 1900);
     const wanted = [...MEMBERS, OLD].flatMap((place) => [0, 1, 80, 85].map((offset) => 10 * (place - 1) + offset));
     if ((await Promise.all(wanted.map((offset) => isFree(base + offset)))).every(Boolean)) return base;
   }
+  throw new Error("found no free ports in 100 attempts");
 }
 
 const base = await freePorts();
@@ -49,7 +50,7 @@ function start(program, ...words) {
 }
 
 function quorate(words, input) {
-  const done = spawnSync(QUORATE, words, { env: environment, input, encoding: "utf8" });
+  const done = spawnSync(QUORATE, words, { env: environment, input, encoding: "utf8", timeout: 90_000 });
   assert.equal(done.status, 0, `quorate ${words.join(" ")}: ${done.stderr}`);
   return done.stdout;
 }
@@ -66,10 +67,16 @@ function startMember(id) {
   return serve(id, id, `member-${id}`, founders, ...(id === 1 ? withConsole(id) : []));
 }
 
+/** Polls until `condition` holds, for at most 60 s. This blocks the event loop, so a signal could not interrupt it. */
+function pollUntil(what, condition) {
+  const deadline = performance.now() + 60_000;
+  while (!condition()) assert.ok(performance.now() < deadline, `timed out after 60 s waiting until ${what}`);
+}
+
 /** Waits until the endpoints serve requests. Retries because the CLI fails at once while the ports are closed. */
 function waitFor(endpoints) {
   const words = ["--endpoints", endpoints, "--timeout", "60s", "sync"];
-  while (spawnSync(QUORATE, words, { env: environment }).status !== 0);
+  pollUntil(`${endpoints} serves`, () => spawnSync(QUORATE, words, { env: environment, timeout: 90_000 }).status === 0);
 }
 
 /** Creates the nodes, services, locks and election that the pages display. */
@@ -97,7 +104,8 @@ function fill() {
   const hold = (who) => start(QUORATE, "lock", "/locks/nightly-report", "--data", who, "--", "cat");
   hold("ann at worker-7");
   const waitsFor = (number) => {
-    while (JSON.parse(quorate(["ls", "/locks/nightly-report", "-o", "json"])).children.length < number);
+    const contenders = () => JSON.parse(quorate(["ls", "/locks/nightly-report", "-o", "json"])).children.length;
+    pollUntil(`the lock has ${number} contenders`, () => contenders() >= number);
   };
   waitsFor(1);
   hold(HOSTILE);

@@ -39,4 +39,4 @@ cp "$here/package.json" "$here/package-lock.json" "$here/console_test.mjs" "$wor
 (cd "$work" && npm ci --silent --no-audit --no-fund --ignore-scripts)
 
 export QUORATED CHROMIUM WORK="$work" RELEASED="$root/jepsen-tests/released/b77a135/members.tar.gz"
-timeout 120 node "$work/console_test.mjs"
+timeout --kill-after=100 120 node "$work/console_test.mjs"

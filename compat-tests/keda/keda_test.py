@@ -61,7 +61,7 @@ def main() -> None:
         ("quorate-waiting", 10),
     ]
     until("all members serve", lambda: active() == [False] * 3)
-    changes = SCALERS[1].StreamIsActive(TRIGGER)
+    changes = SCALERS[1].StreamIsActive(TRIGGER, timeout=3 * PATIENCE_S)
     assert next(changes).result is False, "the stream should start with the current state"
 
     wait_for(25)

@@ -83,7 +83,7 @@ status() { curl -s -o /dev/null -m 2 -w '%{http_code}' "http://127.0.0.1:$((base
 is() { [[ $(status "$1" "$2") == 200 ]]; }
 leader_but() { for node in 1 2 3; do if [[ "$node" != "$1" ]] && is "$node" primary; then return 0; fi; done; return 1; }
 leader() { for node in 1 2 3; do if is "$node" primary; then echo "$node"; return; fi; done; echo 0; }
-sql() { PGPASSWORD=secret psql -h 127.0.0.1 -p "$((base + 40 + $1))" -U postgres -qtAX -v ON_ERROR_STOP=1 -c "$2" postgres; }
+sql() { PGPASSWORD=secret timeout 30 psql -h 127.0.0.1 -p "$((base + 40 + $1))" -U postgres -qtAX -v ON_ERROR_STOP=1 -c "$2" postgres; }
 has_rows() { [[ $(sql "$1" "select count(*) from kept") == "$2" ]]; }
 writes() { sql "$1" "insert into kept values (default)"; }
 leader_writes() { fourth=$(leader) && [[ "$fourth" != 0 ]] && writes "$fourth"; }
@@ -164,7 +164,7 @@ until_true 60 "member $quorum_leader serves again" serves "$quorum_leader"
 
 others=()
 for id in 1 2 3; do if [[ "$id" != "$second" ]]; then others+=("$id"); fi; done
-"${unprivileged[@]}" patronictl -c "$work/node-1.yml" switchover --master "node-$second" --candidate "node-${others[0]}" --force >"$work/switchover" 2>&1 ||
+timeout 120 "${unprivileged[@]}" patronictl -c "$work/node-1.yml" switchover --master "node-$second" --candidate "node-${others[0]}" --force >"$work/switchover" 2>&1 ||
   { cat "$work/switchover"; fail "switchover"; }
 until_true 60 "switchover to node ${others[0]}" is "${others[0]}" primary
 third=${others[0]}
@@ -180,4 +180,4 @@ until_true 120 "a primary accepts writes after the quorum is restored" leader_wr
 all=$(sql "$fourth" "select count(*) from kept")
 ((all > rows)) || fail "expected more than $rows rows, found $all"
 for id in 1 2 3; do until_true 120 "node $id has all $all rows" has_rows "$id" "$all"; done
-"${unprivileged[@]}" patronictl -c "$work/node-1.yml" list
+timeout 120 "${unprivileged[@]}" patronictl -c "$work/node-1.yml" list

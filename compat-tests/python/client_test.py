@@ -490,11 +490,11 @@ def test_an_instance_is_removed_when_its_heartbeats_stop(a, b):
 def test_a_stream_keeps_an_instance_and_a_lease_carries_it_to_another_member(a, b):
     instance = registry_pb2.Instance(id="s-1", address="10.0.0.1", ports={"main": 1}, generation=1)
     request = registry_pb2.RegisterRequest(service="py-kept", instance=instance, ttl_ms=4000)
-    stream = a.registry.Keep(request)
+    stream = a.registry.Keep(request, timeout=CALL)
     lease = next(stream).lease
     stream.cancel()
     request.lease.CopyFrom(lease)
-    again = b.registry.Keep(request)
+    again = b.registry.Keep(request, timeout=CALL)
     assert next(again).lease.session_id == lease.session_id
     next(again)  # the lease is renewed after a third of its TTL
     assert ids(discover(a, "py-kept").instances) == ["s-1"]
@@ -520,7 +520,7 @@ def test_duplicates_and_invalid_fields_are_rejected(a, b):
 
 def test_a_watch_sends_a_snapshot_then_changes_and_resumes(a, b):
     register(a, "py-watch", "w-1", ttl_ms=0)
-    stream = b.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-watch"))
+    stream = b.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-watch"), timeout=CALL)
     first = next(stream)
     assert first.snapshot and ids(first.put) == ["w-1"]
     register(a, "py-watch", "w-2", ttl_ms=0)
@@ -530,7 +530,7 @@ def test_a_watch_sends_a_snapshot_then_changes_and_resumes(a, b):
     remove = registry_pb2.DeregisterRequest(service="py-watch", instance_id="w-1")
     a.registry.Deregister(remove, timeout=CALL)
     resumed = b.registry.WatchService(
-        registry_pb2.WatchServiceRequest(service="py-watch", since_version=second.version)
+        registry_pb2.WatchServiceRequest(service="py-watch", since_version=second.version), timeout=CALL
     )
     news = next(resumed)
     if news.snapshot:
@@ -554,7 +554,7 @@ def test_reports_change_the_health_and_a_drained_instance_gets_no_keys(a, b):
     request = registry_pb2.ReportRequest(service="py-report", reports=[report, unknown])
     assert b.registry.Report(request, timeout=CALL).unknown == 1
     usable = registry_pb2.InstanceFilter(usable_only=True)
-    stream = a.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-report"))
+    stream = a.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-report"), timeout=CALL)
     for news in stream:
         found = {instance.id: instance for instance in news.put}
         if "r-1" in found and found["r-1"].status == registry_pb2.INSTANCE_STATUS_CRITICAL:
@@ -584,7 +584,7 @@ def test_all_members_return_the_same_owner_for_a_ring_version(a, b):
     before = [ids(locate(a, key, replicas=2).owners) for key in keys]
     assert before == [ids(locate(b, key, replicas=2).owners) for key in keys]
     assert all(len(set(owners)) == 2 for owners in before)
-    watch = b.ring.WatchRing(ring_pb2.WatchRingRequest(service="py-ring"))
+    watch = b.ring.WatchRing(ring_pb2.WatchRingRequest(service="py-ring"), timeout=CALL)
     assert next(watch).version == ring.version
     remove = registry_pb2.DeregisterRequest(service="py-ring", instance_id="n-3")
     a.registry.Deregister(remove, timeout=CALL)

@@ -6,12 +6,14 @@
 # QUORATE=path      use this CLI, which must be built with --features quorate-cli/s3
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
 target=${CARGO_TARGET_DIR:-$root/target}
 work=$(mktemp -d)
 processes=()
 finish() {
   if ((${#processes[@]})); then kill "${processes[@]}" 2>/dev/null || true; fi
-  wait
+  for process in $(jobs -p); do wait_for_exit "$process" 20 || true; done
   rm -rf "$work"
 }
 trap finish EXIT
@@ -30,7 +32,7 @@ processes+=($!)
 export AWS_ENDPOINT=http://127.0.0.1:$port AWS_ALLOW_HTTP=true AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret
 quorate() { "$QUORATE" --endpoints "127.0.0.1:$base" "$@"; }
 for _ in $(seq 100); do if quorate create /kept one 2>/dev/null; then break; fi; sleep 0.1; done
-for _ in $(seq 100); do if curl --silent --fail --request PUT "$AWS_ENDPOINT/backups" >/dev/null; then break; fi; sleep 0.1; done
+for _ in $(seq 100); do if curl --max-time 5 --silent --fail --request PUT "$AWS_ENDPOINT/backups" >/dev/null; then break; fi; sleep 0.1; done
 
 place=s3://backups/production/quorate
 quorate backup run --once --to "$place"
@@ -86,7 +88,7 @@ stored /afterwards
 quorate delete /meanwhile
 stored /meanwhile
 kill "$run"
-wait "$run"
+wait_for_exit "$run"
 
 refused() {
   local words=$1

@@ -175,7 +175,7 @@ def test_envoy_discovers_services_with_a_certificate():
                 time.sleep(0.1)
     finally:
         envoy.terminate()
-        envoy.wait()
+        envoy.wait(timeout=60)
 
 
 def test_grpcurl_lists_and_calls():

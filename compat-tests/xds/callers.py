@@ -183,7 +183,7 @@ class Clients:
     def stop(self):
         for process in [process for process, _ in self.envoys.values()] + ([self.node] if self.node else []):
             process.terminate()
-            process.wait()
+            process.wait(timeout=60)
 
 
 class Load:

@@ -10,6 +10,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
 if [[ -z "${QUORATED:-}" || -z "${QUORATE:-}" ]]; then
   (cd "$root" && cargo build --locked --workspace --bins)
   QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
@@ -69,7 +71,7 @@ export QUORATE_ENDPOINTS=127.0.0.1:$((base + 200))
 frontend=127.0.0.1:$((base + 230)),127.0.0.1:$((base + 231)),127.0.0.1:$((base + 232))
 
 # Debian's python3-kazoo is visible only to the system Python.
-/usr/bin/python3 "$here/writer.py" "$hosts" 0 "${NODES:-5000}"
+timeout --kill-after=5 600 /usr/bin/python3 "$here/writer.py" "$hosts" 0 "${NODES:-5000}"
 "$QUORATE" create /followed "" >/dev/null
 "$QUORATE" create /followed/ours "not created by the import" >/dev/null
 
@@ -91,13 +93,13 @@ until_true "ZooKeeper 2 serves again" serves 2
 sleep $((${SECONDS_LONG:-30} / 2))
 
 kill "$writer"
-wait "$writer" || { cat "$work/writer.log"; exit 1; }
+wait_for_exit "$writer" || { cat "$work/writer.log"; exit 1; }
 echo "writes during the import: $(cat "$work/writer.log")"
 sleep 2
 follows
 kill -INT "$import"
 ended=0
-wait "$import" || ended=$?
+wait_for_exit "$import" 120 || ended=$?
 import=""
 cat "$work/import.log" "$work/import.errors"
 [[ $ended == 0 ]] || { echo "the import failed with exit status $ended"; exit 1; }
@@ -110,5 +112,5 @@ output=$("$QUORATE" export zookeeper --to "$hosts" --path /followed)
 printf '%s\n' "$output"
 grep -q " 0 created, 0 changed, 0 deleted" <<<"$output" || { echo "the import kept nodes that were deleted in ZooKeeper"; exit 1; }
 grep -q "^equal" <<<"$output"
-/usr/bin/python3 "$here/writer.py" "$frontend" 2 100
+timeout --kill-after=5 60 /usr/bin/python3 "$here/writer.py" "$frontend" 2 100
 echo "passed: the same client writes to Quorate's ZooKeeper frontend"

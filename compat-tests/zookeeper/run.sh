@@ -8,6 +8,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
 if [[ -z "${QUORATED:-}" || -z "${QUORATE:-}" ]]; then
   (cd "$root" && cargo build --locked --workspace --bins)
   QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
@@ -19,7 +21,7 @@ work=$(mktemp -d)
 server="" zookeeper=""
 finish() {
   for process in $server $zookeeper; do
-    if kill "$process" 2>/dev/null; then wait "$process" 2>/dev/null || true; fi
+    if kill "$process" 2>/dev/null; then wait_for_exit "$process" 20 || true; fi
   done
   rm -rf "$work"
 }
@@ -33,8 +35,11 @@ is_free() {
     if (: <"/dev/tcp/127.0.0.1/$(($1 + offset))") 2>/dev/null; then return 1; fi
   done
 }
-base=$((12000 + RANDOM % 1500 * 10))
-until is_free "$base"; do base=$((12000 + RANDOM % 1500 * 10)); done
+for attempt in $(seq 100); do
+  base=$((12000 + RANDOM % 1500 * 10))
+  if is_free "$base"; then break; fi
+  ((attempt < 100)) || { echo "found no free ports in 100 attempts"; exit 1; }
+done
 "$QUORATED" dev --port "$base" --zookeeper-port "$((base + 200))" >"$work/server.log" 2>&1 &
 server=$!
 first=127.0.0.1:$((base + 200))
@@ -44,6 +49,7 @@ for _ in $(seq 600); do
   kill -0 "$server" || { cat "$work/server.log"; exit 1; }
   sleep 0.1
 done
+grep -q "members run" "$work/server.log" || { cat "$work/server.log"; echo "the cluster did not start within 60 s"; exit 1; }
 
 # expect NAME OUTPUT TEXT...: exits with an error unless OUTPUT contains every TEXT.
 expect() {
@@ -56,7 +62,7 @@ expect() {
 }
 
 if [[ -x /usr/share/zookeeper/bin/zkCli.sh ]]; then
-  output=$(/usr/share/zookeeper/bin/zkCli.sh -server "$servers" <<'COMMANDS' 2>&1
+  output=$(timeout 120 /usr/share/zookeeper/bin/zkCli.sh -server "$servers" <<'COMMANDS' 2>&1
 create /cli one
 get -s -w /cli
 set /cli two
@@ -126,7 +132,11 @@ if [[ -e /usr/share/java/zookeeper.jar ]] && command -v java >/dev/null; then
   for _ in $(seq 300); do
     quorate create "/moved/node-" x --sequential >/dev/null
   done
-  until (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do sleep 0.1; done
+  deadline=$((SECONDS + 60))
+  until (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do
+    ((SECONDS < deadline)) || { cat "$work/zookeeper.log"; echo "ZooKeeper did not start within 60 s"; exit 1; }
+    sleep 0.1
+  done
   expect export "$(quorate export zookeeper --to "127.0.0.1:$port" --path /moved)" "302 nodes: 302 created" "equal"
   expect "export again" "$(quorate export zookeeper --to "127.0.0.1:$port" --path /moved)" "0 created, 0 changed" "equal"
   quorate delete -r /moved >/dev/null

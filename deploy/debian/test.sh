@@ -52,6 +52,8 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   grep --quiet "^member_id = 1" /etc/quorate/quorate.toml
   dpkg --purge quorate
   kill $member
+  for _ in $(seq 600); do kill -0 $member 2>/dev/null || break; sleep 0.1; done
+  if kill -0 $member 2>/dev/null; then echo "the member did not exit within 60 s"; exit 1; fi
   wait $member
   test -d /var/lib/quorate/log
 '

@@ -18,7 +18,7 @@ if [ -z "${CLUSTER_DIR:-}" ]; then
   CLUSTER_DIR=$(mktemp -d)
   export CLUSTER_DIR
   groups=()
-  trap 'while grep --quiet . "${groups[0]}/cgroup.procs"; do sleep 0.1; done
+  trap 'for _ in $(seq 600); do grep --quiet . "${groups[0]}/cgroup.procs" || break; sleep 0.1; done
     find "${groups[@]}" -depth -type d -exec rmdir {} +
     rm -r "$CLUSTER_DIR"' EXIT
   # Create a child of each of this shell's cgroups, to hold the containers' cgroups.
@@ -112,13 +112,21 @@ chmod 600 kubeconfig
 echo admin,admin,admin,system:masters >tokens
 openssl genrsa -out key 2048 2>/dev/null
 start() { "$@" >"log/$1" 2>&1 & }
+# wait_until WHAT COMMAND...: retries the command until it succeeds. Fails after five minutes.
+wait_until() {
+  local deadline=$((SECONDS + 300))
+  until timeout 60 "${@:2}" >/dev/null 2>&1; do
+    ((SECONDS < deadline)) || { tail log/* >&2; echo "timed out waiting until $1" >&2; exit 1; }
+    sleep 0.5
+  done
+}
 export KUBECONFIG=$CLUSTER_DIR/kubeconfig
 start containerd --config containerd.toml
 start etcd --data-dir etcd
 start kube-apiserver --etcd-servers http://127.0.0.1:2379 --bind-address "$address" --cert-dir api --token-auth-file tokens \
   --authorization-mode RBAC --service-cluster-ip-range "$services" --service-account-issuer https://kubernetes.default.svc \
   --service-account-key-file key --service-account-signing-key-file key --kubelet-preferred-address-types InternalIP
-until kubectl get --raw /readyz >/dev/null 2>&1; do sleep 0.5; done
+wait_until "the API server is ready" kubectl get --raw /readyz
 start kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --service-account-private-key-file key
 start kube-scheduler --kubeconfig kubeconfig --leader-elect=false
 start kubelet --config kubelet.yaml --kubeconfig kubeconfig --root-dir "$CLUSTER_DIR/kubelet" --node-ip "$address"
@@ -143,7 +151,7 @@ spec:
     required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [node]}]}]}
 END
 done
-until kubectl wait --for condition=Ready node/node >/dev/null 2>&1; do sleep 0.5; done
+wait_until "the node is ready" kubectl wait --for condition=Ready node/node
 echo "Kubernetes is ready; its logs are in $CLUSTER_DIR/log" >&2
 cd "$here/../.."
 "$@"
