@@ -43,25 +43,25 @@ def round_to_two(number: float) -> str:
     return f"{number:,.0f}" if number >= 10 else f"{number:.1f}"
 
 
-def cell(figures: dict[str, float], kind: str) -> str:
+def cell(stats: dict[str, float], kind: str) -> str:
     """Formats one target's statistics as a table cell."""
-    if not figures:
+    if not stats:
         return "–"
     if kind == "memory":
-        return f"{figures['resident']:,.0f} MiB"
+        return f"{stats['resident']:,.0f} MiB"
     if kind == "rest":
-        return f"{round_to_two(figures['server_cpu'] / 1000)} ms per second"
+        return f"{round_to_two(stats['server_cpu'] / 1000)} ms per second"
     if kind == "median":
-        return f"{figures['p50'] / 1000:,.0f} ms"
+        return f"{stats['p50'] / 1000:,.0f} ms"
     if kind == "time":
-        return f"{figures['p50'] / 1000:,.0f} ms, at most {figures['p999'] / 1000:,.0f} ms"
+        return f"{stats['p50'] / 1000:,.0f} ms, at most {stats['p999'] / 1000:,.0f} ms"
     if kind == "count":
-        return f"{figures['throughput']:,.0f}"
-    cpu = f"{round_to_two(figures['server_cpu'])} µs"
+        return f"{stats['throughput']:,.0f}"
+    cpu = f"{round_to_two(stats['server_cpu'])} µs"
     if kind == "load":
-        return f"{figures['throughput']:,.0f}/s, {cpu}"
-    times = f"{round_to_two(figures['p50'] / 1000)} / {round_to_two(figures['p99'] / 1000)} ms"
-    return f"{figures['throughput']:,.0f}/s, {times}, {cpu}"
+        return f"{stats['throughput']:,.0f}/s, {cpu}"
+    times = f"{round_to_two(stats['p50'] / 1000)} / {round_to_two(stats['p99'] / 1000)} ms"
+    return f"{stats['throughput']:,.0f}/s, {times}, {cpu}"
 
 
 def replace_table(page: Path, header: str, rows: list[str]) -> None:
@@ -84,7 +84,7 @@ def main() -> None:
     def median(label: str, target: str) -> dict[str, float]:
         measured = rounds.get((label, target), [])
         fields = [name for name, value in measured[0].items() if isinstance(value, float)] if measured else []
-        return {field: statistics.median(figures[field] for figures in measured) for field in fields}
+        return {field: statistics.median(stats[field] for stats in measured) for field in fields}
 
     def row(label: str, name: str, kind: str) -> str:
         return f"| {name} | {' | '.join(cell(median(label, target), kind) for target in TARGETS)} |"

@@ -12,7 +12,7 @@ root="$(cd "$here/../.." && pwd)"
 name="$(basename "$here")"
 work="$(mktemp -d "${TMPDIR:-/tmp}/quorate-$name-XXXXXX")"
 server=""
-further=()
+extra_args=()
 
 finish() {
   status=$?
@@ -55,7 +55,7 @@ start_cluster() {
   prepare_stubs
 
   port="$(PYTHONPATH="$root/compat-tests" "$python" -B -c 'import ports; print(ports.dev_port(3))')"
-  "$quorated" dev --members 3 --port "$port" --data-dir "$work/data" "${further[@]}" >"$work/server.log" 2>&1 &
+  "$quorated" dev --members 3 --port "$port" --data-dir "$work/data" "${extra_args[@]}" >"$work/server.log" 2>&1 &
   server=$!
   for _ in $(seq 600); do
     if grep --quiet "members run" "$work/server.log"; then return; fi

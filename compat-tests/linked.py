@@ -11,7 +11,7 @@ from ports import dev_port
 
 from quorate.v1 import links_pb2, links_pb2_grpc, registry_pb2_grpc
 
-CALL = 20.0
+CALL_TIMEOUT = 20.0
 
 
 class Linked:
@@ -23,28 +23,28 @@ class Linked:
     def __enter__(self) -> registry_pb2_grpc.RegistryStub:
         port = dev_port(1)
         # pylint: disable-next=consider-using-with
-        self.folder = tempfile.TemporaryDirectory(dir=os.environ["WORK"])
-        command = [os.environ["QUORATED"], "dev", "--members", "1", "--port", str(port), "--data-dir", self.folder.name]
+        self.directory = tempfile.TemporaryDirectory(dir=os.environ["WORK"])
+        command = [os.environ["QUORATED"], "dev", "--members", "1", "--port", str(port), "--data-dir", self.directory.name]
         # pylint: disable-next=consider-using-with
         self.process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-        there = grpc.insecure_channel(f"127.0.0.1:{port}")
+        remote = grpc.insecure_channel(f"127.0.0.1:{port}")
         export = links_pb2.ExportRequest(service=self.service, to="east")
         began = time.monotonic()
         while True:
             try:
-                links_pb2_grpc.LinksStub(there).Export(export, timeout=CALL, wait_for_ready=True)
+                links_pb2_grpc.LinksStub(remote).Export(export, timeout=CALL_TIMEOUT, wait_for_ready=True)
                 break
             except grpc.RpcError:
                 # The member has not finished bootstrapping yet.
                 assert time.monotonic() - began < 60, "the linked cluster did not start within 60 s"
         link = links_pb2.Link(name="west", endpoints=[f"127.0.0.1:{port}"], own_name="east")
-        here = links_pb2_grpc.LinksStub(grpc.insecure_channel(self.endpoint))
-        here.Create(links_pb2.CreateLinkRequest(link=link, replace=True), timeout=CALL)
-        return registry_pb2_grpc.RegistryStub(there)
+        local = links_pb2_grpc.LinksStub(grpc.insecure_channel(self.endpoint))
+        local.Create(links_pb2.CreateLinkRequest(link=link, replace=True), timeout=CALL_TIMEOUT)
+        return registry_pb2_grpc.RegistryStub(remote)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.process.terminate()
         self.process.wait(timeout=60)
-        self.folder.cleanup()
+        self.directory.cleanup()

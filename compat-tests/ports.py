@@ -7,7 +7,7 @@ import random
 import socket
 from collections.abc import Sequence
 
-given: set[int] = set()
+allocated: set[int] = set()
 
 
 def is_free(port: int) -> bool:
@@ -17,7 +17,7 @@ def is_free(port: int) -> bool:
                 probe.bind(("127.0.0.1", port))
     except OSError:
         return False
-    return port not in given
+    return port not in allocated
 
 
 def free_port(offsets: Sequence[int] = (0,)) -> int:
@@ -26,7 +26,7 @@ def free_port(offsets: Sequence[int] = (0,)) -> int:
     for base in random.sample(range(16000, 31000), 1000):
         ports = [base + offset for offset in offsets]
         if all(map(is_free, ports)):
-            given.update(ports)
+            allocated.update(ports)
             return base
     raise OSError("no free ports")
 

@@ -43,14 +43,14 @@ echo "1/4 building the load generator" >&2
 cargo build --locked --profile dist -p quorate-bench
 
 echo "2/4 building the instrumented server" >&2
-build "-Cprofile-generate=$work/counts"
+build "-Cprofile-generate=$work/profile"
 
 echo "3/4 running the training load" >&2
 QUORATED=$built "$target/dist/quorate-bench" train
-"$profdata" merge --output "$work/counts.profdata" "$work/counts"
+"$profdata" merge --output "$work/profile.profdata" "$work/profile"
 
 echo "4/4 building the optimised server" >&2
-tuning=("-Cprofile-use=$work/counts.profdata")
+tuning=("-Cprofile-use=$work/profile.profdata")
 # Keep cold code in a separate section, so that it is never paged in. lld (this target's linker) needs a flag; GNU ld does not.
 if [[ $host == x86_64-unknown-linux-gnu ]]; then tuning+=("-Clink-arg=-Wl,-z,keep-text-section-prefix"); fi
 build "${tuning[@]}"

@@ -12,12 +12,12 @@ use crate::cluster::processes::cpu_micros;
 use crate::cluster::{Cluster, Programs};
 use crate::failure::Outcome;
 use crate::targets::Protocol;
-use crate::workloads::{self, Figures, Shape, Subject, Workload, tree};
+use crate::workloads::{self, Params, Stats, TargetCluster, Workload, tree};
 
 /// Interval between polls of a running child process.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Interval at which a continuous backup uploads changes (the default of `quorate backup run`).
-const EVERY: Duration = Duration::from_secs(10);
+const BACKUP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Options of the backup benchmark, which starts its own three-member cluster.
 #[derive(Args)]
@@ -34,7 +34,7 @@ pub struct Backups {
 }
 
 /// Wall-clock and CPU time used by a child process.
-struct Took {
+struct Timing {
     time: Duration,
     cpu: Duration,
 }
@@ -45,9 +45,9 @@ impl Backups {
         let programs = Programs::find()?;
         let quorate = programs.quorated.with_file_name("quorate");
         let cluster = Cluster::start(Protocol::Quorate, &programs).await?;
-        let folder = tempfile::Builder::new().prefix("quorate-bench-backup-").tempdir()?;
-        let store = folder.path().join("backup");
-        let shape = Shape {
+        let dir = tempfile::Builder::new().prefix("quorate-bench-backup-").tempdir()?;
+        let store = dir.path().join("backup");
+        let params = Params {
             connections: 8,
             in_flight: 32,
             value_bytes: self.value_bytes,
@@ -55,58 +55,62 @@ impl Backups {
             nodes: self.nodes.max(1),
             kills: 1,
         };
-        tree::fill(&cluster, &shape, 0, shape.nodes).await?;
-        println!("{} nodes of {} bytes", shape.nodes, self.value_bytes);
+        tree::fill(&cluster, &params, 0, params.nodes).await?;
+        println!("{} nodes of {} bytes", params.nodes, self.value_bytes);
 
-        let archive = |further: &[&str]| {
+        let archive = |extra_args: &[&str]| {
             let mut command = Command::new(&quorate);
             command
                 .args(["--endpoints", &cluster.endpoints().join(","), "backup", "run", "--to"])
                 .arg(&store);
-            command.args(further);
+            command.args(extra_args);
             command
         };
-        let first = finish(archive(&["--once"])).await?;
-        println!("backup   {first}, {:.1} MiB on disk", mib(&store)?);
+        let first = run_timed(archive(&["--once"])).await?;
+        println!("backup   {first}, {:.1} MiB on disk", dir_size_mib(&store)?);
         let mut restore = Command::new(&quorate);
         restore
             .args(["backup", "restore", "--from"])
             .arg(&store)
             .arg("--data-dir")
-            .arg(folder.path().join("restored"))
+            .arg(dir.path().join("restored"))
             .args(["--", "--member-id", "1"]);
-        println!("restore  {}", finish(restore).await?);
+        println!("restore  {}", run_timed(restore).await?);
 
-        let subject = Subject::of(&cluster);
-        let load = async || -> Outcome<Figures> {
-            let figures = workloads::run_steady(Workload::Set, &subject, &shape).await?;
-            figures.into_iter().next().ok_or_else(|| "the set workload returned no measurements".into())
+        let cluster_info = TargetCluster::of(&cluster);
+        let load = async || -> Outcome<Stats> {
+            let stats = workloads::run_steady(Workload::Set, &cluster_info, &params).await?;
+            stats.into_iter().next().ok_or_else(|| "the set workload returned no measurements".into())
         };
-        println!("sets     {}", told(&load().await?));
+        println!("sets     {}", summary(&load().await?));
         // Catch up first, so that the continuous backup stores only the writes of the next run.
-        finish(archive(&["--once"])).await?;
-        let before = mib(&store)?;
+        run_timed(archive(&["--once"])).await?;
+        let before = dir_size_mib(&store)?;
         let mut archiver = Process(archive(&[]).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
         let cpu = cpu_micros(&[archiver.0.id()]);
-        let figures = load().await?;
-        let sets = figures.throughput.unwrap_or_default() * shape.duration.as_secs_f64();
+        let stats = load().await?;
+        let sets = stats.throughput.unwrap_or_default() * params.duration.as_secs_f64();
         // Wait one more interval, so that the backup includes the last writes.
-        sleep(EVERY).await;
+        sleep(BACKUP_INTERVAL).await;
         let cpu = cpu_micros(&[archiver.0.id()]) - cpu;
         archiver.stop()?;
-        let bytes = (mib(&store)? - before) * f64::from(1 << 20);
-        println!("  during a backup, {}", told(&figures));
-        println!("  the backup uses {:.1} µs of CPU and {:.0} bytes per set", cpu as f64 / sets, bytes / sets);
+        let bytes = (dir_size_mib(&store)? - before) * f64::from(1 << 20);
+        println!("  during a backup, {}", summary(&stats));
+        println!(
+            "  the backup uses {:.1} µs of CPU and {:.0} bytes per set",
+            cpu as f64 / sets,
+            bytes / sets
+        );
         Ok(())
     }
 }
 
-fn told(figures: &Figures) -> String {
-    let (throughput, cpu) = (figures.throughput.unwrap_or_default(), figures.server_cpu.unwrap_or_default());
+fn summary(stats: &Stats) -> String {
+    let (throughput, cpu) = (stats.throughput.unwrap_or_default(), stats.server_cpu.unwrap_or_default());
     format!("{throughput:.0}/s, {cpu:.1} µs of server CPU per set")
 }
 
-impl std::fmt::Display for Took {
+impl std::fmt::Display for Timing {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:.1} s, {:.1} s of CPU", self.time.as_secs_f64(), self.cpu.as_secs_f64())
     }
@@ -130,16 +134,16 @@ impl Drop for Process {
     }
 }
 
-async fn finish(mut command: Command) -> Outcome<Took> {
+async fn run_timed(mut command: Command) -> Outcome<Timing> {
     let began = Instant::now();
     let mut process = Process(command.stdout(Stdio::null()).spawn()?);
     let mut cpu = 0;
     loop {
         cpu = cpu.max(cpu_micros(&[process.0.id()]));
         match process.0.try_wait()? {
-            None => sleep(LOOK).await,
+            None => sleep(POLL_INTERVAL).await,
             Some(status) if status.success() => {
-                return Ok(Took { time: began.elapsed(), cpu: Duration::from_micros(cpu) });
+                return Ok(Timing { time: began.elapsed(), cpu: Duration::from_micros(cpu) });
             }
             Some(status) => return Err(format!("{command:?} failed: {status}").into()),
         }
@@ -147,14 +151,14 @@ async fn finish(mut command: Command) -> Outcome<Took> {
 }
 
 /// Returns the total size of the files under a directory, in MiB.
-fn mib(folder: &Path) -> Outcome<f64> {
+fn dir_size_mib(dir: &Path) -> Outcome<f64> {
     let mut bytes = 0;
-    let mut folders: Vec<PathBuf> = vec![folder.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder)? {
+    let mut dirs: Vec<PathBuf> = vec![dir.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(dir)? {
             let entry = entry?;
             match entry.file_type()?.is_dir() {
-                true => folders.push(entry.path()),
+                true => dirs.push(entry.path()),
                 false => bytes += entry.metadata()?.len(),
             }
         }

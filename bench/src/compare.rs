@@ -13,9 +13,9 @@ use indicatif::{ProgressBar, ProgressStyle};
 use crate::cluster::{Cluster, Programs, processes};
 use crate::failure::Outcome;
 use crate::floor;
-use crate::report::{Broken, Report, Run, TargetNote};
+use crate::report::{FailedRun, Report, Run, TargetInfo};
 use crate::targets::Protocol;
-use crate::workloads::{self, Figures, Shape, Subject, Workload};
+use crate::workloads::{self, Params, Stats, TargetCluster, Workload};
 
 /// Options of `quorate-bench compare`.
 #[derive(Args, Clone, Debug)]
@@ -53,9 +53,9 @@ pub struct Comparison {
 }
 
 impl Comparison {
-    fn shape(&self, workload: Workload) -> Shape {
-        let (connections, in_flight) = workload.shape();
-        Shape {
+    fn params(&self, workload: Workload) -> Params {
+        let (connections, in_flight) = workload.default_concurrency();
+        Params {
             connections: if workload == Workload::FanOut { self.watchers.max(1) } else { connections },
             in_flight,
             value_bytes: self.value_bytes,
@@ -75,11 +75,11 @@ impl Comparison {
         } else {
             self.workloads.clone()
         };
-        let (steady, mut hard): (Vec<Workload>, Vec<Workload>) =
-            all.into_iter().partition(|workload| !workload.is_hard());
+        let (steady, mut disruptive): (Vec<Workload>, Vec<Workload>) =
+            all.into_iter().partition(|workload| !workload.is_disruptive());
         // These workloads share a cluster, so the ones that need an empty tree must run first.
-        hard.sort();
-        (steady, hard)
+        disruptive.sort();
+        (steady, disruptive)
     }
 
     /// Runs all selected workloads on all targets and returns the report.
@@ -89,9 +89,9 @@ impl Comparison {
     /// report instead.
     pub async fn run(&self, command: String) -> Outcome<Report> {
         let programs = Programs::find()?;
-        let (steady, hard) = self.workloads();
-        let steps = (steady.len() * self.rounds + hard.len() * self.hard_rounds) * self.targets.len();
-        let mut course = Course {
+        let (steady, disruptive) = self.workloads();
+        let steps = (steady.len() * self.rounds + disruptive.len() * self.hard_rounds) * self.targets.len();
+        let mut progress = Progress {
             bar: progress_bar(steps as u64),
             report: Report {
                 command,
@@ -104,26 +104,26 @@ impl Comparison {
         };
         for target in &self.targets {
             let (version, settings) = Cluster::description(*target, &programs);
-            course.report.targets.push(TargetNote { target: target.name(), version, settings });
+            progress.report.targets.push(TargetInfo { target: target.name(), version, settings });
         }
         if !self.no_floor {
-            course.bar.set_message("baseline");
-            course.report.floor = floor::run(self.duration()).await?;
+            progress.bar.set_message("baseline");
+            progress.report.floor = floor::run(self.duration()).await?;
         }
         if !steady.is_empty() {
-            self.run_steady(&mut course, &programs, &steady).await?;
+            self.run_steady(&mut progress, &programs, &steady).await?;
         }
         for round in 1..=self.hard_rounds {
-            for target in self.turn(round) {
-                self.run_hard(&mut course, &programs, &hard, round, target).await;
+            for target in self.order_for_round(round) {
+                self.run_disruptive(&mut progress, &programs, &disruptive, round, target).await;
             }
         }
-        course.bar.finish_and_clear();
-        Ok(course.report)
+        progress.bar.finish_and_clear();
+        Ok(progress.report)
     }
 
     /// Returns the targets in the order for `round`, rotated so that each gets to run first.
-    fn turn(&self, round: usize) -> Vec<Protocol> {
+    fn order_for_round(&self, round: usize) -> Vec<Protocol> {
         let mut targets = self.targets.clone();
         let count = targets.len().max(1);
         targets.rotate_left((round - 1) % count);
@@ -132,39 +132,40 @@ impl Comparison {
 
     async fn run_steady(
         &self,
-        course: &mut Course,
+        progress: &mut Progress,
         programs: &Programs,
         workloads: &[Workload],
     ) -> Outcome<()> {
         let mut clusters = BTreeMap::new();
         for target in &self.targets {
-            course.bar.set_message(format!("starting {}", target.name()));
+            progress.bar.set_message(format!("starting {}", target.name()));
             let cluster = Cluster::start(*target, programs).await?;
-            let subject = Subject::of(&cluster);
+            let cluster_info = TargetCluster::of(&cluster);
             for warm_up in [Workload::Set, Workload::Get] {
-                workloads::run_steady(warm_up, &subject, &self.shape(warm_up)).await?;
+                workloads::run_steady(warm_up, &cluster_info, &self.params(warm_up)).await?;
             }
-            clusters.insert(*target, (cluster, subject));
+            clusters.insert(*target, (cluster, cluster_info));
         }
         for round in 1..=self.rounds {
             for workload in workloads {
-                for target in self.turn(round) {
-                    course.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
-                    if workload.suits(target) {
-                        let (_, subject) = &clusters[&target];
-                        let outcome = workloads::run_steady(*workload, subject, &self.shape(*workload)).await;
-                        course.note(round, target, *workload, outcome);
+                for target in self.order_for_round(round) {
+                    progress.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
+                    if workload.supports(target) {
+                        let (_, cluster_info) = &clusters[&target];
+                        let outcome =
+                            workloads::run_steady(*workload, cluster_info, &self.params(*workload)).await;
+                        progress.record(round, target, *workload, outcome);
                     }
-                    course.bar.inc(1);
+                    progress.bar.inc(1);
                 }
             }
         }
         Ok(())
     }
 
-    async fn run_hard(
+    async fn run_disruptive(
         &self,
-        course: &mut Course,
+        progress: &mut Progress,
         programs: &Programs,
         workloads: &[Workload],
         round: usize,
@@ -175,35 +176,35 @@ impl Comparison {
         }
         let mut cluster = match Cluster::start(target, programs).await {
             Ok(cluster) => cluster,
-            Err(error) => return course.note(round, target, workloads[0], Err(error)),
+            Err(error) => return progress.record(round, target, workloads[0], Err(error)),
         };
         for workload in workloads {
-            course.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
-            let outcome = workloads::run_hard(*workload, &mut cluster, &self.shape(*workload)).await;
-            course.note(round, target, *workload, outcome);
-            course.bar.inc(1);
+            progress.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
+            let outcome = workloads::run_disruptive(*workload, &mut cluster, &self.params(*workload)).await;
+            progress.record(round, target, *workload, outcome);
+            progress.bar.inc(1);
         }
     }
 }
 
 /// The progress bar and partial report of a running comparison.
-struct Course {
+struct Progress {
     bar: ProgressBar,
     report: Report,
 }
 
-impl Course {
-    fn note(&mut self, round: usize, target: Protocol, workload: Workload, outcome: Outcome<Vec<Figures>>) {
+impl Progress {
+    fn record(&mut self, round: usize, target: Protocol, workload: Workload, outcome: Outcome<Vec<Stats>>) {
         let (target, load_average) = (target.name(), processes::load_average());
         match outcome {
             Ok(rows) => {
-                let runs = rows.into_iter().map(|figures| Run { round, target, load_average, figures });
+                let runs = rows.into_iter().map(|stats| Run { round, target, load_average, stats });
                 self.report.runs.extend(runs);
             }
             Err(error) => {
                 let (workload, reason) = (format!("{workload:?}"), error.to_string());
                 self.bar.suspend(|| eprintln!("{target} {workload} round {round}: {reason}"));
-                self.report.broken.push(Broken { round, target, workload, reason });
+                self.report.failed.push(FailedRun { round, target, workload, reason });
             }
         }
     }

@@ -20,21 +20,21 @@ use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::cluster::Cluster;
-use crate::cluster::processes::{cpu_micros, most_resident_mib, resident_mib};
+use crate::cluster::processes::{cpu_micros, peak_resident_mib, resident_mib};
 use crate::failure::Outcome;
 
 const CLUSTERS: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const ASSIGNMENTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
-const PATIENCE: Duration = Duration::from_secs(300);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// Address of the first registered instance, 10.0.0.1.
 const FIRST_ADDRESS: u32 = 10 << 24 | 1;
 /// Default number of changes to measure.
 const CHANGES: usize = 20;
 /// Maximum number of registrations in flight.
-const AT_ONCE: usize = 64;
+const MAX_REGISTRATIONS_IN_FLIGHT: usize = 64;
 /// Simulated Envoys per connection. A real Envoy has its own connection, but that many would exceed this
 /// process's open file limit.
-const ENVOYS_A_CONNECTION: usize = 50;
+const ENVOYS_PER_CONNECTION: usize = 50;
 
 /// Options of `quorate-bench followers`, which runs against an existing member.
 #[derive(Args)]
@@ -72,7 +72,7 @@ pub enum Api {
 }
 
 /// A client that is subscribed to services.
-enum Follower {
+enum Subscriber {
     Xds(Box<Envoy>),
     Registry(SelectAll<Streaming<v1::WatchServiceResponse>>),
 }
@@ -80,19 +80,19 @@ enum Follower {
 /// The delta xDS stream of one simulated Envoy.
 struct Envoy {
     requests: mpsc::Sender<xds::DeltaDiscoveryRequest>,
-    answers: Streaming<xds::DeltaDiscoveryResponse>,
+    responses: Streaming<xds::DeltaDiscoveryResponse>,
 }
 
 /// The member's resource usage caused by the subscribers.
-pub struct Found {
+pub struct SubscriberCosts {
     /// CPU time per stream for the initial response, in milliseconds.
-    pub first_answer_ms: f64,
+    pub first_response_ms: f64,
     /// Resident memory retained per stream, in KiB.
-    pub kib_a_stream: f64,
+    pub kib_per_stream: f64,
     /// The member's resident memory before the clients connected, in MiB.
     mib_before: f64,
     /// The member's peak resident memory, in MiB.
-    pub mib_at_most: f64,
+    pub mib_peak: f64,
     /// CPU time to push one change to all clients, in milliseconds.
     pub change_ms: f64,
     /// Bytes sent per stream for one change.
@@ -112,73 +112,89 @@ impl Followers {
     pub async fn run(self) -> Outcome<()> {
         let found = self.measure().await?;
         println!("{} streams, {} services of {} instances", self.streams, self.services, self.instances);
-        println!("initial response  {:.1} ms of CPU per stream", found.first_answer_ms);
-        println!("memory            {:.0} KiB per stream", found.kib_a_stream);
-        println!("member memory     {:.0} MiB before, {:.0} at peak", found.mib_before, found.mib_at_most);
-        println!("per change        {:.1} ms of CPU, {} bytes per stream", found.change_ms, found.change_bytes);
+        println!("initial response  {:.1} ms of CPU per stream", found.first_response_ms);
+        println!("memory            {:.0} KiB per stream", found.kib_per_stream);
+        println!("member memory     {:.0} MiB before, {:.0} at peak", found.mib_before, found.mib_peak);
+        println!(
+            "per change        {:.1} ms of CPU, {} bytes per stream",
+            found.change_ms, found.change_bytes
+        );
         let (median, last) = (found.times[found.times.len() / 2], found.times[found.times.len() - 1]);
         println!("propagation time  median {median:.1?}, max {last:.1?}");
         Ok(())
     }
 
     /// Registers the instances, subscribes the clients, and measures a series of changes.
-    pub async fn measure(&self) -> Outcome<Found> {
+    pub async fn measure(&self) -> Outcome<SubscriberCosts> {
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
         self.register_all(&registry).await?;
         let resident = || resident_mib(&[self.pid]).ok_or("--pid: no such process");
         let (cpu, mib_before, streams) = (cpu_micros(&[self.pid]), resident()?, self.streams as f64);
-        let mut followers = self.open_all().await?;
-        let first_answer_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / streams;
+        let mut subscribers = self.open_all().await?;
+        let first_response_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / streams;
         // Wait until the member has released the memory it used to build the initial responses.
         sleep(Duration::from_secs(8)).await;
-        let kib_a_stream = (resident()? - mib_before) * 1024.0 / streams;
-        let mib_at_most = most_resident_mib(self.pid).unwrap_or_default();
+        let kib_per_stream = (resident()? - mib_before) * 1024.0 / streams;
+        let mib_peak = peak_resident_mib(self.pid).unwrap_or_default();
 
         let (mut times, mut bytes) = (Vec::new(), 0);
         let cpu = cpu_micros(&[self.pid]);
         for change in 0..self.changes {
             let service = change % self.services;
             let began = Instant::now();
-            let (changed, told) = tokio::join!(
+            let (changed, received) = tokio::join!(
                 register(registry.clone(), service, self.instances + change / self.services),
-                join_all(followers.iter_mut().map(Follower::next)),
+                join_all(subscribers.iter_mut().map(Subscriber::next)),
             );
             changed?;
-            for answer in told {
-                bytes += answer?;
+            for response in received {
+                bytes += response?;
             }
             times.push(began.elapsed());
         }
         let change_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / self.changes as f64;
         let change_bytes = bytes / self.changes / self.streams;
         times.sort();
-        Ok(Found { first_answer_ms, kib_a_stream, mib_before, mib_at_most, change_ms, change_bytes, times })
+        Ok(SubscriberCosts {
+            first_response_ms,
+            kib_per_stream,
+            mib_before,
+            mib_peak,
+            change_ms,
+            change_bytes,
+            times,
+        })
     }
 
-    async fn open_all(&self) -> Outcome<Vec<Follower>> {
+    async fn open_all(&self) -> Outcome<Vec<Subscriber>> {
         if self.api == Api::Registry {
-            let opened = (0..self.streams).map(|_| Follower::of_registry(&self.endpoint, self.services));
+            let opened = (0..self.streams).map(|_| Subscriber::of_registry(&self.endpoint, self.services));
             return try_join_all(opened).await;
         }
-        let mut followers = Vec::new();
-        while followers.len() < self.streams {
+        let mut subscribers = Vec::new();
+        while subscribers.len() < self.streams {
             let channel = connect(&self.endpoint).await?;
-            let some = (self.streams - followers.len()).min(ENVOYS_A_CONNECTION);
-            let first = followers.len();
-            let opened = (0..some).map(|number| Envoy::open(channel.clone(), first + number, self.services));
-            followers
-                .extend(try_join_all(opened).await?.into_iter().map(|envoy| Follower::Xds(Box::new(envoy))));
+            let batch = (self.streams - subscribers.len()).min(ENVOYS_PER_CONNECTION);
+            let first = subscribers.len();
+            let opened = (0..batch).map(|number| Envoy::open(channel.clone(), first + number, self.services));
+            subscribers.extend(
+                try_join_all(opened).await?.into_iter().map(|envoy| Subscriber::Xds(Box::new(envoy))),
+            );
         }
-        Ok(followers)
+        Ok(subscribers)
     }
 
     async fn register_all(&self, registry: &RegistryClient<Channel>) -> Outcome<()> {
         let all: Vec<(usize, usize)> = (0..self.services)
-            .flat_map(|service| (0..self.instances).map(move |one| (service, one)))
+            .flat_map(|service| (0..self.instances).map(move |instance_index| (service, instance_index)))
             .collect();
-        for some in all.chunks(AT_ONCE) {
-            try_join_all(some.iter().map(|(service, one)| register(registry.clone(), *service, *one)))
-                .await?;
+        for batch in all.chunks(MAX_REGISTRATIONS_IN_FLIGHT) {
+            try_join_all(
+                batch
+                    .iter()
+                    .map(|(service, instance_index)| register(registry.clone(), *service, *instance_index)),
+            )
+            .await?;
         }
         Ok(())
     }
@@ -190,10 +206,14 @@ pub async fn connect(endpoint: &str) -> Outcome<Channel> {
 }
 
 /// Registers one persistent instance.
-async fn register(mut registry: RegistryClient<Channel>, service: usize, one: usize) -> Outcome<()> {
+async fn register(
+    mut registry: RegistryClient<Channel>,
+    service: usize,
+    instance_index: usize,
+) -> Outcome<()> {
     let instance = v1::Instance {
-        id: format!("i-{one}"),
-        address: Ipv4Addr::from(FIRST_ADDRESS + ((service << 8) + one) as u32).to_string(),
+        id: format!("i-{instance_index}"),
+        address: Ipv4Addr::from(FIRST_ADDRESS + ((service << 8) + instance_index) as u32).to_string(),
         ports: [("main".to_owned(), 8080)].into(),
         ..v1::Instance::default()
     };
@@ -203,31 +223,31 @@ async fn register(mut registry: RegistryClient<Channel>, service: usize, one: us
     Ok(())
 }
 
-impl Follower {
+impl Subscriber {
     /// Opens one watch stream per service and waits for the initial response on each.
-    async fn of_registry(endpoint: &str, services: usize) -> Outcome<Follower> {
+    async fn of_registry(endpoint: &str, services: usize) -> Outcome<Subscriber> {
         let client = RegistryClient::new(connect(endpoint).await?).max_decoding_message_size(256 << 20);
         let streams = try_join_all((0..services).map(|service| {
             let mut client = client.clone();
             async move {
                 let service = format!("service-{service}");
                 let request = v1::WatchServiceRequest { service, ..Default::default() };
-                let mut answers = client.watch_service(request).await?.into_inner();
-                let first = timeout(PATIENCE, answers.message()).await??;
+                let mut responses = client.watch_service(request).await?.into_inner();
+                let first = timeout(RESPONSE_TIMEOUT, responses.message()).await??;
                 first.ok_or("the member closed a watch stream")?;
-                Outcome::Ok(answers)
+                Outcome::Ok(responses)
             }
         }));
-        Ok(Follower::Registry(select_all(streams.await?)))
+        Ok(Subscriber::Registry(select_all(streams.await?)))
     }
 
     /// Waits for the next response and returns its encoded size in bytes.
     async fn next(&mut self) -> Outcome<usize> {
         match self {
-            Follower::Xds(envoy) => Ok(envoy.next().await?.encoded_len()),
-            Follower::Registry(answers) => {
-                let answer = timeout(PATIENCE, answers.next()).await?;
-                Ok(answer.ok_or("the member closed a watch stream")??.encoded_len())
+            Subscriber::Xds(envoy) => Ok(envoy.next().await?.encoded_len()),
+            Subscriber::Registry(responses) => {
+                let response = timeout(RESPONSE_TIMEOUT, responses.next()).await?;
+                Ok(response.ok_or("the member closed a watch stream")??.encoded_len())
             }
         }
     }
@@ -245,11 +265,11 @@ impl Envoy {
         let clusters = xds::DeltaDiscoveryRequest { node, type_url: CLUSTERS.into(), ..Default::default() };
         requests.send(clusters).await?;
         let mut client = AggregatedDiscoveryServiceClient::new(channel).max_decoding_message_size(256 << 20);
-        let answers = client.delta_aggregated_resources(ReceiverStream::new(queued)).await?.into_inner();
-        let mut follower = Envoy { requests, answers };
+        let responses = client.delta_aggregated_resources(ReceiverStream::new(queued)).await?.into_inner();
+        let mut subscriber = Envoy { requests, responses };
         let mut known = 0;
         while known < services {
-            known += follower.next().await?.resources.len();
+            known += subscriber.next().await?.resources.len();
         }
         let names = (0..services).map(|service| format!("service-{service}")).collect();
         let assignments = xds::DeltaDiscoveryRequest {
@@ -257,24 +277,25 @@ impl Envoy {
             resource_names_subscribe: names,
             ..Default::default()
         };
-        follower.requests.send(assignments).await?;
+        subscriber.requests.send(assignments).await?;
         known = 0;
         while known < services {
-            known += follower.next().await?.resources.len();
+            known += subscriber.next().await?.resources.len();
         }
-        Ok(follower)
+        Ok(subscriber)
     }
 
     /// Receives the next response, ACKs it and returns it.
     async fn next(&mut self) -> Outcome<xds::DeltaDiscoveryResponse> {
-        let answer =
-            timeout(PATIENCE, self.answers.message()).await??.ok_or("the member closed the xDS stream")?;
-        let accepted = xds::DeltaDiscoveryRequest {
-            type_url: answer.type_url.clone(),
-            response_nonce: answer.nonce.clone(),
+        let response = timeout(RESPONSE_TIMEOUT, self.responses.message())
+            .await??
+            .ok_or("the member closed the xDS stream")?;
+        let ack = xds::DeltaDiscoveryRequest {
+            type_url: response.type_url.clone(),
+            response_nonce: response.nonce.clone(),
             ..Default::default()
         };
-        self.requests.send(accepted).await?;
-        Ok(answer)
+        self.requests.send(ack).await?;
+        Ok(response)
     }
 }

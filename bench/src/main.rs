@@ -38,7 +38,7 @@ use crate::followers::Followers;
 use crate::report::{Report, Run};
 use crate::scale::Scale;
 use crate::targets::Protocol;
-use crate::workloads::{Shape, Subject, Workload};
+use crate::workloads::{Params, TargetCluster, Workload};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -140,16 +140,16 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             let report = comparison.run(format!("quorate-bench {}", words.join(" "))).await?;
             println!("{}", report::text(&report));
             if !report.floor.is_empty() {
-                println!("{}", report::floor_text(&report.floor));
+                println!("{}", report::baseline_text(&report.floor));
             }
-            println!("{}", report::aims_text(&report));
+            println!("{}", report::goals_text(&report));
             if let Some(path) = json {
                 std::fs::write(path, serde_json::to_vec_pretty(&report)?)?;
             }
             if let Some(path) = svg {
                 std::fs::write(path, report::svg(&report))?;
             }
-            Ok(if report.broken.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+            Ok(if report.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Run(load) => load.run().await,
         Command::Scale(scale) => Ok(if scale.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
@@ -164,7 +164,7 @@ async fn run(command: Command) -> Outcome<ExitCode> {
         Command::Train => training::run().await.map(|()| ExitCode::SUCCESS),
         Command::Floor { seconds } => {
             let floor = floor::run(Duration::from_secs_f64(seconds.clamp(0.1, 3600.0))).await?;
-            print!("{}", report::floor_text(&floor));
+            print!("{}", report::baseline_text(&floor));
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -172,12 +172,15 @@ async fn run(command: Command) -> Outcome<ExitCode> {
 
 impl Load {
     async fn run(self) -> Outcome<ExitCode> {
-        let subject =
-            Subject { protocol: self.target, endpoints: self.endpoints.clone(), pids: self.pids.clone() };
+        let cluster_info = TargetCluster {
+            protocol: self.target,
+            endpoints: self.endpoints.clone(),
+            pids: self.pids.clone(),
+        };
         let mut report = Report { value_bytes: self.value_bytes, seconds: self.seconds, ..Report::default() };
         for workload in &self.workloads {
-            let (connections, in_flight) = workload.shape();
-            let shape = Shape {
+            let (connections, in_flight) = workload.default_concurrency();
+            let params = Params {
                 connections: self.connections.unwrap_or(connections).max(1),
                 in_flight: self.in_flight.unwrap_or(in_flight).max(1),
                 value_bytes: self.value_bytes,
@@ -185,12 +188,12 @@ impl Load {
                 nodes: 0,
                 kills: 0,
             };
-            let rows = workloads::run_steady(*workload, &subject, &shape).await?;
-            report.runs.extend(rows.into_iter().map(|figures| Run {
+            let rows = workloads::run_steady(*workload, &cluster_info, &params).await?;
+            report.runs.extend(rows.into_iter().map(|stats| Run {
                 round: 1,
                 target: self.target.name(),
                 load_average: None,
-                figures,
+                stats,
             }));
         }
         print!("{}", report::text(&report));

@@ -12,7 +12,7 @@ use crate::compare::progress_bar;
 use crate::failure::Outcome;
 use crate::followers::{Api, Followers};
 use crate::targets::Protocol;
-use crate::workloads::{Shape, Subject, Workload, run_steady, tree};
+use crate::workloads::{Params, TargetCluster, Workload, run_steady, tree};
 
 /// Each protocol, and how long each workload runs over it.
 const PROTOCOLS: [(Protocol, Duration); 3] = [
@@ -30,21 +30,22 @@ pub async fn run() -> Outcome<()> {
     let programs = Programs::find()?;
     let bar = progress_bar(PROTOCOLS.len() as u64);
     for (protocol, duration) in bar.wrap_iter(PROTOCOLS.into_iter()) {
-        let shape = |workload: Workload| {
-            let (connections, in_flight) = workload.shape();
-            Shape { connections, in_flight, value_bytes: 100, duration, nodes: NODES, kills: 0 }
+        let params = |workload: Workload| {
+            let (connections, in_flight) = workload.default_concurrency();
+            Params { connections, in_flight, value_bytes: 100, duration, nodes: NODES, kills: 0 }
         };
         let mut cluster = Cluster::start(protocol, &programs).await?;
         // Omit the process ids, so that workloads do not wait for the members to become idle.
-        let subject = Subject { pids: Vec::new(), ..Subject::of(&cluster) };
-        for workload in Workload::value_variants().iter().filter(|one| !one.is_hard() && one.suits(protocol))
+        let cluster_info = TargetCluster { pids: Vec::new(), ..TargetCluster::of(&cluster) };
+        for workload in
+            Workload::value_variants().iter().filter(|one| !one.is_disruptive() && one.supports(protocol))
         {
             bar.set_message(format!("{workload:?} on {}", protocol.name()));
-            run_steady(*workload, &subject, &shape(*workload)).await?;
+            run_steady(*workload, &cluster_info, &params(*workload)).await?;
         }
         if protocol == Protocol::Quorate {
             bar.set_message("large tree, service discovery and restart");
-            tree::fill(&cluster, &shape(Workload::Growth), 0, NODES).await?;
+            tree::fill(&cluster, &params(Workload::Growth), 0, NODES).await?;
             let (streams, instances) = FOLLOWING;
             Followers::of_one_service(&cluster, Api::Xds, streams, instances).measure().await?;
             Followers::of_one_service(&cluster, Api::Registry, streams, 2 * instances).measure().await?;

@@ -10,7 +10,7 @@ import { chromium } from "playwright-core";
 
 const { QUORATED, CHROMIUM, WORK, PICTURES, RELEASED } = process.env;
 const QUORATE = join(QUORATED, "..", "quorate");
-const HOSTILE = "<img src=x onerror=document.title=666>";
+const XSS_PAYLOAD = "<img src=x onerror=document.title=666>";
 const CHILDREN = Number(process.env.CHILDREN ?? 30_000);
 const MEMBERS = [1, 2, 3];
 /** Port slot of the single-member cluster that runs on data written by an earlier release. */
@@ -32,8 +32,8 @@ const isFree = (port) => new Promise((resolve) => {
 async function freePorts() {
   for (let attempt = 0; attempt < 100; attempt++) {
     const base = 12_000 + 10 * Math.floor(Math.random() * 1900);
-    const wanted = [...MEMBERS, OLD].flatMap((place) => [0, 1, 80, 85].map((offset) => 10 * (place - 1) + offset));
-    if ((await Promise.all(wanted.map((offset) => isFree(base + offset)))).every(Boolean)) return base;
+    const offsets = [...MEMBERS, OLD].flatMap((slot) => [0, 1, 80, 85].map((offset) => 10 * (slot - 1) + offset));
+    if ((await Promise.all(offsets.map((offset) => isFree(base + offset)))).every(Boolean)) return base;
   }
   throw new Error("found no free ports in 100 attempts");
 }
@@ -42,29 +42,29 @@ const base = await freePorts();
 const address = (id, offset = 0) => `127.0.0.1:${base + 10 * (id - 1) + offset}`;
 const environment = { ...process.env, QUORATE_ENDPOINTS: MEMBERS.map((id) => address(id)).join() };
 
-function start(program, ...words) {
+function start(program, ...args) {
   // Lock holders run `cat`, which exits when this process closes its stdin.
-  const started = spawn(program, words.map(String), { env: environment, stdio: ["pipe", "ignore", log] });
+  const started = spawn(program, args.map(String), { env: environment, stdio: ["pipe", "ignore", log] });
   processes.push(started);
   return started;
 }
 
-function quorate(words, input) {
-  const done = spawnSync(QUORATE, words, { env: environment, input, encoding: "utf8", timeout: 90_000 });
-  assert.equal(done.status, 0, `quorate ${words.join(" ")}: ${done.stderr}`);
+function quorate(args, input) {
+  const done = spawnSync(QUORATE, args, { env: environment, input, encoding: "utf8", timeout: 90_000 });
+  assert.equal(done.status, 0, `quorate ${args.join(" ")}: ${done.stderr}`);
   return done.stdout;
 }
 
 /** Starts a member on the ports of the given slot. */
-function serve(place, id, folder, founders, ...more) {
-  return start(QUORATED, "serve", "--member-id", id, "--data-dir", join(WORK, folder), "--initial-cluster", founders, "--client-listen", address(place), "--peer-listen", address(place, 1), "--http-listen", address(place, 80), ...more);
+function serve(slot, id, dir, initialMembers, ...more) {
+  return start(QUORATED, "serve", "--member-id", id, "--data-dir", join(WORK, dir), "--initial-cluster", initialMembers, "--client-listen", address(slot), "--peer-listen", address(slot, 1), "--http-listen", address(slot, 80), ...more);
 }
 
-const withConsole = (place) => ["--console-listen", address(place, 85), "--console-writes"];
+const withConsole = (slot) => ["--console-listen", address(slot, 85), "--console-writes"];
 
 function startMember(id) {
-  const founders = MEMBERS.map((id) => `${id}=${address(id, 1)}/${address(id)}`).join();
-  return serve(id, id, `member-${id}`, founders, ...(id === 1 ? withConsole(id) : []));
+  const initialMembers = MEMBERS.map((id) => `${id}=${address(id, 1)}/${address(id)}`).join();
+  return serve(id, id, `member-${id}`, initialMembers, ...(id === 1 ? withConsole(id) : []));
 }
 
 /** Polls until `condition` holds, for at most 60 s. This blocks the event loop, so a signal could not interrupt it. */
@@ -75,16 +75,16 @@ function pollUntil(what, condition) {
 
 /** Waits until the endpoints serve requests. Retries because the CLI fails at once while the ports are closed. */
 function waitFor(endpoints) {
-  const words = ["--endpoints", endpoints, "--timeout", "60s", "sync"];
-  pollUntil(`${endpoints} serves`, () => spawnSync(QUORATE, words, { env: environment, timeout: 90_000 }).status === 0);
+  const args = ["--endpoints", endpoints, "--timeout", "60s", "sync"];
+  pollUntil(`${endpoints} serves`, () => spawnSync(QUORATE, args, { env: environment, timeout: 90_000 }).status === 0);
 }
 
 /** Creates the nodes, services, locks and election that the pages display. */
-function fill() {
+function populate() {
   waitFor(environment.QUORATE_ENDPOINTS);
   quorate(["create", "/config"]);
   quorate(["create", "/config/billing", '{"retries": 3, "limit": 12345678901234567890, "regions": ["eu-1", "us-2"], "empty": {}}']);
-  quorate(["create", `/${HOSTILE}`, HOSTILE]);
+  quorate(["create", `/${XSS_PAYLOAD}`, XSS_PAYLOAD]);
   writeFileSync(join(WORK, "bytes"), Buffer.from([0, 1, 2, 253, 254, 255, 65]));
   quorate(["create", "/config/key", `@${join(WORK, "bytes")}`]);
   quorate(["create", "/config/plain", "one"]);
@@ -95,7 +95,7 @@ function fill() {
     quorate(["txn", "-"], names.map((name) => `create /many/${name}`).join("\n"));
   }
   const service = (service, id, ...more) => quorate(["service", "register", service, id, "--lasting", ...more]);
-  service("billing", "billing-1", "--port", "8081", "--zone", "eu-1a", "--weight", "2", "--meta", `owner=${HOSTILE}`);
+  service("billing", "billing-1", "--port", "8081", "--zone", "eu-1a", "--weight", "2", "--meta", `owner=${XSS_PAYLOAD}`);
   service("billing", "billing-2", "--port", "8082", "--zone", "eu-1b");
   service("search", "search-1", "--port", "8083", "--zone", "eu-1a");
   quorate(["create", "/locks"]);
@@ -103,29 +103,29 @@ function fill() {
   // Start the contenders one at a time, so that they queue in this order.
   const hold = (who) => start(QUORATE, "lock", "/locks/nightly-report", "--data", who, "--", "cat");
   hold("ann at worker-7");
-  const waitsFor = (number) => {
+  const waitForContenders = (number) => {
     const contenders = () => JSON.parse(quorate(["ls", "/locks/nightly-report", "-o", "json"])).children.length;
     pollUntil(`the lock has ${number} contenders`, () => contenders() >= number);
   };
-  waitsFor(1);
-  hold(HOSTILE);
-  waitsFor(2);
+  waitForContenders(1);
+  hold(XSS_PAYLOAD);
+  waitForContenders(2);
   start(QUORATE, "elect", "/elections/scheduler", "--data", "scheduler-2", "--", "cat");
 }
 
-async function look(browser) {
+async function checkPages(browser) {
   const context = await browser.newContext({ viewport: { width: 1280, height: 860 } });
   const page = await context.newPage();
-  const faults = [];
-  page.on("pageerror", (error) => faults.push(String(error)));
-  page.on("console", (message) => message.type() === "error" && faults.push(message.text()));
-  const foreign = [];
-  page.on("request", (request) => request.url().startsWith(`http://${address(1, 85)}/`) || request.url().startsWith("data:") || foreign.push(request.url()));
-  const open = async (place, ...expected) => {
-    await page.goto(`http://${address(1, 85)}/#/${place}`);
+  const errors = [];
+  page.on("pageerror", (error) => errors.push(String(error)));
+  page.on("console", (message) => message.type() === "error" && errors.push(message.text()));
+  const externalRequests = [];
+  page.on("request", (request) => request.url().startsWith(`http://${address(1, 85)}/`) || request.url().startsWith("data:") || externalRequests.push(request.url()));
+  const open = async (route, ...expected) => {
+    await page.goto(`http://${address(1, 85)}/#/${route}`);
     for (const text of expected) await page.getByText(text, { exact: false }).first().waitFor({ timeout: 10_000 });
   };
-  const picture = async (name) => {
+  const screenshot = async (name) => {
     if (PICTURES === undefined) return;
     mkdirSync(PICTURES, { recursive: true });
     await page.evaluate(() => scrollTo(0, 0));
@@ -139,18 +139,18 @@ async function look(browser) {
   };
 
   await open("cluster", "3 of 3 members answer");
-  await picture("cluster");
+  await screenshot("cluster");
 
-  await open("tree/", "config", HOSTILE);
-  await picture("tree");
-  await page.getByRole("link", { name: HOSTILE }).click();
-  await page.getByRole("heading", { name: `/${HOSTILE}` }).waitFor();
-  assert.equal(await page.locator("pre").textContent(), HOSTILE);
+  await open("tree/", "config", XSS_PAYLOAD);
+  await screenshot("tree");
+  await page.getByRole("link", { name: XSS_PAYLOAD }).click();
+  await page.getByRole("heading", { name: `/${XSS_PAYLOAD}` }).waitFor();
+  assert.equal(await page.locator("pre").textContent(), XSS_PAYLOAD);
   await open("tree/config/billing", '"retries": 3');
   assert.match(await page.locator("pre").textContent(), /"limit": 12345678901234567890,\n/);
   await page.getByRole("button", { name: "Text" }).click();
   assert.match(await page.locator("pre").textContent(), /^\{"retries": 3, /);
-  await picture("node");
+  await screenshot("node");
   await open("tree/config/key", "00 01 02 fd fe ff 41");
 
   // Using only the keyboard, go to a path and then jump to one name in a long child list.
@@ -168,35 +168,35 @@ async function look(browser) {
   await page.keyboard.press("Enter");
   await page.getByRole("link", { name: "012544" }).waitFor();
   assert.equal(await page.locator("tbody a").first().textContent(), "012345");
-  await picture("many");
+  await screenshot("many");
 
   await open("services", "billing", "search");
-  await picture("services");
+  await screenshot("services");
   await page.getByRole("link", { name: "billing" }).click();
   await page.getByRole("heading", { name: "eu-1b" }).waitFor();
   await page.locator("summary").first().click();
-  await page.getByText(HOSTILE).waitFor();
-  await picture("service");
+  await page.getByText(XSS_PAYLOAD).waitFor();
+  await screenshot("service");
 
-  await open("locks", "ann at worker-7", HOSTILE, "scheduler-2");
-  await picture("locks");
+  await open("locks", "ann at worker-7", XSS_PAYLOAD, "scheduler-2");
+  await screenshot("locks");
   // The list must include sessions on other members, even if this member is not the leader.
   await open("sessions", "3 in all");
   const rows = page.locator("tbody tr");
   await page.getByText(/ ago$/).nth(2).waitFor();
   for (const row of await rows.allInnerTexts()) assert.match(row, /127\.0\.0\.1.* ago/s);
-  await picture("sessions");
+  await screenshot("sessions");
   await open("tree/nothing", "/nothing");
-  assert.deepEqual([faults.filter((fault) => !fault.includes("404")), foreign], [[], []]);
+  assert.deepEqual([errors.filter((error) => !error.includes("404")), externalRequests], [[], []]);
   assert.equal(await page.locator("img").count(), 0);
 
-  await change(page, open, picture);
-  assert.deepEqual(faults.filter((fault) => !/40[39]/.test(fault)), faults.filter((fault) => fault.includes("404")));
+  await change(page, open, screenshot);
+  assert.deepEqual(errors.filter((error) => !/40[39]/.test(error)), errors.filter((error) => error.includes("404")));
 
   await open("cluster", "3 of 3 members answer");
   members[2].kill("SIGKILL");
   await page.getByText("member 3 does not answer").waitFor({ timeout: 15_000 });
-  await picture("cluster-trouble");
+  await screenshot("cluster-trouble");
   members[0].kill("SIGKILL");
   await page.getByText("This member does not answer.").waitFor({ timeout: 15_000 });
   await context.close();
@@ -231,7 +231,7 @@ async function upgrade(browser) {
 }
 
 /** Exercises the console's write actions through their visible labels. */
-async function change(page, open, picture) {
+async function change(page, open, screenshot) {
   const press = (name) => page.getByRole("button", { name, exact: true }).first().click();
   const dialog = page.getByRole("dialog");
   const done = () => dialog.waitFor({ state: "detached", timeout: 10_000 });
@@ -245,7 +245,7 @@ async function change(page, open, picture) {
   await dialog.locator(".come", { hasText: "three" }).waitFor();
   await press("Save");
   await dialog.getByText("somebody else has changed it").waitFor();
-  await picture("change");
+  await screenshot("change");
   await page.keyboard.press("Escape");
   await done();
   await page.reload();
@@ -257,7 +257,7 @@ async function change(page, open, picture) {
   assert.equal(value("/config/plain"), "three");
   await page.locator("summary", { hasText: "History" }).click();
   await page.locator(".history .gone", { hasText: "two" }).waitFor();
-  await picture("history");
+  await screenshot("history");
   await page.getByRole("button", { name: /^Set the value of/ }).last().click();
   await press("Set it again");
   await done();
@@ -266,15 +266,15 @@ async function change(page, open, picture) {
   await open("tree/config", "children");
   await press("New node");
   await dialog.getByLabel("Name").fill("new");
-  await dialog.getByLabel("Value").fill(HOSTILE);
+  await dialog.getByLabel("Value").fill(XSS_PAYLOAD);
   await press("Create");
   await done();
-  assert.equal(value("/config/new"), HOSTILE);
+  assert.equal(value("/config/new"), XSS_PAYLOAD);
   await page.getByLabel("Find below here").fill("ONERROR");
   await page.keyboard.press("Enter");
   await page.getByText(/^1 found in \d+ nodes\.$/).waitFor();
-  await picture("search");
-  await open("tree/config/new", HOSTILE);
+  await screenshot("search");
+  await open("tree/config/new", XSS_PAYLOAD);
   await press("Delete");
   await dialog.getByRole("button", { name: "Delete" }).click();
   await done();
@@ -300,7 +300,7 @@ async function change(page, open, picture) {
   assert.equal(quorate(["config", "get", "orders.limit"]).trim(), "12");
   await open("config/orders.timeout", "Revision 2");
   await page.locator(".come", { hasText: "2s" }).waitFor();
-  await picture("setting");
+  await screenshot("setting");
   await press("Set revision 1 again");
   await press("Set it again");
   await done();
@@ -315,7 +315,7 @@ async function change(page, open, picture) {
   await page.waitForFunction(() => document.querySelector("details img")?.naturalWidth > 0);
   await press("Drain billing-2");
   await dialog.getByText("of all keys move: billing-1 gets").waitFor();
-  await picture("drain");
+  await screenshot("drain");
   await dialog.getByRole("button", { name: "Drain" }).click();
   await done();
   await page.getByText("draining").first().waitFor();
@@ -347,7 +347,7 @@ async function change(page, open, picture) {
   await page.getByLabel("Password").fill("secret");
   await press("Log in");
   await page.getByText("digest:ann:").waitFor();
-  await picture("you");
+  await screenshot("you");
   await press("Log out");
   await page.getByText("digest:ann:").waitFor({ state: "detached" });
 
@@ -363,12 +363,12 @@ async function change(page, open, picture) {
 const members = MEMBERS.map(startMember);
 let browser;
 try {
-  fill();
+  populate();
   browser = await chromium.launch({
     executablePath: CHROMIUM,
     args: ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"],
   });
-  await look(browser);
+  await checkPages(browser);
   await upgrade(browser);
   console.log("console: all checks passed");
 } finally {

@@ -4,7 +4,7 @@ import os
 import subprocess
 
 from linked import Linked
-from services import CALL, DNS, DOMAIN, PORT, WORK, run, wait_for
+from services import CALL_TIMEOUT, DNS, DOMAIN, PORT, WORK, run, wait_for
 
 from quorate.v1 import registry_pb2
 
@@ -63,9 +63,9 @@ def test_large_answers_are_truncated_over_udp_and_complete_over_tcp(registry):
 
 def test_linked_instances_are_returned_when_there_are_no_local_ones(registry):
     name = f"spread.default.{DOMAIN}"
-    with Linked(f"127.0.0.1:{PORT}", "spread") as there:
+    with Linked(f"127.0.0.1:{PORT}", "spread") as remote:
         instance = registry_pb2.Instance(id="s-1", address="10.9.0.1", ports={"http": 80})
-        there.Register(registry_pb2.RegisterRequest(service="spread", instance=instance), timeout=CALL)
+        remote.Register(registry_pb2.RegisterRequest(service="spread", instance=instance), timeout=CALL_TIMEOUT)
         wait_for("the linked cluster's instance", ["10.9.0.1"], lambda: short(name, "A"))
         assert short(f"s-1.west.{name}", "A") == ["10.9.0.1"]
         registry.register("spread", "s-1", "10.3.0.1")

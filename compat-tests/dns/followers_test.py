@@ -26,16 +26,16 @@ class Instances:
         self.servers: dict[str, ThreadingHTTPServer] = {}
 
     def start(self, name: str) -> None:
-        class Who(BaseHTTPRequestHandler):
+        class NameHandler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
 
             def do_GET(self) -> None:
-                answer = f"up{{name=\"{name}\"}} 1\n".encode()
+                response = f"up{{name=\"{name}\"}} 1\n".encode()
                 self.send_response(200)
                 self.send_header("Content-Type", "text/plain; version=0.0.4")
-                self.send_header("Content-Length", str(len(answer)))
+                self.send_header("Content-Length", str(len(response)))
                 self.end_headers()
-                self.wfile.write(answer)
+                self.wfile.write(response)
 
             def log_message(self, *_: object) -> None:
                 pass
@@ -45,26 +45,26 @@ class Instances:
             def handle_error(self, *_: object) -> None:
                 pass  # health checks close their connections abruptly
 
-        server = Server((address, self.port), Who)
+        server = Server((address, self.port), NameHandler)
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.servers[name] = server
         self.registry.register(self.service, name, address, server.server_port)
 
-    def replace(self, old: str, new: str, follows: Callable[[], None]) -> None:
+    def replace(self, old: str, new: str, wait_for_switch: Callable[[], None]) -> None:
         """Replaces an instance as a rolling deployment does: the old one stops only after it has been drained."""
         self.start(new)
         self.registry.drain(self.service, old)
-        follows()
+        wait_for_switch()
         self.registry.deregister(self.service, old)
         self.servers[old].shutdown()
         self.servers[old].server_close()
 
 
-def ask(port: int) -> str:
+def fetch(port: int) -> str:
     """Sends a request and returns the name of the responding instance, or the error message."""
     try:
-        with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=10) as answer:
-            return answer.read().decode().split('"')[1]
+        with urllib.request.urlopen(f"http://127.0.0.1:{port}/", timeout=10) as response:
+            return response.read().decode().split('"')[1]
     except (urllib.error.URLError, ConnectionError) as error:
         return str(error)
 
@@ -91,35 +91,35 @@ def write(name: str, text: str) -> str:
     return path
 
 
-def follows_without_a_failure(port: int, instances: Instances, name: str) -> None:
+def check_rolling_replacement(port: int, instances: Instances, name: str) -> None:
     """Replaces an instance under load, and checks that traffic moves to the new one without failed requests."""
     instances.start("a")
-    wait_for(f"{name} routes to the first instance", "a", lambda: ask(port))
-    over, answers = threading.Event(), []
+    wait_for(f"{name} routes to the first instance", "a", lambda: fetch(port))
+    done, responses = threading.Event(), []
 
     def call() -> None:
-        while not over.is_set():
-            answers.append(ask(port))
+        while not done.is_set():
+            responses.append(fetch(port))
 
     caller = threading.Thread(target=call)
     caller.start()
 
     def only_the_new_one() -> None:
-        took = wait_for(f"{name} routes to the second instance", {"b"}, lambda: {ask(port) for _ in range(8)})
+        took = wait_for(f"{name} routes to the second instance", {"b"}, lambda: {fetch(port) for _ in range(8)})
         print(f"  {name}: a change is seen after {took:.1f} s")
         time.sleep(5)  # the old address may be cached for: DNS TTL 2 s + resolve interval 1 s + HAProxy hold 2 s
 
     try:
         instances.replace("a", "b", only_the_new_one)
     finally:
-        over.set()
+        done.set()
         caller.join()
-    assert set(answers) == {"a", "b"}, f"{len(answers)} calls: {set(answers)}"
-    print(f"  {name}: {len(answers)} calls, and none failed")
+    assert set(responses) == {"a", "b"}, f"{len(responses)} calls: {set(responses)}"
+    print(f"  {name}: {len(responses)} calls, and none failed")
 
 
 def test_nginx_tracks_instance_changes(registry: Registry) -> None:
-    port, behind = free_port(), free_port()
+    port, backend_port = free_port(), free_port()
     config = write("nginx.conf", f"""
 daemon off;
 pid {WORK}/nginx.pid;
@@ -132,13 +132,13 @@ http {{
         listen 127.0.0.1:{port};
         location / {{
             set $greeter behind-nginx.default.{DOMAIN};
-            proxy_pass http://$greeter:{behind};
+            proxy_pass http://$greeter:{backend_port};
         }}
     }}
 }}
 """)
     with program("nginx", "nginx", "-e", "stderr", "-c", config, "-p", WORK):
-        follows_without_a_failure(port, Instances(registry, "behind-nginx", behind), "nginx")
+        check_rolling_replacement(port, Instances(registry, "behind-nginx", backend_port), "nginx")
 
 
 def test_haproxy_tracks_instance_changes(registry: Registry) -> None:
@@ -165,7 +165,7 @@ backend greeter
     server-template greeter 10 _http._tcp.behind-haproxy.default.{DOMAIN} resolvers quorate init-addr none check inter 500ms
 """)
     with program("haproxy", "haproxy", "-db", "-f", config):
-        follows_without_a_failure(port, Instances(registry, "behind-haproxy"), "haproxy")
+        check_rolling_replacement(port, Instances(registry, "behind-haproxy"), "haproxy")
 
 
 def test_dnsmasq_forwards_queries(registry: Registry) -> None:
@@ -205,8 +205,8 @@ scrape_configs:
     def scraped() -> dict[str, str]:
         query = f"http://127.0.0.1:{port}/api/v1/targets?state=active"
         try:
-            with urllib.request.urlopen(query, timeout=10) as answer:
-                targets = json.load(answer)["data"]["activeTargets"]
+            with urllib.request.urlopen(query, timeout=10) as response:
+                targets = json.load(response)["data"]["activeTargets"]
         except (urllib.error.URLError, ConnectionError):
             return {}
         return {f"{one['labels']['service']}/{one['labels']['instance']}": one["health"] for one in targets}

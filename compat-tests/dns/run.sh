@@ -13,7 +13,7 @@ for program in dig:bind9-dnsutils unbound:unbound dnsmasq:dnsmasq-base nginx:ngi
 done
 # shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"
-further=(--dns-port 15353)
+extra_args=(--dns-port 15353)
 start_cluster
 
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" DNS_PORT=15353 WORK="$work" QUORATED="$quorated"

@@ -15,8 +15,8 @@ PORT = int(os.environ["QUORATE_PORT"])
 DNS = os.environ["DNS_PORT"]
 WORK = os.environ["WORK"]
 DOMAIN = "svc.quorate.internal"
-CALL = 20.0
-Seen = TypeVar("Seen")
+CALL_TIMEOUT = 20.0
+T = TypeVar("T")
 
 
 class Registry:
@@ -25,20 +25,20 @@ class Registry:
 
     def register(self, service: str, name: str, address: str, port: int = 80, **fields: object) -> None:
         instance = registry_pb2.Instance(id=name, address=address, ports={"http": port}, **fields)
-        self.stub.Register(registry_pb2.RegisterRequest(service=service, instance=instance), timeout=CALL)
+        self.stub.Register(registry_pb2.RegisterRequest(service=service, instance=instance), timeout=CALL_TIMEOUT)
 
     def drain(self, service: str, name: str) -> None:
         draining = registry_pb2.SetModeRequest(service=service, instance_id=name, mode=registry_pb2.MODE_DRAINING)
-        self.stub.SetMode(draining, timeout=CALL)
+        self.stub.SetMode(draining, timeout=CALL_TIMEOUT)
 
     def deregister(self, service: str, name: str) -> None:
-        self.stub.Deregister(registry_pb2.DeregisterRequest(service=service, instance_id=name), timeout=CALL)
+        self.stub.Deregister(registry_pb2.DeregisterRequest(service=service, instance_id=name), timeout=CALL_TIMEOUT)
 
 
-def wait_for(what: str, expected: Seen, look: Callable[[], Seen]) -> float:
+def wait_for(what: str, expected: T, poll: Callable[[], T]) -> float:
     """Polls until the result equals `expected` and returns the elapsed seconds. Fails after 20 s."""
     began = time.monotonic()
-    while (found := look()) != expected:
+    while (found := poll()) != expected:
         assert time.monotonic() - began < 20, f"{what}: expected {expected}, got {found}"
     return time.monotonic() - began
 

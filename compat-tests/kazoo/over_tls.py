@@ -15,12 +15,12 @@ _plain_init = KazooClient.__init__
 
 
 @cache
-def _files(key: bytes, certificate: bytes, authority: bytes) -> dict[str, str]:
+def _files(key: bytes, certificate: bytes, ca: bytes) -> dict[str, str]:
     """Writes the suite's client credentials to files. Cached per certificate, since some tests start a new cluster."""
-    folder = tempfile.mkdtemp(prefix="kazoo-tls-")
+    directory = tempfile.mkdtemp(prefix="kazoo-tls-")
     files = {}
-    for option, contents in (("keyfile", key), ("certfile", certificate), ("ca", authority)):
-        files[option] = os.path.join(folder, option)
+    for option, contents in (("keyfile", key), ("certfile", certificate), ("ca", ca)):
+        files[option] = os.path.join(directory, option)
         with open(files[option], "wb") as file:
             file.write(contents)
     return files
@@ -29,8 +29,8 @@ def _files(key: bytes, certificate: bytes, authority: bytes) -> dict[str, str]:
 def _init(self: KazooClient, hosts: Any = "127.0.0.1:2181", *arguments: Any, **options: Any) -> None:
     secure = [server.secure_address for server in get_global_cluster()]
     if "use_ssl" not in options and any(address in str(hosts) for address in secure):
-        made = get_global_cluster().get_ssl_client_configuration()
-        files = _files(made["client_key"], made["client_cert"], made["ca_cert"])
+        credentials = get_global_cluster().get_ssl_client_configuration()
+        files = _files(credentials["client_key"], credentials["client_cert"], credentials["ca_cert"])
         options |= files | {"use_ssl": True}
     _plain_init(self, hosts, *arguments, **options)
 

@@ -26,10 +26,10 @@ python3 -m venv "$work/venv"
 export QUORATE_KAZOO_PYTHON="$work/venv/bin/python"
 export PATH="$here:$PATH" ZOOKEEPER_VERSION=3.9.5 ZOOKEEPER_PATH="$work"
 cd "$("$work/venv/bin/python" -c 'import kazoo, os; print(os.path.dirname(os.path.dirname(kazoo.__file__)))')"
-further=()
+extra_args=()
 if [[ -n "${KAZOO_TLS:-}" ]]; then
   # These tests inspect every TLS connection in the process, so connections left over from other tests make them fail.
   connections=kazoo/tests/test_utils.py::TestCreateTCPConnection
-  further=(-p over_tls --deselect "$connections::test_ssl_server_hostname" --deselect "$connections::test_ssl_server_check_hostname")
+  extra_args=(-p over_tls --deselect "$connections::test_ssl_server_hostname" --deselect "$connections::test_ssl_server_check_hostname")
 fi
-PYTHONPATH="$here" "$work/venv/bin/python" -m pytest -q -p no:cacheprovider --timeout 60 "${further[@]}" kazoo/tests "$@"
+PYTHONPATH="$here" "$work/venv/bin/python" -m pytest -q -p no:cacheprovider --timeout 60 "${extra_args[@]}" kazoo/tests "$@"

@@ -14,7 +14,7 @@ from quorate.v1 import registry_pb2 as registry
 from quorate.v1.registry_pb2_grpc import RegistryStub
 
 PORT = int(os.environ["QUORATE_PORT"])
-PATIENCE_S = 30
+TIMEOUT_S = 30
 METADATA = {"service": "orders", "targetLoad": "0.5", "targetWaiting": "10"}
 TRIGGER = keda.ScaledObjectRef(name="orders", namespace="shop", scalerMetadata=METADATA)
 
@@ -28,24 +28,24 @@ SERVICES = RegistryStub(channel(0))
 
 
 def until(what: str, holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not holds():
-        assert time.monotonic() < deadline, f"timed out after {PATIENCE_S} s waiting until {what}"
+        assert time.monotonic() < deadline, f"timed out after {TIMEOUT_S} s waiting until {what}"
         time.sleep(0.1)
 
 
 def metric(name: str) -> list[float]:
     """Returns the metric's value as reported by each member."""
-    asked = keda.GetMetricsRequest(scaledObjectRef=TRIGGER, metricName=name)
-    answers = [scaler.GetMetrics(asked, wait_for_ready=True, timeout=10) for scaler in SCALERS]
-    return [answer.metricValues[0].metricValueFloat for answer in answers]
+    request = keda.GetMetricsRequest(scaledObjectRef=TRIGGER, metricName=name)
+    responses = [scaler.GetMetrics(request, wait_for_ready=True, timeout=10) for scaler in SCALERS]
+    return [response.metricValues[0].metricValueFloat for response in responses]
 
 
 def active() -> list[bool]:
     return [scaler.IsActive(TRIGGER, wait_for_ready=True, timeout=10).result for scaler in SCALERS]
 
 
-def wait_for(waiting: int) -> None:
+def report_waiting(waiting: int) -> None:
     SERVICES.ReportDemand(registry.ReportDemandRequest(service="orders", caller="shop-1", waiting=waiting))
 
 
@@ -55,16 +55,16 @@ def report(load: int) -> None:
 
 
 def main() -> None:
-    specs = SCALERS[0].GetMetricSpec(TRIGGER, wait_for_ready=True, timeout=PATIENCE_S).metricSpecs
+    specs = SCALERS[0].GetMetricSpec(TRIGGER, wait_for_ready=True, timeout=TIMEOUT_S).metricSpecs
     assert [(spec.metricName, spec.targetSizeFloat) for spec in specs] == [
         ("quorate-load", 0.5),
         ("quorate-waiting", 10),
     ]
     until("all members serve", lambda: active() == [False] * 3)
-    changes = SCALERS[1].StreamIsActive(TRIGGER, timeout=3 * PATIENCE_S)
+    changes = SCALERS[1].StreamIsActive(TRIGGER, timeout=3 * TIMEOUT_S)
     assert next(changes).result is False, "the stream should start with the current state"
 
-    wait_for(25)
+    report_waiting(25)
     assert active() == [True] * 3, "waiting callers should activate the service"
     assert next(changes).result is True
     assert metric("quorate-waiting") == [25] * 3
@@ -78,7 +78,7 @@ def main() -> None:
     report(900)
     until("all members report the load", lambda: metric("quorate-load") == [1.8] * 3)
 
-    wait_for(0)
+    report_waiting(0)
     report(0)
     until("the service is inactive", lambda: active() == [False] * 3)
     assert next(changes).result is False

@@ -81,13 +81,13 @@ start_patroni() {
 }
 status() { curl -s -o /dev/null -m 2 -w '%{http_code}' "http://127.0.0.1:$((base + 30 + $1))/$2"; }
 is() { [[ $(status "$1" "$2") == 200 ]]; }
-leader_but() { for node in 1 2 3; do if [[ "$node" != "$1" ]] && is "$node" primary; then return 0; fi; done; return 1; }
+has_primary_other_than() { for node in 1 2 3; do if [[ "$node" != "$1" ]] && is "$node" primary; then return 0; fi; done; return 1; }
 leader() { for node in 1 2 3; do if is "$node" primary; then echo "$node"; return; fi; done; echo 0; }
 sql() { PGPASSWORD=secret timeout 30 psql -h 127.0.0.1 -p "$((base + 40 + $1))" -U postgres -qtAX -v ON_ERROR_STOP=1 -c "$2" postgres; }
 has_rows() { [[ $(sql "$1" "select count(*) from kept") == "$2" ]]; }
 writes() { sql "$1" "insert into kept values (default)"; }
 leader_writes() { fourth=$(leader) && [[ "$fourth" != 0 ]] && writes "$fourth"; }
-nobody_writes() { for node in 1 2 3; do if writes "$node"; then return 1; fi; done; }
+no_node_writes() { for node in 1 2 3; do if writes "$node"; then return 1; fi; done; }
 
 servers="" hosts=""
 for id in 1 2 3; do
@@ -132,7 +132,7 @@ if [[ $(id -u) == 0 ]]; then
 fi
 
 for id in 1 2 3; do start_patroni "$id"; done
-until_true 120 "a leader is elected" leader_but 0
+until_true 120 "a leader is elected" has_primary_other_than 0
 first=$(leader)
 sql "$first" "create table kept (number serial primary key)"
 writes "$first"
@@ -142,7 +142,7 @@ done
 
 process=$(postmaster "$first")
 kill -9 "${patronis[$first]}" "$process"
-until_true 60 "another node is primary after node $first was killed" leader_but "$first"
+until_true 60 "another node is primary after node $first was killed" has_primary_other_than "$first"
 second=$(leader)
 has_rows "$second" 1 || fail "the row was lost in the failover"
 writes "$second"
@@ -173,7 +173,7 @@ rows=$(sql "$third" "select count(*) from kept")
 
 kill_member 1
 kill_member 2
-until_true 60 "no node accepts writes without a Quorate quorum" nobody_writes
+until_true 60 "no node accepts writes without a Quorate quorum" no_node_writes
 start_member 1
 start_member 2
 until_true 120 "a primary accepts writes after the quorum is restored" leader_writes

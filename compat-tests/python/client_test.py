@@ -36,7 +36,7 @@ from quorate.v1 import (
 
 BASE = int(os.environ["QUORATE_PORT"])
 ADDRESSES = [f"127.0.0.1:{BASE + 10 * member}" for member in range(3)]
-CALL = 15.0  # per-call timeout in seconds
+CALL_TIMEOUT = 15.0  # per-call timeout in seconds
 
 
 class Api:
@@ -54,7 +54,7 @@ class Api:
         self.health = health_pb2_grpc.HealthStub(self.channel)
 
 
-def refusal(call):
+def expect_error(call):
     """Runs a call that must fail, and returns its gRPC status code and ErrorDetail."""
     try:
         call()
@@ -78,9 +78,9 @@ def request_id():
 
 
 def test_a_created_node_is_read_on_another_member(a, b):
-    created = a.znodes.Create(znodes_pb2.CreateRequest(path="/py", data=b"hello"), timeout=CALL)
+    created = a.znodes.Create(znodes_pb2.CreateRequest(path="/py", data=b"hello"), timeout=CALL_TIMEOUT)
     assert created.path == "/py" and created.stat.version == 0 and created.zxid > 0
-    got = b.znodes.Get(znodes_pb2.GetRequest(path="/py"), timeout=CALL)
+    got = b.znodes.Get(znodes_pb2.GetRequest(path="/py"), timeout=CALL_TIMEOUT)
     assert got.data == b"hello" and got.HasField("data")
     assert got.stat.czxid == created.zxid and got.zxid >= created.zxid
 
@@ -88,38 +88,38 @@ def test_a_created_node_is_read_on_another_member(a, b):
 def test_compressed_calls_round_trip(a, b):
     compressing = Api(ADDRESSES[0], grpc.Compression.Gzip)
     text = b"a configuration repeats itself\n" * 1000
-    compressing.znodes.Create(znodes_pb2.CreateRequest(path="/compressed", data=text), timeout=CALL)
+    compressing.znodes.Create(znodes_pb2.CreateRequest(path="/compressed", data=text), timeout=CALL_TIMEOUT)
     for api in (compressing, b):
-        assert api.znodes.Get(znodes_pb2.GetRequest(path="/compressed"), timeout=CALL).data == text
+        assert api.znodes.Get(znodes_pb2.GetRequest(path="/compressed"), timeout=CALL_TIMEOUT).data == text
 
 
 def test_null_data_is_not_empty_data(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/py/null"), timeout=CALL)
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/py/empty", data=b""), timeout=CALL)
-    assert not b.znodes.Get(znodes_pb2.GetRequest(path="/py/null"), timeout=CALL).HasField("data")
-    assert b.znodes.Get(znodes_pb2.GetRequest(path="/py/empty"), timeout=CALL).HasField("data")
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/py/null"), timeout=CALL_TIMEOUT)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/py/empty", data=b""), timeout=CALL_TIMEOUT)
+    assert not b.znodes.Get(znodes_pb2.GetRequest(path="/py/null"), timeout=CALL_TIMEOUT).HasField("data")
+    assert b.znodes.Get(znodes_pb2.GetRequest(path="/py/empty"), timeout=CALL_TIMEOUT).HasField("data")
 
 
 def test_a_conditional_set_is_rejected_with_a_typed_error(a, b):
-    a.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"2", version=0), timeout=CALL)
-    code, detail = refusal(
-        lambda: b.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"3", version=0), timeout=CALL)
+    a.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"2", version=0), timeout=CALL_TIMEOUT)
+    code, detail = expect_error(
+        lambda: b.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"3", version=0), timeout=CALL_TIMEOUT)
     )
     assert code == grpc.StatusCode.FAILED_PRECONDITION
     assert detail.kind == common_pb2.ERROR_KIND_BAD_VERSION and detail.zookeeper_code == -103
-    code, detail = refusal(lambda: b.znodes.Get(znodes_pb2.GetRequest(path="/absent"), timeout=CALL))
+    code, detail = expect_error(lambda: b.znodes.Get(znodes_pb2.GetRequest(path="/absent"), timeout=CALL_TIMEOUT))
     assert code == grpc.StatusCode.NOT_FOUND and detail.kind == common_pb2.ERROR_KIND_NO_NODE
 
 
 def test_children_are_streamed_in_name_order(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/list"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/list"), timeout=CALL_TIMEOUT)
     names = [f"n{number:02}" for number in range(20)]
     for name in reversed(names):
-        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/list/{name}"), timeout=CALL)
-    parts = list(b.znodes.List(znodes_pb2.ListRequest(path="/list", with_stat=True), timeout=CALL))
+        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/list/{name}"), timeout=CALL_TIMEOUT)
+    parts = list(b.znodes.List(znodes_pb2.ListRequest(path="/list", with_stat=True), timeout=CALL_TIMEOUT))
     assert [child.name for part in parts for child in part.children] == names
     assert not parts[-1].more and parts[0].stat.num_children == 20
-    page = list(b.znodes.List(znodes_pb2.ListRequest(path="/list", after="n04", limit=3), timeout=CALL))
+    page = list(b.znodes.List(znodes_pb2.ListRequest(path="/list", after="n04", limit=3), timeout=CALL_TIMEOUT))
     assert [child.name for part in page for child in part.children] == ["n05", "n06", "n07"]
     assert page[-1].more
 
@@ -127,24 +127,24 @@ def test_children_are_streamed_in_name_order(a, b):
 def test_a_multi_is_all_or_nothing(a, b):
     create = operations_pb2.MultiOperation(create=operations_pb2.Create(path="/multi", data=b"1"))
     bad = operations_pb2.MultiOperation(delete=operations_pb2.Delete(path="/absent"))
-    code, detail = refusal(
-        lambda: a.znodes.Multi(znodes_pb2.MultiRequest(operations=[create, bad]), timeout=CALL)
+    code, detail = expect_error(
+        lambda: a.znodes.Multi(znodes_pb2.MultiRequest(operations=[create, bad]), timeout=CALL_TIMEOUT)
     )
     assert code == grpc.StatusCode.NOT_FOUND and detail.operation == 1
-    assert not b.znodes.Exists(znodes_pb2.ExistsRequest(path="/multi"), timeout=CALL).HasField("stat")
+    assert not b.znodes.Exists(znodes_pb2.ExistsRequest(path="/multi"), timeout=CALL_TIMEOUT).HasField("stat")
     again = operations_pb2.MultiOperation(set_data=operations_pb2.SetData(path="/multi", data=b"2"))
-    done = a.znodes.Multi(znodes_pb2.MultiRequest(operations=[create, again]), timeout=CALL)
+    done = a.znodes.Multi(znodes_pb2.MultiRequest(operations=[create, again]), timeout=CALL_TIMEOUT)
     assert len(done.results) == 2 and done.results[1].data_set.version == 1
     assert done.results[0].created.stat.czxid == done.zxid
 
 
 def test_a_subtree_is_deleted_in_one_transaction(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/tree"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/tree"), timeout=CALL_TIMEOUT)
     for number in range(5):
-        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/tree/{number}"), timeout=CALL)
-    code, detail = refusal(lambda: b.znodes.Delete(znodes_pb2.DeleteRequest(path="/tree"), timeout=CALL))
+        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/tree/{number}"), timeout=CALL_TIMEOUT)
+    code, detail = expect_error(lambda: b.znodes.Delete(znodes_pb2.DeleteRequest(path="/tree"), timeout=CALL_TIMEOUT))
     assert detail.kind == common_pb2.ERROR_KIND_NOT_EMPTY and code == grpc.StatusCode.FAILED_PRECONDITION
-    gone = b.znodes.Delete(znodes_pb2.DeleteRequest(path="/tree", recursive=True), timeout=CALL)
+    gone = b.znodes.Delete(znodes_pb2.DeleteRequest(path="/tree", recursive=True), timeout=CALL_TIMEOUT)
     assert gone.count == 6
 
 
@@ -152,36 +152,36 @@ def test_an_acl_denies_other_clients(a, b):
     alice = common_pb2.Credential(scheme="digest", credential=b"alice:secret")
     mine = common_pb2.Acl(entries=[common_pb2.AclEntry(permissions=31, scheme="auth", id="")])
     a.znodes.Create(
-        znodes_pb2.CreateRequest(path="/private", data=b"x", acl=mine, credentials=[alice]), timeout=CALL
+        znodes_pb2.CreateRequest(path="/private", data=b"x", acl=mine, credentials=[alice]), timeout=CALL_TIMEOUT
     )
-    code, detail = refusal(lambda: b.znodes.Get(znodes_pb2.GetRequest(path="/private"), timeout=CALL))
+    code, detail = expect_error(lambda: b.znodes.Get(znodes_pb2.GetRequest(path="/private"), timeout=CALL_TIMEOUT))
     assert code == grpc.StatusCode.PERMISSION_DENIED and detail.kind == common_pb2.ERROR_KIND_NO_AUTH
-    got = b.znodes.Get(znodes_pb2.GetRequest(path="/private", credentials=[alice]), timeout=CALL)
+    got = b.znodes.Get(znodes_pb2.GetRequest(path="/private", credentials=[alice]), timeout=CALL_TIMEOUT)
     assert got.data == b"x"
 
 
 def test_a_retry_with_the_same_request_id_takes_effect_once(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/once"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/once"), timeout=CALL_TIMEOUT)
     request = znodes_pb2.CreateRequest(
         path="/once/n-", mode=common_pb2.CREATE_MODE_PERSISTENT_SEQUENTIAL, request_id=request_id()
     )
-    first = a.znodes.Create(request, timeout=CALL)
+    first = a.znodes.Create(request, timeout=CALL_TIMEOUT)
     for api in (a, b, a, b):  # on any member
-        again = api.znodes.Create(request, timeout=CALL)
+        again = api.znodes.Create(request, timeout=CALL_TIMEOUT)
         assert (again.path, again.zxid) == (first.path, first.zxid), (again, first)
-    children = [c.name for part in b.znodes.List(znodes_pb2.ListRequest(path="/once"), timeout=CALL) for c in part.children]
+    children = [c.name for part in b.znodes.List(znodes_pb2.ListRequest(path="/once"), timeout=CALL_TIMEOUT) for c in part.children]
     assert children == ["n-0000000000"], children
     other = znodes_pb2.CreateRequest(
         path="/once/n-", mode=common_pb2.CREATE_MODE_PERSISTENT_SEQUENTIAL, request_id=request_id()
     )
-    assert a.znodes.Create(other, timeout=CALL).path == "/once/n-0000000001"
+    assert a.znodes.Create(other, timeout=CALL_TIMEOUT).path == "/once/n-0000000001"
 
 
 def test_a_read_at_least_as_new_as_a_write_sees_it_on_any_member(a, b):
     for number in range(20):
-        zxid = a.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"%d" % number), timeout=CALL).zxid
+        zxid = a.znodes.Set(znodes_pb2.SetRequest(path="/py", data=b"%d" % number), timeout=CALL_TIMEOUT).zxid
         fresh = common_pb2.Consistency(level=common_pb2.Consistency.LEVEL_AT_LEAST, zxid=zxid)
-        got = b.znodes.Get(znodes_pb2.GetRequest(path="/py", consistency=fresh), timeout=CALL)
+        got = b.znodes.Get(znodes_pb2.GetRequest(path="/py", consistency=fresh), timeout=CALL_TIMEOUT)
         assert got.data == b"%d" % number
 
 
@@ -189,22 +189,22 @@ def test_a_read_at_least_as_new_as_a_write_sees_it_on_any_member(a, b):
 
 
 def test_a_watch_streams_events_in_order_with_values(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/watch"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/watch"), timeout=CALL_TIMEOUT)
     stream = b.znodes.Watch(
         znodes_pb2.WatchRequest(path="/watch", kind=common_pb2.WATCH_KIND_RECURSIVE, with_value=True),
-        timeout=CALL,
+        timeout=CALL_TIMEOUT,
     )
     started = next(stream)
     assert started.HasField("started")
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/watch/n", data=b"0"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/watch/n", data=b"0"), timeout=CALL_TIMEOUT)
     for number in range(1, 10):
-        a.znodes.Set(znodes_pb2.SetRequest(path="/watch/n", data=b"%d" % number), timeout=CALL)
-    a.znodes.Delete(znodes_pb2.DeleteRequest(path="/watch/n"), timeout=CALL)
+        a.znodes.Set(znodes_pb2.SetRequest(path="/watch/n", data=b"%d" % number), timeout=CALL_TIMEOUT)
+    a.znodes.Delete(znodes_pb2.DeleteRequest(path="/watch/n"), timeout=CALL_TIMEOUT)
     events = []
-    for news in stream:
-        if news.HasField("event"):
-            events.append(news.event)
-            if news.event.kind == common_pb2.EVENT_KIND_NODE_DELETED:
+    for update in stream:
+        if update.HasField("event"):
+            events.append(update.event)
+            if update.event.kind == common_pb2.EVENT_KIND_NODE_DELETED:
                 break
     stream.cancel()
     kinds = [event.kind for event in events]
@@ -219,31 +219,31 @@ def test_a_watch_streams_events_in_order_with_values(a, b):
 
 
 def test_a_watch_resumes_after_its_position_on_another_member(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/resume"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/resume"), timeout=CALL_TIMEOUT)
     first = a.znodes.Watch(
-        znodes_pb2.WatchRequest(path="/resume", kind=common_pb2.WATCH_KIND_RECURSIVE), timeout=CALL
+        znodes_pb2.WatchRequest(path="/resume", kind=common_pb2.WATCH_KIND_RECURSIVE), timeout=CALL_TIMEOUT
     )
     position = next(first).started
     seen = []
 
     def follow(stream, until):
         nonlocal position
-        for news in stream:
-            if news.HasField("event"):
-                position = news.event.position
-                seen.append(news.event.path)
-                if news.event.path == until:
+        for update in stream:
+            if update.HasField("event"):
+                position = update.event.position
+                seen.append(update.event.path)
+                if update.event.path == until:
                     break
         stream.cancel()
 
     for number in range(5):
-        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/resume/{number}"), timeout=CALL)
+        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/resume/{number}"), timeout=CALL_TIMEOUT)
     follow(first, "/resume/4")
     for number in range(5, 10):  # written while no watch is open
-        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/resume/{number}"), timeout=CALL)
+        a.znodes.Create(znodes_pb2.CreateRequest(path=f"/resume/{number}"), timeout=CALL_TIMEOUT)
     second = b.znodes.Watch(
         znodes_pb2.WatchRequest(path="/resume", kind=common_pb2.WATCH_KIND_RECURSIVE, since=position),
-        timeout=CALL,
+        timeout=CALL_TIMEOUT,
     )
     follow(second, "/resume/9")
     assert seen == [f"/resume/{number}" for number in range(10)], seen
@@ -253,36 +253,36 @@ def test_a_watch_resumes_after_its_position_on_another_member(a, b):
 
 
 def test_a_lock_is_acquired_extended_and_released_with_growing_tokens(a, b):
-    first = a.locks.Acquire(locks_pb2.AcquireRequest(path="/lock", ttl_ms=10_000), timeout=CALL).lease
+    first = a.locks.Acquire(locks_pb2.AcquireRequest(path="/lock", ttl_ms=10_000), timeout=CALL_TIMEOUT).lease
     assert first.token > 0 and first.path.startswith("/lock/") and len(first.password) == 16
-    code, detail = refusal(
+    code, detail = expect_error(
         lambda: b.locks.Acquire(
-            locks_pb2.AcquireRequest(path="/lock", ttl_ms=10_000, wait_ms=0), timeout=CALL
+            locks_pb2.AcquireRequest(path="/lock", ttl_ms=10_000, wait_ms=0), timeout=CALL_TIMEOUT
         )
     )
     assert code == grpc.StatusCode.ABORTED and detail.kind == common_pb2.ERROR_KIND_NODE_EXISTS
-    assert b.locks.Extend(locks_pb2.ExtendRequest(lease=first), timeout=CALL).ttl_ms >= 4_000
-    holder = next(b.locks.Observe(locks_pb2.ObserveRequest(path="/lock"), timeout=CALL))
+    assert b.locks.Extend(locks_pb2.ExtendRequest(lease=first), timeout=CALL_TIMEOUT).ttl_ms >= 4_000
+    holder = next(b.locks.Observe(locks_pb2.ObserveRequest(path="/lock"), timeout=CALL_TIMEOUT))
     assert holder.holder.token == first.token
 
     granted = []
     waiting = threading.Thread(
         target=lambda: granted.append(
-            b.locks.Acquire(locks_pb2.AcquireRequest(path="/lock", ttl_ms=10_000), timeout=CALL).lease
+            b.locks.Acquire(locks_pb2.AcquireRequest(path="/lock", ttl_ms=10_000), timeout=CALL_TIMEOUT).lease
         )
     )
     waiting.start()
     time.sleep(0.3)
     assert not granted, "the lock has two holders"
-    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL)
-    waiting.join(CALL)
+    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL_TIMEOUT)
+    waiting.join(CALL_TIMEOUT)
     assert granted and granted[0].token > first.token
-    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL)  # Release is idempotent
-    b.locks.Release(locks_pb2.ReleaseRequest(lease=granted[0]), timeout=CALL)
+    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL_TIMEOUT)  # Release is idempotent
+    b.locks.Release(locks_pb2.ReleaseRequest(lease=granted[0]), timeout=CALL_TIMEOUT)
 
 
 def test_a_fencing_token_guards_a_transaction(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/guarded", data=b"0"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/guarded", data=b"0"), timeout=CALL_TIMEOUT)
 
     def write(lease, data):
         guard = operations_pb2.Guard(lock=operations_pb2.LockHeld(path="/fence", token=lease.token))
@@ -293,59 +293,59 @@ def test_a_fencing_token_guards_a_transaction(a, b):
                     operations_pb2.MultiOperation(set_data=operations_pb2.SetData(path="/guarded", data=data)),
                 ]
             ),
-            timeout=CALL,
+            timeout=CALL_TIMEOUT,
         )
 
-    first = a.locks.Acquire(locks_pb2.AcquireRequest(path="/fence", ttl_ms=10_000), timeout=CALL).lease
+    first = a.locks.Acquire(locks_pb2.AcquireRequest(path="/fence", ttl_ms=10_000), timeout=CALL_TIMEOUT).lease
     write(first, b"1")
-    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL)
-    second = a.locks.Acquire(locks_pb2.AcquireRequest(path="/fence", ttl_ms=10_000), timeout=CALL).lease
-    code, detail = refusal(lambda: write(first, b"stale"))
+    a.locks.Release(locks_pb2.ReleaseRequest(lease=first), timeout=CALL_TIMEOUT)
+    second = a.locks.Acquire(locks_pb2.AcquireRequest(path="/fence", ttl_ms=10_000), timeout=CALL_TIMEOUT).lease
+    code, detail = expect_error(lambda: write(first, b"stale"))
     assert code == grpc.StatusCode.FAILED_PRECONDITION and detail.kind == common_pb2.ERROR_KIND_GUARD_FAILED
     write(second, b"2")
-    assert a.znodes.Get(znodes_pb2.GetRequest(path="/guarded"), timeout=CALL).data == b"2"
-    a.locks.Release(locks_pb2.ReleaseRequest(lease=second), timeout=CALL)
+    assert a.znodes.Get(znodes_pb2.GetRequest(path="/guarded"), timeout=CALL_TIMEOUT).data == b"2"
+    a.locks.Release(locks_pb2.ReleaseRequest(lease=second), timeout=CALL_TIMEOUT)
 
 
 def test_a_lease_that_is_not_extended_expires(a, b):
-    lease = a.locks.Acquire(locks_pb2.AcquireRequest(path="/short", ttl_ms=4_000), timeout=CALL).lease
+    lease = a.locks.Acquire(locks_pb2.AcquireRequest(path="/short", ttl_ms=4_000), timeout=CALL_TIMEOUT).lease
     started = time.monotonic()
     next_lease = b.locks.Acquire(locks_pb2.AcquireRequest(path="/short", ttl_ms=4_000), timeout=30).lease
     waited = time.monotonic() - started
     assert next_lease.token > lease.token and waited > 2.5, waited
-    code, detail = refusal(lambda: a.locks.Extend(locks_pb2.ExtendRequest(lease=lease), timeout=CALL))
+    code, detail = expect_error(lambda: a.locks.Extend(locks_pb2.ExtendRequest(lease=lease), timeout=CALL_TIMEOUT))
     assert code == grpc.StatusCode.FAILED_PRECONDITION
     assert detail.kind == common_pb2.ERROR_KIND_SESSION_EXPIRED
-    b.locks.Release(locks_pb2.ReleaseRequest(lease=next_lease), timeout=CALL)
+    b.locks.Release(locks_pb2.ReleaseRequest(lease=next_lease), timeout=CALL_TIMEOUT)
 
 
 def test_an_election_has_one_leader_whose_value_is_seen(a, b):
     first = a.elections.Campaign(
-        elections_pb2.CampaignRequest(path="/election", ttl_ms=10_000, value=b"one"), timeout=CALL
+        elections_pb2.CampaignRequest(path="/election", ttl_ms=10_000, value=b"one"), timeout=CALL_TIMEOUT
     ).lease
-    leader = b.elections.Leader(elections_pb2.LeaderRequest(path="/election"), timeout=CALL).leader
+    leader = b.elections.Leader(elections_pb2.LeaderRequest(path="/election"), timeout=CALL_TIMEOUT).leader
     assert leader.token == first.token and leader.data == b"one"
-    a.elections.Proclaim(elections_pb2.ProclaimRequest(lease=first, value=b"uno"), timeout=CALL)
+    a.elections.Proclaim(elections_pb2.ProclaimRequest(lease=first, value=b"uno"), timeout=CALL_TIMEOUT)
 
     seen = []
-    observing = b.elections.Observe(elections_pb2.ObserveLeaderRequest(path="/election"), timeout=CALL)
+    observing = b.elections.Observe(elections_pb2.ObserveLeaderRequest(path="/election"), timeout=CALL_TIMEOUT)
     observer = threading.Thread(target=lambda: follow_leaders(observing, seen, b"two"))
     observer.start()
     campaign = b.elections.Campaign.future(
-        elections_pb2.CampaignRequest(path="/election", ttl_ms=10_000, value=b"two"), timeout=CALL
+        elections_pb2.CampaignRequest(path="/election", ttl_ms=10_000, value=b"two"), timeout=CALL_TIMEOUT
     )
     time.sleep(0.2)
     assert not campaign.done(), "the election has two leaders"
-    a.elections.Resign(elections_pb2.ResignRequest(lease=first), timeout=CALL)
+    a.elections.Resign(elections_pb2.ResignRequest(lease=first), timeout=CALL_TIMEOUT)
     second = campaign.result().lease
     assert second.token > first.token
-    observer.join(CALL)
+    observer.join(CALL_TIMEOUT)
     assert seen and seen[0] == b"uno" and seen[-1] == b"two", seen
-    code, detail = refusal(
-        lambda: a.elections.Proclaim(elections_pb2.ProclaimRequest(lease=first, value=b"x"), timeout=CALL)
+    code, detail = expect_error(
+        lambda: a.elections.Proclaim(elections_pb2.ProclaimRequest(lease=first, value=b"x"), timeout=CALL_TIMEOUT)
     )
     assert code == grpc.StatusCode.FAILED_PRECONDITION, (code, detail)
-    b.elections.Resign(elections_pb2.ResignRequest(lease=second), timeout=CALL)
+    b.elections.Resign(elections_pb2.ResignRequest(lease=second), timeout=CALL_TIMEOUT)
 
 
 def follow_leaders(stream, seen, until):
@@ -370,12 +370,12 @@ class SessionStream:
         self.frames = []
         self.wake = threading.Condition()
         self.send(session_pb2.ClientFrame(connect=connect, acknowledged=acknowledged))
-        self.stream = api.session.Open(self.outgoing(), timeout=CALL)
+        self.stream = api.session.Open(self.outgoing(), timeout=CALL_TIMEOUT)
         self.messages = []
-        greeting = next(self.stream)
-        assert greeting.HasField("connected"), greeting
-        self.connected = greeting.connected
-        self.messages.extend(greeting.messages)
+        handshake = next(self.stream)
+        assert handshake.HasField("connected"), handshake
+        self.connected = handshake.connected
+        self.messages.extend(handshake.messages)
 
     def outgoing(self):
         while True:
@@ -405,35 +405,35 @@ class SessionStream:
 
 
 def test_a_session_resumes_on_another_member_and_its_write_is_not_applied_twice(a, b):
-    a.znodes.Create(znodes_pb2.CreateRequest(path="/session"), timeout=CALL)
+    a.znodes.Create(znodes_pb2.CreateRequest(path="/session"), timeout=CALL_TIMEOUT)
     create = session_pb2.Request(
         write_number=1,
         create=operations_pb2.Create(path="/session/n-", mode=common_pb2.CREATE_MODE_EPHEMERAL_SEQUENTIAL),
     )
     first = SessionStream(a, session_pb2.Connect(timeout_ms=10_000))
     first.send(session_pb2.ClientFrame(requests=[create]))
-    answer = first.reply(1)
-    assert answer.write.created.path == "/session/n-0000000000"
+    response = first.reply(1)
+    assert response.write.created.path == "/session/n-0000000000"
     first.end()
 
     resume = session_pb2.ResumeSession(
         session_id=first.connected.session_id, password=first.connected.password
     )
     second = SessionStream(
-        b, session_pb2.Connect(resume=resume, timeout_ms=10_000, last_zxid_seen=answer.zxid)
+        b, session_pb2.Connect(resume=resume, timeout_ms=10_000, last_zxid_seen=response.zxid)
     )
     assert second.connected.session_id == first.connected.session_id
     assert second.connected.epoch > first.connected.epoch and second.connected.last_applied_write == 1
     second.send(session_pb2.ClientFrame(requests=[create]))
     again = second.reply(1)
-    assert (again.zxid, again.write.created.path) == (answer.zxid, answer.write.created.path)
-    stat = a.znodes.Exists(znodes_pb2.ExistsRequest(path=answer.write.created.path), timeout=CALL).stat
+    assert (again.zxid, again.write.created.path) == (response.zxid, response.write.created.path)
+    stat = a.znodes.Exists(znodes_pb2.ExistsRequest(path=response.write.created.path), timeout=CALL_TIMEOUT).stat
     assert stat.ephemeral_owner == first.connected.session_id
     close = session_pb2.Request(write_number=2, close_session=session_pb2.CloseSession())
     second.send(session_pb2.ClientFrame(requests=[close]))
     second.reply(2)
     second.end()
-    gone = a.znodes.Exists(znodes_pb2.ExistsRequest(path=answer.write.created.path), timeout=CALL)
+    gone = a.znodes.Exists(znodes_pb2.ExistsRequest(path=response.write.created.path), timeout=CALL_TIMEOUT)
     assert not gone.HasField("stat"), "the ephemeral outlived its session"
 
 
@@ -443,12 +443,12 @@ def test_a_session_resumes_on_another_member_and_its_write_is_not_applied_twice(
 def register(api, service, id, address="10.0.0.1", ttl_ms=4000, **fields):
     instance = registry_pb2.Instance(id=id, address=address, ports={"main": 8080}, **fields)
     request = registry_pb2.RegisterRequest(service=service, instance=instance, ttl_ms=ttl_ms)
-    return api.registry.Register(request, timeout=CALL)
+    return api.registry.Register(request, timeout=CALL_TIMEOUT)
 
 
 def discover(api, service, **fields):
     request = registry_pb2.DiscoverRequest(service=service, **fields)
-    return api.registry.Discover(request, timeout=CALL)
+    return api.registry.Discover(request, timeout=CALL_TIMEOUT)
 
 
 def ids(instances):
@@ -463,9 +463,9 @@ def test_a_registered_instance_is_discovered_on_another_member(a, b):
     first, second = found.instances
     assert first.status == registry_pb2.INSTANCE_STATUS_PASSING and first.session_id and first.weight == 1
     assert second.weight == 3 and not second.session_id
-    wanted = registry_pb2.InstanceFilter(metadata={"team": "blue"}, zone="z1")
-    assert ids(discover(b, "py-orders", filter=wanted).instances) == ["a-1"]
-    listed = b.registry.ListServices(registry_pb2.ListServicesRequest(), timeout=CALL)
+    selector = registry_pb2.InstanceFilter(metadata={"team": "blue"}, zone="z1")
+    assert ids(discover(b, "py-orders", filter=selector).instances) == ["a-1"]
+    listed = b.registry.ListServices(registry_pb2.ListServicesRequest(), timeout=CALL_TIMEOUT)
     (summary,) = [service for service in listed.services if service.service == "py-orders"]
     assert (summary.namespace, summary.instances, summary.usable) == ("default", 2, 2)
 
@@ -475,14 +475,14 @@ def test_an_instance_is_removed_when_its_heartbeats_stop(a, b):
     register(b, "py-beat", "forgotten")
     deadline = time.monotonic() + 60
     while ids(discover(b, "py-beat").instances) != ["kept"]:
-        beat = b.registry.Heartbeat(registry_pb2.HeartbeatRequest(lease=kept.lease), timeout=CALL)
-        assert beat.ttl_ms == 4000
+        heartbeat = b.registry.Heartbeat(registry_pb2.HeartbeatRequest(lease=kept.lease), timeout=CALL_TIMEOUT)
+        assert heartbeat.ttl_ms == 4000
         assert time.monotonic() < deadline, "the instance without heartbeats was not removed"
         time.sleep(0.5)
-    gone = b.registry.Deregister(registry_pb2.DeregisterRequest(lease=kept.lease), timeout=CALL)
+    gone = b.registry.Deregister(registry_pb2.DeregisterRequest(lease=kept.lease), timeout=CALL_TIMEOUT)
     assert gone.zxid > 0 and not discover(a, "py-beat").instances
-    _, detail = refusal(
-        lambda: a.registry.Heartbeat(registry_pb2.HeartbeatRequest(lease=kept.lease), timeout=CALL)
+    _, detail = expect_error(
+        lambda: a.registry.Heartbeat(registry_pb2.HeartbeatRequest(lease=kept.lease), timeout=CALL_TIMEOUT)
     )
     assert detail.kind == common_pb2.ERROR_KIND_SESSION_EXPIRED
 
@@ -490,11 +490,11 @@ def test_an_instance_is_removed_when_its_heartbeats_stop(a, b):
 def test_a_stream_keeps_an_instance_and_a_lease_carries_it_to_another_member(a, b):
     instance = registry_pb2.Instance(id="s-1", address="10.0.0.1", ports={"main": 1}, generation=1)
     request = registry_pb2.RegisterRequest(service="py-kept", instance=instance, ttl_ms=4000)
-    stream = a.registry.Keep(request, timeout=CALL)
+    stream = a.registry.Keep(request, timeout=CALL_TIMEOUT)
     lease = next(stream).lease
     stream.cancel()
     request.lease.CopyFrom(lease)
-    again = b.registry.Keep(request, timeout=CALL)
+    again = b.registry.Keep(request, timeout=CALL_TIMEOUT)
     assert next(again).lease.session_id == lease.session_id
     next(again)  # the lease is renewed after a third of its TTL
     assert ids(discover(a, "py-kept").instances) == ["s-1"]
@@ -503,7 +503,7 @@ def test_a_stream_keeps_an_instance_and_a_lease_carries_it_to_another_member(a, 
 
 def test_duplicates_and_invalid_fields_are_rejected(a, b):
     register(a, "py-dup", "d-1", generation=5)
-    code, detail = refusal(lambda: register(b, "py-dup", "d-1", generation=5))
+    code, detail = expect_error(lambda: register(b, "py-dup", "d-1", generation=5))
     assert code == grpc.StatusCode.ALREADY_EXISTS and detail.kind == common_pb2.ERROR_KIND_NODE_EXISTS
     replaced = register(b, "py-dup", "d-1", generation=6)
     assert discover(a, "py-dup").instances[0].session_id == replaced.lease.session_id
@@ -514,13 +514,13 @@ def test_duplicates_and_invalid_fields_are_rejected(a, b):
         "instance.metadata": lambda: register(a, "py-dup", "x", metadata={"k": "v" * (1 << 20)}),
         "instance.address": lambda: register(a, "py-dup", "x", address="10.0.0.1:80"),
     }.items():
-        code, detail = refusal(call)
+        code, detail = expect_error(call)
         assert code == grpc.StatusCode.INVALID_ARGUMENT and field in detail.detail, (field, detail)
 
 
 def test_a_watch_sends_a_snapshot_then_changes_and_resumes(a, b):
     register(a, "py-watch", "w-1", ttl_ms=0)
-    stream = b.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-watch"), timeout=CALL)
+    stream = b.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-watch"), timeout=CALL_TIMEOUT)
     first = next(stream)
     assert first.snapshot and ids(first.put) == ["w-1"]
     register(a, "py-watch", "w-2", ttl_ms=0)
@@ -528,19 +528,19 @@ def test_a_watch_sends_a_snapshot_then_changes_and_resumes(a, b):
     assert not second.snapshot and ids(second.put) == ["w-2"] and second.version > first.version
     stream.cancel()
     remove = registry_pb2.DeregisterRequest(service="py-watch", instance_id="w-1")
-    a.registry.Deregister(remove, timeout=CALL)
+    a.registry.Deregister(remove, timeout=CALL_TIMEOUT)
     resumed = b.registry.WatchService(
-        registry_pb2.WatchServiceRequest(service="py-watch", since_version=second.version), timeout=CALL
+        registry_pb2.WatchServiceRequest(service="py-watch", since_version=second.version), timeout=CALL_TIMEOUT
     )
-    news = next(resumed)
-    if news.snapshot:
+    update = next(resumed)
+    if update.snapshot:
         # The member sent a snapshot because it cannot check who may read an instance that has been removed.
-        assert ids(news.put) == ["w-2"] and not news.removed, news
+        assert ids(update.put) == ["w-2"] and not update.removed, update
     else:
         # The member had not applied the removal yet, so an empty response comes first and the removal follows.
-        assert not news.put and not news.removed and news.version == second.version, news
-        news = next(resumed)
-        assert not news.snapshot and list(news.removed) == ["w-1"] and not news.put, news
+        assert not update.put and not update.removed and update.version == second.version, update
+        update = next(resumed)
+        assert not update.snapshot and list(update.removed) == ["w-1"] and not update.put, update
     resumed.cancel()
 
 
@@ -552,11 +552,11 @@ def test_reports_change_the_health_and_a_drained_instance_gets_no_keys(a, b):
     )
     unknown = registry_pb2.InstanceReport(instance_id="r-9", load=1)
     request = registry_pb2.ReportRequest(service="py-report", reports=[report, unknown])
-    assert b.registry.Report(request, timeout=CALL).unknown == 1
+    assert b.registry.Report(request, timeout=CALL_TIMEOUT).unknown == 1
     usable = registry_pb2.InstanceFilter(usable_only=True)
-    stream = a.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-report"), timeout=CALL)
-    for news in stream:
-        found = {instance.id: instance for instance in news.put}
+    stream = a.registry.WatchService(registry_pb2.WatchServiceRequest(service="py-report"), timeout=CALL_TIMEOUT)
+    for update in stream:
+        found = {instance.id: instance for instance in update.put}
         if "r-1" in found and found["r-1"].status == registry_pb2.INSTANCE_STATUS_CRITICAL:
             assert found["r-1"].reason == "out of memory" and found["r-1"].load == 900
             break
@@ -565,29 +565,29 @@ def test_reports_change_the_health_and_a_drained_instance_gets_no_keys(a, b):
     drain = registry_pb2.SetModeRequest(
         service="py-report", instance_id="r-2", mode=registry_pb2.MODE_DRAINING
     )
-    a.registry.SetMode(drain, timeout=CALL)
+    a.registry.SetMode(drain, timeout=CALL_TIMEOUT)
     assert ids(discover(b, "py-report", filter=usable).instances) == ["r-3"]
 
 
 def test_all_members_return_the_same_owner_for_a_ring_version(a, b):
     for number in range(4):
         register(a, "py-ring", f"n-{number}", address=f"10.0.1.{number}", ttl_ms=0)
-    ring = a.ring.GetRing(ring_pb2.GetRingRequest(service="py-ring"), timeout=CALL)
+    ring = a.ring.GetRing(ring_pb2.GetRingRequest(service="py-ring"), timeout=CALL_TIMEOUT)
     assert [member.endpoint for member in ring.members] == [f"10.0.1.{n}:8080" for n in range(4)]
     assert ring.points == 1024 and all(member.points == 256 for member in ring.members)
 
     def locate(api, key, **fields):
         request = ring_pb2.LocateRequest(service="py-ring", key=key, **fields)
-        return api.ring.Locate(request, timeout=CALL)
+        return api.ring.Locate(request, timeout=CALL_TIMEOUT)
 
     keys = [f"key-{number}".encode() for number in range(50)]
     before = [ids(locate(a, key, replicas=2).owners) for key in keys]
     assert before == [ids(locate(b, key, replicas=2).owners) for key in keys]
     assert all(len(set(owners)) == 2 for owners in before)
-    watch = b.ring.WatchRing(ring_pb2.WatchRingRequest(service="py-ring"), timeout=CALL)
+    watch = b.ring.WatchRing(ring_pb2.WatchRingRequest(service="py-ring"), timeout=CALL_TIMEOUT)
     assert next(watch).version == ring.version
     remove = registry_pb2.DeregisterRequest(service="py-ring", instance_id="n-3")
-    a.registry.Deregister(remove, timeout=CALL)
+    a.registry.Deregister(remove, timeout=CALL_TIMEOUT)
     after = next(watch)
     assert len(after.members) == 3 and after.version > ring.version
     watch.cancel()
@@ -596,22 +596,22 @@ def test_all_members_return_the_same_owner_for_a_ring_version(a, b):
         assert now[0] == owners[0] or owners[0] == "n-3"
         old = locate(b, key, version=ring.version)
         assert old.version == ring.version and ids(old.owners) == owners[:1]
-    code, detail = refusal(lambda: locate(b, b"x", version=1))
+    code, detail = expect_error(lambda: locate(b, b"x", version=1))
     assert code == grpc.StatusCode.OUT_OF_RANGE and detail.kind == common_pb2.ERROR_KIND_WATCH_GAP
 
 
 def test_a_policy_is_versioned_and_comes_with_the_service(a, b):
     policy = registry_pb2.Policy(balancing=registry_pb2.BALANCING_RING_HASH, timeout_ms=250)
     request = registry_pb2.SetPolicyRequest(service="py-policy", policy=policy)
-    a.registry.SetPolicy(request, timeout=CALL)
-    got = b.registry.GetPolicy(registry_pb2.GetPolicyRequest(service="py-policy"), timeout=CALL)
+    a.registry.SetPolicy(request, timeout=CALL_TIMEOUT)
+    got = b.registry.GetPolicy(registry_pb2.GetPolicyRequest(service="py-policy"), timeout=CALL_TIMEOUT)
     assert got.policy.timeout_ms == 250 and got.version == 0
     request.version = 7
-    code, detail = refusal(lambda: b.registry.SetPolicy(request, timeout=CALL))
+    code, detail = expect_error(lambda: b.registry.SetPolicy(request, timeout=CALL_TIMEOUT))
     assert detail.kind == common_pb2.ERROR_KIND_BAD_VERSION
     assert discover(a, "py-policy").policy.balancing == registry_pb2.BALANCING_RING_HASH
     bad = registry_pb2.SetPolicyRequest(service="py-policy", policy=registry_pb2.Policy(panic_permille=1001))
-    code, detail = refusal(lambda: a.registry.SetPolicy(bad, timeout=CALL))
+    code, detail = expect_error(lambda: a.registry.SetPolicy(bad, timeout=CALL_TIMEOUT))
     assert code == grpc.StatusCode.INVALID_ARGUMENT and "policy.panic_permille" in detail.detail
 
 
@@ -625,66 +625,66 @@ def documented():
 
 
 def test_the_examples_of_the_documentation_run_in_their_order(a, b):
-    told = {"print": lambda *_: None}
+    scope = {"print": lambda *_: None}
     for block in documented():
-        exec(block.replace("127.0.0.1:7400", ADDRESSES[0]), told)  # noqa: S102  # trusted input from docs/grpc.md
-    found = b.znodes.Get(znodes_pb2.GetRequest(path="/greeting"), timeout=CALL)
+        exec(block.replace("127.0.0.1:7400", ADDRESSES[0]), scope)  # noqa: S102  # trusted input from docs/grpc.md
+    found = b.znodes.Get(znodes_pb2.GetRequest(path="/greeting"), timeout=CALL_TIMEOUT)
     assert found.data == b"under the lock"
-    threading.Thread(target=told["follow"], daemon=True).start()
-    deadline = time.monotonic() + CALL
-    while told["since"] is None and time.monotonic() < deadline:
+    threading.Thread(target=scope["follow"], daemon=True).start()
+    deadline = time.monotonic() + CALL_TIMEOUT
+    while scope["since"] is None and time.monotonic() < deadline:
         time.sleep(0.01)
-    assert told["since"].zxid >= found.stat.mzxid
+    assert scope["since"].zxid >= found.stat.mzxid
 
 
 def test_a_configuration_value_is_put_as_documented_and_keeps_a_bounded_history(a, b):
-    told = dict(globals())
-    exec(next(block for block in documented() if block.startswith("def put(")), told)  # noqa: S102 pylint: disable=exec-used
-    put = told["put"]
+    scope = dict(globals())
+    exec(next(block for block in documented() if block.startswith("def put(")), scope)  # noqa: S102 pylint: disable=exec-used
+    put = scope["put"]
     for path in ("/quorate", "/quorate/config"):
-        if not a.znodes.Exists(znodes_pb2.ExistsRequest(path=path), timeout=CALL).HasField("stat"):
-            a.znodes.Create(znodes_pb2.CreateRequest(path=path), timeout=CALL)
+        if not a.znodes.Exists(znodes_pb2.ExistsRequest(path=path), timeout=CALL_TIMEOUT).HasField("stat"):
+            a.znodes.Create(znodes_pb2.CreateRequest(path=path), timeout=CALL_TIMEOUT)
     path = "/quorate/config/py.timeouts"
     revisions = [put(a.znodes, "py.timeouts", f"read: {number}s".encode()) for number in range(40)]
     assert revisions == list(range(1, 41))
-    found = b.znodes.Get(znodes_pb2.GetRequest(path=path), timeout=CALL)
+    found = b.znodes.Get(znodes_pb2.GetRequest(path=path), timeout=CALL_TIMEOUT)
     assert found.data == b"read: 39s" and found.stat.version + 1 == 40
     request = znodes_pb2.ListRequest(path=path, with_data=True)
-    kept = [child for part in b.znodes.List(request, timeout=CALL) for child in part.children]
+    kept = [child for part in b.znodes.List(request, timeout=CALL_TIMEOUT) for child in part.children]
     assert [child.name for child in kept] == [f"{revision:010}" for revision in range(9, 41)]
     assert kept[0].data == b"read: 8s"
     # A write that is conditional on an outdated version is rejected.
     stale = operations_pb2.MultiOperation(
         set_data=operations_pb2.SetData(path=path, data=b"stale", version=3)
     )
-    code, detail = refusal(lambda: a.znodes.Multi(znodes_pb2.MultiRequest(operations=[stale]), timeout=CALL))
+    code, detail = expect_error(lambda: a.znodes.Multi(znodes_pb2.MultiRequest(operations=[stale]), timeout=CALL_TIMEOUT))
     assert detail.kind == common_pb2.ERROR_KIND_BAD_VERSION, (code, detail)
 
 
 def test_the_cluster_lists_its_members_and_their_digests_agree(a, b):
-    status = a.cluster.Status(cluster_pb2.StatusRequest(), timeout=CALL)
+    status = a.cluster.Status(cluster_pb2.StatusRequest(), timeout=CALL_TIMEOUT)
     assert [member.id for member in status.members] == [1, 2, 3]
     assert all(member.role == cluster_pb2.MEMBER_ROLE_VOTER for member in status.members)
     assert status.leader_id in (1, 2, 3)
-    digest = b.cluster.Digest(cluster_pb2.DigestRequest(verify=True), timeout=CALL)
+    digest = b.cluster.Digest(cluster_pb2.DigestRequest(verify=True), timeout=CALL_TIMEOUT)
     assert digest.agree and len(digest.digests) == 3, digest
     assert all(member.digest == member.recomputed for member in digest.digests)
 
 
 def test_health_reports_serving(a, b):
     for api in (a, b):
-        answer = api.health.Check(health_pb2.HealthCheckRequest(), timeout=CALL)
-        assert answer.status == health_pb2.HealthCheckResponse.SERVING, answer
+        response = api.health.Check(health_pb2.HealthCheckRequest(), timeout=CALL_TIMEOUT)
+        assert response.status == health_pb2.HealthCheckResponse.SERVING, response
     for service in ("quorate.v1.Session", "quorate.v1.Znodes", "quorate.v1.Locks"):
-        answer = a.health.Check(health_pb2.HealthCheckRequest(service=service), timeout=CALL)
-        assert answer.status == health_pb2.HealthCheckResponse.SERVING, (service, answer)
+        response = a.health.Check(health_pb2.HealthCheckRequest(service=service), timeout=CALL_TIMEOUT)
+        assert response.status == health_pb2.HealthCheckResponse.SERVING, (service, response)
 
 
 def test_reflection_lists_and_describes_every_service(a, b):
     database = ProtoReflectionDescriptorDatabase(a.channel)
     services = set(database.get_services())
-    wanted = {f"quorate.v1.{name}" for name in ("Session", "Znodes", "Locks", "Elections", "Registry", "Ring", "Cluster")}
-    assert wanted <= services, services
+    expected = {f"quorate.v1.{name}" for name in ("Session", "Znodes", "Locks", "Elections", "Registry", "Ring", "Cluster")}
+    assert expected <= services, services
     assert "grpc.health.v1.Health" in services, services
     described = database.FindFileContainingSymbol("quorate.v1.Znodes")
     assert described.name == "quorate/v1/znodes.proto"

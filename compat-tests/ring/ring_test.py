@@ -30,7 +30,7 @@ from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
 
 PORT = int(os.environ["QUORATE_PORT"])
 ENVOY = os.environ.get("ENVOY")
-CALL = 15.0  # per-call timeout in seconds
+CALL_TIMEOUT = 15.0  # per-call timeout in seconds
 KEYS = 1000
 HEADER = "x-key"
 METHOD = "/test.Backend/WhoAreYou"
@@ -54,9 +54,9 @@ class Backends:
             server = grpc.server(futures.ThreadPoolExecutor(max_workers=2))
             port = server.add_insecure_port("127.0.0.1:0")
             address = f"127.0.0.1:{port}"
-            answer = address.encode()
+            response = address.encode()
             handler = grpc.unary_unary_rpc_method_handler(
-                lambda request, context, own=answer: own,
+                lambda request, context, own=response: own,
                 request_deserializer=raw,
                 response_serializer=raw,
             )
@@ -71,12 +71,12 @@ class Backends:
             server.stop(None)
 
 
-def answers(channel, keys):
+def responders(channel, keys):
     """Sends one call per key and returns the addresses of the backends that responded."""
-    ask = channel.unary_unary(METHOD, request_serializer=raw, response_deserializer=raw)
+    stub = channel.unary_unary(METHOD, request_serializer=raw, response_deserializer=raw)
     calls = []
     for key in keys:
-        calls.append(ask.future(b"", metadata=[(HEADER, key)], timeout=CALL, wait_for_ready=True))
+        calls.append(stub.future(b"", metadata=[(HEADER, key)], timeout=CALL_TIMEOUT, wait_for_ready=True))
     return [call.result().decode() for call in calls]
 
 
@@ -92,30 +92,30 @@ class Cluster:
     def register(self, service, id, address, weight):
         host, port = address.split(":")
         instance = registry_pb2.Instance(id=id, address=host, ports={"main": int(port)}, weight=weight)
-        self.registry.Register(registry_pb2.RegisterRequest(service=service, instance=instance), timeout=CALL)
+        self.registry.Register(registry_pb2.RegisterRequest(service=service, instance=instance), timeout=CALL_TIMEOUT)
 
     def deregister(self, service, id):
         request = registry_pb2.DeregisterRequest(service=service, instance_id=id)
-        self.registry.Deregister(request, timeout=CALL)
+        self.registry.Deregister(request, timeout=CALL_TIMEOUT)
 
-    def ring_points(self, service, least, most):
+    def ring_points(self, service, minimum, maximum):
         policy = self.registry.GetPolicy
         try:
-            policy = policy(registry_pb2.GetPolicyRequest(service=service), timeout=CALL).policy
+            policy = policy(registry_pb2.GetPolicyRequest(service=service), timeout=CALL_TIMEOUT).policy
         except grpc.RpcError:
             policy = registry_pb2.Policy()
-        policy.ring_points_min, policy.ring_points_max = least, most
-        self.registry.SetPolicy(registry_pb2.SetPolicyRequest(service=service, policy=policy), timeout=CALL)
+        policy.ring_points_min, policy.ring_points_max = minimum, maximum
+        self.registry.SetPolicy(registry_pb2.SetPolicyRequest(service=service, policy=policy), timeout=CALL_TIMEOUT)
 
     def get_ring(self, service):
-        return self.ring.GetRing(ring_pb2.GetRingRequest(service=service), timeout=CALL)
+        return self.ring.GetRing(ring_pb2.GetRingRequest(service=service), timeout=CALL_TIMEOUT)
 
     def owners(self, service, version, keys):
         """Returns the owner of each key according to `Ring.Locate`, all at the given ring version."""
         calls = []
         for key in keys:
             request = ring_pb2.LocateRequest(service=service, key=key.encode(), version=version)
-            calls.append(self.ring.Locate.future(request, timeout=CALL))
+            calls.append(self.ring.Locate.future(request, timeout=CALL_TIMEOUT))
         located = []
         for call in calls:
             owner = call.result().owners[0]
@@ -142,20 +142,20 @@ class Xds(ads_pb2_grpc.AggregatedDiscoveryServiceServicer):
         reader = futures.ThreadPoolExecutor(max_workers=1)
         reader.submit(lambda: [waiting.put(request) for request in requests] and None)
         context.add_callback(lambda: waiting.put(None))
-        told = {}
+        sent = {}
         while (request := waiting.get()) is not None:
             if request.HasField("error_detail"):
                 print(f"  NACK from gRPC: {request.error_detail.message}", flush=True)
             names = tuple(request.resource_names)
-            if told.get(request.type_url) == names:
+            if sent.get(request.type_url) == names:
                 continue
-            told[request.type_url] = names
-            answer = discovery_pb2.DiscoveryResponse(version_info="1", type_url=request.type_url, nonce="1")
+            sent[request.type_url] = names
+            response = discovery_pb2.DiscoveryResponse(version_info="1", type_url=request.type_url, nonce="1")
             kind = request.type_url.rsplit(".", 1)[-1]
             for name in names:
                 if name in self.rings:
-                    answer.resources.add().Pack(getattr(self, kind)(name, self.rings[name]))
-            yield answer
+                    response.resources.add().Pack(getattr(self, kind)(name, self.rings[name]))
+            yield response
         reader.shutdown(wait=False)
 
     def Listener(self, name, _):
@@ -202,7 +202,7 @@ def through_grpc(xds, service, ring, keys):
     xds.rings[service] = ring
     options = [("grpc.lb.ring_hash.ring_size_cap", 8 << 20)] if ring.max_ring_size > GRPC_CAP else []
     with grpc.insecure_channel(f"xds:///{service}", options=options) as channel:
-        return answers(channel, keys)
+        return responders(channel, keys)
 
 
 # --- Envoy, configured by a file --------------------------------------------------------------
@@ -279,16 +279,16 @@ def envoy_config(ring, port):
 
 
 def through_envoy(ring, keys):
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as directory:
         port = free_port()
-        config = os.path.join(folder, "envoy.json")
+        config = os.path.join(directory, "envoy.json")
         with open(config, "w", encoding="utf-8") as file:
             json.dump(envoy_config(ring, port), file)
         command = [ENVOY, "-c", config, "--concurrency", "1", "--disable-hot-restart", "-l", "error"]
         with subprocess.Popen(command) as envoy:
             try:
                 with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-                    return answers(channel, keys)
+                    return responders(channel, keys)
             finally:
                 envoy.terminate()
 
@@ -306,15 +306,15 @@ def compare(cluster, xds, service, what, change=lambda ring: None):
     owners = cluster.owners(service, ring.version, keys)
     assert len(set(owners)) == len(ring.members), "too few keys: some instances own none"
     change(ring)
-    asked = {"grpc": through_grpc(xds, f"{service}-{ring.version}-{ring.min_ring_size}", ring, keys)}
+    routed = {"grpc": through_grpc(xds, f"{service}-{ring.version}-{ring.min_ring_size}", ring, keys)}
     if ENVOY:
-        asked["envoy"] = through_envoy(ring, keys)
-    elsewhere = {
-        who: sum(owner != other for owner, other in zip(owners, answered)) for who, answered in asked.items()
+        routed["envoy"] = through_envoy(ring, keys)
+    mismatches = {
+        client: sum(owner != other for owner, other in zip(owners, backends)) for client, backends in routed.items()
     }
-    told = ", ".join(f"{who}: {count} of {KEYS} misrouted" for who, count in elsewhere.items())
-    print(f"{what}: {len(ring.members)} members, {ring.points} points; {told}", flush=True)
-    return list(elsewhere.values())
+    summary = ", ".join(f"{client}: {count} of {KEYS} misrouted" for client, count in mismatches.items())
+    print(f"{what}: {len(ring.members)} members, {ring.points} points; {summary}", flush=True)
+    return list(mismatches.values())
 
 
 def main():

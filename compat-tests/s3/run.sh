@@ -34,15 +34,15 @@ quorate() { "$QUORATE" --endpoints "127.0.0.1:$base" "$@"; }
 for _ in $(seq 100); do if quorate create /kept one 2>/dev/null; then break; fi; sleep 0.1; done
 for _ in $(seq 100); do if curl --max-time 5 --silent --fail --request PUT "$AWS_ENDPOINT/backups" >/dev/null; then break; fi; sleep 0.1; done
 
-place=s3://backups/production/quorate
-quorate backup run --once --to "$place"
+location=s3://backups/production/quorate
+quorate backup run --once --to "$location"
 quorate set /kept two
 zxid=$(quorate --output json stat /kept | python3 -c 'import json, sys; print(json.load(sys.stdin)["stat"]["mzxid"])')
 quorate set /kept three
-quorate backup run --once --to "$place"
-quorate backup list --from "$place"
-quorate backup verify --from "$place"
-quorate backup restore --from "$place" --at "$zxid" --subtree /kept
+quorate backup run --once --to "$location"
+quorate backup list --from "$location"
+quorate backup verify --from "$location"
+quorate backup restore --from "$location" --at "$zxid" --subtree /kept
 [[ $(quorate get /kept) == two ]]
 
 # An S3 outage must not lose entries: the backup uploads them once S3 is reachable again.
@@ -60,43 +60,43 @@ wait_for() {
 accepts() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 relay() {
   python3 "$root/compat-tests/s3/relay.py" "$((port + 1000))" "$port" 2>>"$work/relay.log" &
-  way=$!
-  processes+=("$way")
+  relay_pid=$!
+  processes+=("$relay_pid")
   wait_for "the relay" accepts "$((port + 1000))"
 }
-stored() {
+wait_until_backed_up() {
   for _ in $(seq 100); do
-    if quorate backup restore --from "$place" --subtree "$1" >/dev/null 2>"$work/restore.log"; then return; fi
+    if quorate backup restore --from "$location" --subtree "$1" >/dev/null 2>"$work/restore.log"; then return; fi
     sleep 0.2
   done
   cat "$work/restore.log" "$work/run.log"
   exit 1
 }
 relay
-AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) "$QUORATE" --endpoints "127.0.0.1:$base" backup run --every 200ms --to "$place" \
+AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) "$QUORATE" --endpoints "127.0.0.1:$base" backup run --every 200ms --to "$location" \
   >"$work/run.log" 2>&1 &
 run=$!
 processes+=("$run")
 quorate create /before
-stored /before
-kill "$way"
+wait_until_backed_up /before
+kill "$relay_pid"
 quorate create /meanwhile
 wait_for "the backup to report the outage" grep --quiet "reconnecting" "$work/run.log"
 relay
 quorate create /afterwards
-stored /afterwards
+wait_until_backed_up /afterwards
 quorate delete /meanwhile
-stored /meanwhile
+wait_until_backed_up /meanwhile
 kill "$run"
 wait_for_exit "$run"
 
-refused() {
-  local words=$1
+expect_error() {
+  local message=$1
   shift
-  if "$@" 2>"$work/refused"; then echo "expected this command to fail: $*"; exit 1; fi
-  grep --fixed-strings "$words" "$work/refused" || { cat "$work/refused"; exit 1; }
+  if "$@" 2>"$work/error.log"; then echo "expected this command to fail: $*"; exit 1; fi
+  grep --fixed-strings "$message" "$work/error.log" || { cat "$work/error.log"; exit 1; }
 }
-refused "there is no such bucket" quorate backup run --once --to s3://missing/x
-refused "holds no backup" quorate backup list --from s3://backups/elsewhere
-AWS_ENDPOINT=http://127.0.0.1:1 refused "cannot" quorate backup list --from "$place"
+expect_error "there is no such bucket" quorate backup run --once --to s3://missing/x
+expect_error "holds no backup" quorate backup list --from s3://backups/elsewhere
+AWS_ENDPOINT=http://127.0.0.1:1 expect_error "cannot" quorate backup list --from "$location"
 echo "passed: backup to S3"

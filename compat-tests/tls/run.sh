@@ -21,7 +21,7 @@ if [ -z "${GRPCURL+given}" ]; then
     GRPCURL="$work/grpcurl/bin/grpcurl"
   fi
 fi
-further=(--tls --zookeeper-port 31500)
+extra_args=(--tls --zookeeper-port 31500)
 start_cluster
 
 quorate="$(dirname "$quorated")/quorate"

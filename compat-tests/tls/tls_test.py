@@ -26,14 +26,14 @@ ENVOY = os.environ["ENVOY"]
 GRPCURL = os.environ["GRPCURL"]
 QUORATE = os.environ["QUORATE"]
 FOREIGN = Path(os.environ["FOREIGN"])
-CALL = 15.0  # per-call timeout in seconds
+CALL_TIMEOUT = 15.0  # per-call timeout in seconds
 
 
-def channel(name, folder=CERTIFICATES):
+def channel(name, directory=CERTIFICATES):
     """Opens a TLS channel with the named client certificate, or without one if `name` is None."""
     ca = (CERTIFICATES / "ca.pem").read_bytes()
-    key = (folder / f"{name}-key.pem").read_bytes() if name else None
-    certificate = (folder / f"{name}.pem").read_bytes() if name else None
+    key = (directory / f"{name}-key.pem").read_bytes() if name else None
+    certificate = (directory / f"{name}.pem").read_bytes() if name else None
     return grpc.secure_channel(GRPC, grpc.ssl_channel_credentials(ca, key, certificate))
 
 
@@ -47,7 +47,7 @@ def kazoo(name):
     )
 
 
-def refusal(call):
+def expect_error(call):
     """Runs a call that must fail, and returns its gRPC status code and message."""
     try:
         call()
@@ -56,49 +56,49 @@ def refusal(call):
     raise AssertionError("the call should have been rejected")
 
 
-def refused_get(connection, path):
+def expect_get_error(connection, path):
     request = znodes_pb2.GetRequest(path=path)
-    return refusal(lambda: znodes_pb2_grpc.ZnodesStub(connection).Get(request, timeout=CALL))
+    return expect_error(lambda: znodes_pb2_grpc.ZnodesStub(connection).Get(request, timeout=CALL_TIMEOUT))
 
 
 def test_grpcio_connects_with_a_certificate():
     with channel("web") as web:
         znodes = znodes_pb2_grpc.ZnodesStub(web)
-        znodes.Create(znodes_pb2.CreateRequest(path="/grpc", data=b"x"), timeout=CALL)
-        assert znodes.Get(znodes_pb2.GetRequest(path="/grpc"), timeout=CALL).data == b"x"
+        znodes.Create(znodes_pb2.CreateRequest(path="/grpc", data=b"x"), timeout=CALL_TIMEOUT)
+        assert znodes.Get(znodes_pb2.GetRequest(path="/grpc"), timeout=CALL_TIMEOUT).data == b"x"
 
 
 def test_clients_without_a_trusted_certificate_are_rejected():
-    for stranger in [channel(None), channel("web", FOREIGN)]:
-        code, _ = refused_get(stranger, "/")
+    for outsider in [channel(None), channel("web", FOREIGN)]:
+        code, _ = expect_get_error(outsider, "/")
         assert code == grpc.StatusCode.UNAVAILABLE, code
-        stranger.close()
+        outsider.close()
 
 
 def test_plaintext_is_rejected_with_an_explanation():
     with grpc.insecure_channel(GRPC) as plain:
-        code, words = refused_get(plain, "/")
-        assert code == grpc.StatusCode.INVALID_ARGUMENT and "requires TLS" in words, (code, words)
+        code, message = expect_get_error(plain, "/")
+        assert code == grpc.StatusCode.INVALID_ARGUMENT and "requires TLS" in message, (code, message)
 
 
 def test_a_client_without_a_role_cannot_administer_the_cluster():
     with channel("web") as web:
         cluster = cluster_pb2_grpc.ClusterStub(web)
-        code, words = refusal(lambda: cluster.RemoveMember(cluster_pb2.RemoveMemberRequest(id=3), timeout=CALL))
-        assert code == grpc.StatusCode.PERMISSION_DENIED and "role admin" in words, (code, words)
+        code, message = expect_error(lambda: cluster.RemoveMember(cluster_pb2.RemoveMemberRequest(id=3), timeout=CALL_TIMEOUT))
+        assert code == grpc.StatusCode.PERMISSION_DENIED and "role admin" in message, (code, message)
     with channel("client") as developer:
-        status = cluster_pb2_grpc.ClusterStub(developer).Status(cluster_pb2.StatusRequest(), timeout=CALL)
+        status = cluster_pb2_grpc.ClusterStub(developer).Status(cluster_pb2.StatusRequest(), timeout=CALL_TIMEOUT)
         assert status.certificate_end_ms > 0 and not status.administration_is_open, status
 
 
 def test_an_acl_matches_a_certificate_on_both_frontends():
     web = kazoo("web")
-    web.start(timeout=CALL)
+    web.start(timeout=CALL_TIMEOUT)
     mine = ACL(31, Id("spiffe", "spiffe://quorate.internal/client/web"))
     web.create("/mine", b"x", acl=[mine])
     web.stop()
     other = kazoo("other")
-    other.start(timeout=CALL)
+    other.start(timeout=CALL_TIMEOUT)
     try:
         other.get("/mine")
         raise AssertionError("a client with a different certificate could read the node")
@@ -107,9 +107,9 @@ def test_an_acl_matches_a_certificate_on_both_frontends():
     other.stop()
     request = znodes_pb2.GetRequest(path="/mine")
     with channel("web") as owner:
-        assert znodes_pb2_grpc.ZnodesStub(owner).Get(request, timeout=CALL).data == b"x"
-    with channel("other") as stranger:
-        code, _ = refused_get(stranger, "/mine")
+        assert znodes_pb2_grpc.ZnodesStub(owner).Get(request, timeout=CALL_TIMEOUT).data == b"x"
+    with channel("other") as outsider:
+        code, _ = expect_get_error(outsider, "/mine")
         assert code == grpc.StatusCode.PERMISSION_DENIED, code
 
 
@@ -130,9 +130,9 @@ def test_openssl_verifies_each_port():
     for address, protocol in [(GRPC, "h2"), (http, "http/1.1")]:
         command = ["openssl", "s_client", "-connect", address, "-alpn", protocol, "-CAfile", CERTIFICATES / "ca.pem"]
         command += ["-verify_return_error", "-verify_hostname", "localhost", *client]
-        done = subprocess.run(command, input=b"", capture_output=True, timeout=CALL, check=True)
-        said = done.stdout.decode()
-        assert "Verify return code: 0 (ok)" in said and f"ALPN protocol: {protocol}" in said, said
+        done = subprocess.run(command, input=b"", capture_output=True, timeout=CALL_TIMEOUT, check=True)
+        output = done.stdout.decode()
+        assert "Verify return code: 0 (ok)" in output and f"ALPN protocol: {protocol}" in output, output
 
 
 class Hello(BaseHTTPRequestHandler):
@@ -155,7 +155,7 @@ def test_envoy_discovers_services_with_a_certificate():
     with channel("web") as web:
         instance = registry_pb2.Instance(id="h-1", address="127.0.0.1", ports={"main": server.server_port})
         request = registry_pb2.RegisterRequest(service="hello", instance=instance)
-        registry_pb2_grpc.RegistryStub(web).Register(request, timeout=CALL)
+        registry_pb2_grpc.RegistryStub(web).Register(request, timeout=CALL_TIMEOUT)
     listen = f"127.0.0.1:{free_port()}"
     quorate = [QUORATE, "--endpoints", GRPC, "--tls-ca", CERTIFICATES / "ca.pem"]
     quorate += ["--tls-cert", CERTIFICATES / "web.pem", "--tls-key", CERTIFICATES / "web-key.pem"]
@@ -164,11 +164,11 @@ def test_envoy_discovers_services_with_a_certificate():
     path.write_bytes(config.stdout)
     envoy = subprocess.Popen([ENVOY, "-c", path, "--concurrency", "1", "--disable-hot-restart", "-l", "error"])
     try:
-        deadline = time.monotonic() + CALL
-        asked = urllib.request.Request(f"http://{listen}/", headers={"Host": "hello"})
+        deadline = time.monotonic() + CALL_TIMEOUT
+        http_request = urllib.request.Request(f"http://{listen}/", headers={"Host": "hello"})
         while True:
             try:
-                assert urllib.request.urlopen(asked, timeout=CALL).read() == b"hello"
+                assert urllib.request.urlopen(http_request, timeout=CALL_TIMEOUT).read() == b"hello"
                 return
             except OSError as error:
                 assert time.monotonic() < deadline, f"Envoy did not discover the service: {error}"
@@ -184,12 +184,12 @@ def test_grpcurl_lists_and_calls():
         return
     files = ["-cacert", CERTIFICATES / "ca.pem", "-cert", CERTIFICATES / "web.pem", "-key", CERTIFICATES / "web-key.pem"]
 
-    def grpcurl(*words):
-        return subprocess.run([GRPCURL, *files, *words], capture_output=True, check=True, timeout=CALL, text=True).stdout
+    def grpcurl(*args):
+        return subprocess.run([GRPCURL, *files, *args], capture_output=True, check=True, timeout=CALL_TIMEOUT, text=True).stdout
 
     assert "quorate.v1.Znodes" in grpcurl(GRPC, "list")
-    said = grpcurl("-d", '{"path": "/"}', GRPC, "quorate.v1.Znodes/Get")
-    assert '"stat"' in said, said
+    output = grpcurl("-d", '{"path": "/"}', GRPC, "quorate.v1.Znodes/Get")
+    assert '"stat"' in output, output
 
 
 def main():

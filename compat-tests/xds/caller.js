@@ -1,11 +1,11 @@
 // A Node gRPC client driven by callers.py. Each JSON line on stdin requests a batch of calls; each line on stdout has the results:
-//   {"service": "orders", "count": 2, "keys": ["a", "b"]}  ->  {"answers": ["127.0.0.1:4000", "127.0.0.1:4001"], "failures": []}
+//   {"service": "orders", "count": 2, "keys": ["a", "b"]}  ->  {"responses": ["127.0.0.1:4000", "127.0.0.1:4001"], "failures": []}
 const readline = require('node:readline');
 const grpc = require('@grpc/grpc-js');
 require('@grpc/grpc-js-xds').register();
 
 const METHOD = '/tests.Who/Ask';
-const PATIENCE_MS = 20000;
+const TIMEOUT_MS = 20000;
 const clients = new Map();
 
 function clientOf(service) {
@@ -15,14 +15,14 @@ function clientOf(service) {
   return clients.get(service);
 }
 
-function ask(client, key) {
+function send(client, key) {
   const metadata = new grpc.Metadata();
   if (key) metadata.set('quorate-key', key);
-  const options = { deadline: Date.now() + PATIENCE_MS };
+  const options = { deadline: Date.now() + TIMEOUT_MS };
   const same = (bytes) => bytes;
   return new Promise((resolve) => {
-    client.makeUnaryRequest(METHOD, same, same, Buffer.alloc(0), metadata, options, (error, answer) => {
-      resolve(error ? { error: `${error.code} ${error.details}` } : { answer: answer.toString() });
+    client.makeUnaryRequest(METHOD, same, same, Buffer.alloc(0), metadata, options, (error, response) => {
+      resolve(error ? { error: `${error.code} ${error.details}` } : { response: response.toString() });
     });
   });
 }
@@ -30,8 +30,8 @@ function ask(client, key) {
 readline.createInterface({ input: process.stdin }).on('line', async (line) => {
   const { service, count, keys } = JSON.parse(line);
   const client = clientOf(service);
-  const calls = await Promise.all(Array.from({ length: count }, (_, number) => ask(client, keys?.[number])));
-  const answers = calls.filter((call) => call.answer).map((call) => call.answer);
+  const calls = await Promise.all(Array.from({ length: count }, (_, number) => send(client, keys?.[number])));
+  const responses = calls.filter((call) => call.response).map((call) => call.response);
   const failures = calls.filter((call) => call.error).map((call) => call.error);
-  console.log(JSON.stringify({ answers, failures }));
+  console.log(JSON.stringify({ responses, failures }));
 });

@@ -22,7 +22,7 @@ NODE = os.environ.get("NODE_MODULES", "")
 METHOD = "/tests.Who/Ask"
 KEY = "quorate-key"
 ZONE = "near"  # the zone of all callers
-CALL = 20.0  # per-call timeout in seconds
+CALL_TIMEOUT = 20.0  # per-call timeout in seconds
 
 
 def quorate(endpoints, *arguments):
@@ -41,11 +41,11 @@ class Instances:
         server = grpc.server(futures.ThreadPoolExecutor(max_workers=8))
         address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
 
-        def answer(_request, context):
+        def handle(_request, context):
             self.connections.add((name, context.peer()))
             return address.encode()
 
-        handler = grpc.unary_unary_rpc_method_handler(answer)
+        handler = grpc.unary_unary_rpc_method_handler(handle)
         service, method = METHOD.strip("/").split("/")
         server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
         server.start()
@@ -57,14 +57,14 @@ class Instances:
         port = int(self.servers[name][1].split(":")[1])
         instance = registry_pb2.Instance(id=name, address="127.0.0.1", ports={"main": port}, **fields)
         request = registry_pb2.RegisterRequest(service=self.service, instance=instance)
-        self.registry.Register(request, timeout=CALL)
+        self.registry.Register(request, timeout=CALL_TIMEOUT)
 
-    def take_out(self, name):
+    def remove(self, name):
         """Removes an instance gracefully: drains it, deregisters it, and lets in-flight calls finish."""
         request = registry_pb2.SetModeRequest(service=self.service, instance_id=name, mode=registry_pb2.MODE_DRAINING)
-        self.registry.SetMode(request, timeout=CALL)
+        self.registry.SetMode(request, timeout=CALL_TIMEOUT)
         time.sleep(0.3)
-        self.registry.Deregister(registry_pb2.DeregisterRequest(service=self.service, instance_id=name), timeout=CALL)
+        self.registry.Deregister(registry_pb2.DeregisterRequest(service=self.service, instance_id=name), timeout=CALL_TIMEOUT)
         self.servers.pop(name)[0].stop(grace=5)
 
     def stop(self):
@@ -79,23 +79,23 @@ class Caller:
         self.channel = channel
         self.method = channel.unary_unary(METHOD)
 
-    def ask(self, key=None, wait=True):
+    def send(self, key=None, wait=True):
         metadata = [(KEY, key)] if key else None
-        return self.method.future(b"", metadata=metadata, timeout=CALL, wait_for_ready=wait)
+        return self.method.future(b"", metadata=metadata, timeout=CALL_TIMEOUT, wait_for_ready=wait)
 
-    def who(self, count, keys=None):
-        answers = []
-        while len(answers) < count:
-            some = range(len(answers), min(count, len(answers) + 500))
-            calls = [self.ask(keys[number] if keys else None) for number in some]
-            answers += [call.result().decode() for call in calls]
-        return answers
+    def responders(self, count, keys=None):
+        responses = []
+        while len(responses) < count:
+            some = range(len(responses), min(count, len(responses) + 500))
+            calls = [self.send(keys[number] if keys else None) for number in some]
+            responses += [call.result().decode() for call in calls]
+        return responses
 
-    def follows(self, wanted):
+    def wait_for_backends(self, expected):
         """Waits until calls reach exactly the given addresses, and returns the elapsed seconds."""
         began = time.monotonic()
-        while set(self.who(4 * len(wanted))) != set(wanted):
-            assert time.monotonic() - began < 30, f"expected {wanted}, got {set(self.who(20))}"
+        while set(self.responders(4 * len(expected))) != set(expected):
+            assert time.monotonic() - began < 30, f"expected {expected}, got {set(self.responders(20))}"
         return time.monotonic() - began
 
 
@@ -105,23 +105,23 @@ class NodeCaller(Caller):
     def __init__(self, process, service):
         self.process, self.service = process, service
 
-    def who(self, count, keys=None):
-        answers = []
-        while len(answers) < count:
-            some = range(len(answers), min(count, len(answers) + 500))
-            asked = {"service": self.service, "count": len(some), "keys": [keys[number] for number in some] if keys else None}
-            self.process.stdin.write(json.dumps(asked) + "\n")
+    def responders(self, count, keys=None):
+        responses = []
+        while len(responses) < count:
+            some = range(len(responses), min(count, len(responses) + 500))
+            batch = {"service": self.service, "count": len(some), "keys": [keys[number] for number in some] if keys else None}
+            self.process.stdin.write(json.dumps(batch) + "\n")
             self.process.stdin.flush()
-            answered = json.loads(self.process.stdout.readline())
-            if answered["failures"]:
-                raise NodeFailure(answered["failures"][0])
-            answers += answered["answers"]
-        return answers
+            result = json.loads(self.process.stdout.readline())
+            if result["failures"]:
+                raise NodeFailure(result["failures"][0])
+            responses += result["responses"]
+        return responses
 
-    def ask(self, key=None, wait=True):
+    def send(self, key=None, wait=True):
         call = futures.Future()
         try:
-            call.set_result(self.who(1, [key] if key else None)[0].encode())
+            call.set_result(self.responders(1, [key] if key else None)[0].encode())
         except NodeFailure as failure:
             call.set_exception(failure)
         return call
@@ -197,7 +197,7 @@ class Load:
     def call(self, name, caller):
         while not self.is_over.is_set() or self.counts[name] < self.calls:
             try:
-                caller.ask(wait=False).result()
+                caller.send(wait=False).result()
             except grpc.RpcError as error:
                 self.failures.append(f"{name}: {error.code()} {error.details()}")
             self.counts[name] += 1

@@ -22,11 +22,11 @@ class Members:
     def __init__(self):
         ports = [[free_port() for _ in range(3)] for _ in range(3)]
         self.endpoints = [f"127.0.0.1:{client}" for client, _, _ in ports]
-        founders = ",".join(
+        initial_members = ",".join(
             f"{index + 1}=127.0.0.1:{peer}/127.0.0.1:{client}" for index, (client, peer, _) in enumerate(ports)
         )
         self.commands = [
-            [os.environ["QUORATED"], "serve", "--member-id", str(index + 1), "--initial-cluster", founders]
+            [os.environ["QUORATED"], "serve", "--member-id", str(index + 1), "--initial-cluster", initial_members]
             + ["--data-dir", os.path.join(WORK, f"member-{index + 1}"), "--disk-reserve-mb", "16"]
             + ["--client-listen", f"127.0.0.1:{client}", "--peer-listen", f"127.0.0.1:{peer}"]
             + ["--http-listen", f"127.0.0.1:{http}"]
@@ -65,10 +65,10 @@ def main():
     clients = Clients(members.endpoints[0])
     try:
         instances = Instances(registries[1], "steady")
-        wanted = [instances.start(name) for name in ("a", "b", "c")]
+        expected = [instances.start(name) for name in ("a", "b", "c")]
         callers = clients.of("steady")
         for caller in callers.values():
-            caller.follows(wanted)
+            caller.wait_for_backends(expected)
         before = set(instances.connections)
         with Load(callers, CALLS) as load:
             time.sleep(1)
@@ -77,8 +77,8 @@ def main():
         print(f"  {load.check()} calls while a member was killed, and none failed")
         assert instances.connections == before, instances.connections - before
         members.start(0)
-        wanted.append(instances.start("d"))
-        took = {name: caller.follows(wanted) for name, caller in callers.items()}
+        expected.append(instances.start("d"))
+        took = {name: caller.wait_for_backends(expected) for name, caller in callers.items()}
         print("  updates after the restart: " + ", ".join(f"{name} {seconds:.1f} s" for name, seconds in took.items()))
         print("passed: killing the xDS member does not affect calls")
     finally:

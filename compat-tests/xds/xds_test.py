@@ -7,7 +7,7 @@ import sys
 import time
 
 import grpc
-from callers import CALL, WORK, ZONE, Clients, Instances, Load, quorate
+from callers import CALL_TIMEOUT, WORK, ZONE, Clients, Instances, Load, quorate
 from linked import Linked
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
@@ -25,13 +25,13 @@ def test_clients_track_added_and_removed_instances(registry, callers_of):
     callers = callers_of(service)
     first = instances.start("a")
     for caller in callers.values():
-        caller.follows([first])
+        caller.wait_for_backends([first])
     second = instances.start("b")
-    took = {name: caller.follows([first, second]) for name, caller in callers.items()}
+    took = {name: caller.wait_for_backends([first, second]) for name, caller in callers.items()}
     print("  joined: " + ", ".join(f"{name} {1000 * seconds:.0f} ms" for name, seconds in took.items()))
-    instances.take_out("a")
+    instances.remove("a")
     for caller in callers.values():
-        caller.follows([second])
+        caller.wait_for_backends([second])
     instances.stop()
 
 
@@ -41,12 +41,12 @@ def test_no_call_fails_while_instances_change(registry, callers_of):
     instances.start("steady")
     callers = callers_of(service)
     for caller in callers.values():
-        caller.who(1)
+        caller.responders(1)
     with Load(callers, CALLS) as load:
         for change in range(CHANGES):
             instances.start(f"i-{change}")
             if change > 0:
-                instances.take_out(f"i-{change - 1}")
+                instances.remove(f"i-{change - 1}")
     print(f"  {load.check()} calls during {2 * CHANGES - 1} changes, and none failed")
     instances.stop()
 
@@ -55,7 +55,7 @@ def test_keys_have_one_owner(registry, callers_of):
     service = "keyed"
     instances = Instances(registry, service)
     policy = registry_pb2.Policy(balancing=registry_pb2.BALANCING_RING_HASH)
-    registry.SetPolicy(registry_pb2.SetPolicyRequest(service=service, policy=policy), timeout=CALL)
+    registry.SetPolicy(registry_pb2.SetPolicyRequest(service=service, policy=policy), timeout=CALL_TIMEOUT)
     for number in range(5):
         instances.start(f"i-{number}", weight=1 + number % 3)
     callers = callers_of(service)
@@ -63,18 +63,18 @@ def test_keys_have_one_owner(registry, callers_of):
     keys = [f"customer-{number}" for number in range(KEYS)]
 
     def owner(key):
-        located = rings.Locate(ring_pb2.LocateRequest(service=service, key=key.encode()), timeout=CALL).owners[0]
+        located = rings.Locate(ring_pb2.LocateRequest(service=service, key=key.encode()), timeout=CALL_TIMEOUT).owners[0]
         return f"{located.address}:{located.ports['main']}"
 
     for change in ("before", "after"):
         owners = [owner(key) for key in keys]
         for name, caller in callers.items():
             began = time.monotonic()
-            while (asked := caller.who(len(keys), keys)) != owners:
-                elsewhere = sum(one != other for one, other in zip(asked, owners))
-                assert time.monotonic() - began < 20, f"{name}: {elsewhere} keys misrouted {change} a change"
+            while (reached := caller.responders(len(keys), keys)) != owners:
+                misrouted = sum(one != other for one, other in zip(reached, owners))
+                assert time.monotonic() - began < 20, f"{name}: {misrouted} keys misrouted {change} a change"
         if change == "before":
-            instances.take_out("i-1")
+            instances.remove("i-1")
             instances.start("i-9", weight=2)
     instances.stop()
 
@@ -86,12 +86,12 @@ def test_a_traffic_split_follows_its_weights(registry, callers_of):
     instances.start("old", version="1")
     parts = [registry_pb2.TrafficSplit(version="1", weight=90), registry_pb2.TrafficSplit(version="2", weight=10)]
     policy = registry_pb2.Policy(split=parts)
-    registry.SetPolicy(registry_pb2.SetPolicyRequest(service=service, policy=policy), timeout=CALL)
+    registry.SetPolicy(registry_pb2.SetPolicyRequest(service=service, policy=policy), timeout=CALL_TIMEOUT)
     callers = callers_of(service)
     for name, caller in callers.items():
-        caller.who(10)
+        caller.responders(10)
         time.sleep(0.2)
-        share = caller.who(CALLS).count(new) / CALLS
+        share = caller.responders(CALLS).count(new) / CALLS
         # Allow five standard deviations of the binomial distribution.
         assert abs(share - 0.1) < 5 * (0.09 / CALLS) ** 0.5, f"{name}: {share:.3f} instead of 0.1"
     instances.stop()
@@ -100,22 +100,22 @@ def test_a_traffic_split_follows_its_weights(registry, callers_of):
 def test_failover_order_is_zone_then_cluster_then_linked_cluster(registry, callers_of):
     service = "everywhere"
     policy = registry_pb2.SetPolicyRequest(service=service, policy=registry_pb2.Policy(zone_aware=True))
-    registry.SetPolicy(policy, timeout=CALL)
+    registry.SetPolicy(policy, timeout=CALL_TIMEOUT)
     own = Instances(registry, service)
-    with Linked(f"127.0.0.1:{PORT}", service) as there:
-        others = Instances(there, service)
+    with Linked(f"127.0.0.1:{PORT}", service) as remote:
+        others = Instances(remote, service)
         linked = others.start("there")
         far = own.start("far", locality=registry_pb2.Locality(zone="far"))
         near = own.start("near", locality=registry_pb2.Locality(zone=ZONE))
         callers = callers_of(service)
-        for wanted, leaving in ((near, "near"), (far, "far"), (linked, None)):
+        for expected, leaving in ((near, "near"), (far, "far"), (linked, None)):
             for caller in callers.values():
-                caller.follows([wanted])
+                caller.wait_for_backends([expected])
             if leaving:
-                own.take_out(leaving)
+                own.remove(leaving)
         back = own.start("back")
         for caller in callers.values():
-            caller.follows([back])
+            caller.wait_for_backends([back])
         others.stop()
     own.stop()
 

@@ -79,11 +79,11 @@ timeout --kill-after=5 600 /usr/bin/python3 "$here/writer.py" "$hosts" 0 "${NODE
 writer=$!
 "$QUORATE" import zookeeper --from "$hosts" --follow >"$work/import.log" 2>"$work/import.errors" &
 import=$!
-follows() {
+is_following() {
   kill -0 "$import" 2>/dev/null || { cat "$work/import.log" "$work/import.errors"; echo "the import exited unexpectedly"; exit 1; }
   grep -q "following" "$work/import.errors"
 }
-until_true "the import is following changes" follows
+until_true "the import is following changes" is_following
 sleep $((${SECONDS_LONG:-30} / 2))
 echo "killing and restarting a ZooKeeper member"
 kill -9 "${members[2]}"
@@ -96,7 +96,7 @@ kill "$writer"
 wait_for_exit "$writer" || { cat "$work/writer.log"; exit 1; }
 echo "writes during the import: $(cat "$work/writer.log")"
 sleep 2
-follows
+is_following
 kill -INT "$import"
 ended=0
 wait_for_exit "$import" 120 || ended=$?

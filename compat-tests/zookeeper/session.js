@@ -3,9 +3,9 @@ const assert = require("assert");
 const zookeeper = require("node-zookeeper-client");
 
 const client = zookeeper.createClient(process.argv[2], { sessionTimeout: 10000, retries: 2 });
-const call = (name, ...given) =>
+const call = (name, ...args) =>
   new Promise((resolve, reject) =>
-    client[name](...given, (error, ...answer) => (error ? reject(error) : resolve(answer))),
+    client[name](...args, (error, ...response) => (error ? reject(error) : resolve(response))),
   );
 const fails = async (promise, code) => {
   const error = await promise.then(
@@ -19,9 +19,9 @@ client.once("connected", async () => {
   try {
     const { CreateMode, Exception, Event, ACL, Permission, Id } = zookeeper;
     await call("create", "/node", Buffer.from("one"));
-    let heard;
-    const event = new Promise((resolve) => (heard = resolve));
-    const [data, stat] = await call("getData", "/node", heard);
+    let onEvent;
+    const event = new Promise((resolve) => (onEvent = resolve));
+    const [data, stat] = await call("getData", "/node", onEvent);
     assert.strictEqual(data.toString(), "one");
     assert.strictEqual(stat.version, 0);
     assert.strictEqual((await call("setData", "/node", Buffer.from("two"), 0))[0].version, 1);

@@ -3,8 +3,8 @@
 #
 # Usage: manual.sh PROGRAMS_DIR OUTPUT_DIR
 set -euo pipefail
-programs=$(realpath "$1") folder=$2
-mkdir -p "$folder"
+programs=$(realpath "$1") output_dir=$2
+mkdir -p "$output_dir"
 # Unset QUORATE_* variables, because --help would print their current values.
 for variable in "${!QUORATE_@}"; do unset "$variable"; done
 
@@ -16,9 +16,9 @@ page() {
   help=$("$programs/$1" "${@:2}" --help)
   name=$(IFS=- && echo "$*")
   help2man --locale C.UTF-8 --no-info --section 1 --version-string "$version" --name "$(head -1 <<<"$help" | sed 's/\.$//')" \
-    --output "$folder/$name.1" "$programs/$*"
+    --output "$output_dir/$name.1" "$programs/$*"
   # `man` looks pages up by a single word, so use the hyphenated name in the title and the NAME section.
-  sed --in-place -e "s/^\.TH [^\"]*/.TH ${name^^} /" -e "/^\.SH NAME/,/^\.SH SYN/ s/^$* /$name /" "$folder/$name.1"
+  sed --in-place -e "s/^\.TH [^\"]*/.TH ${name^^} /" -e "/^\.SH NAME/,/^\.SH SYN/ s/^$* /$name /" "$output_dir/$name.1"
   local command
   for command in $(commands_of "$help"); do page "$@" "$command"; done
 }

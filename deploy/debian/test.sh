@@ -36,8 +36,8 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   dpkg --install /packages/quorate.deb >/dev/null
   systemd-analyze verify /lib/systemd/system/quorated.service
   test ! -e /var/lib/quorate/LOCK  # installing must not start the service
-  if quorated serve --config /etc/quorate/quorate.toml 2>/tmp/refused; then exit 1; fi
-  grep --quiet member_id /tmp/refused
+  if quorated serve --config /etc/quorate/quorate.toml 2>/tmp/error; then exit 1; fi
+  grep --quiet member_id /tmp/error
   sed --in-place "s/^# member_id/member_id/; s/^disk_reserve_mb.*/disk_reserve_mb = 1/" /etc/quorate/quorate.toml
   install --directory --owner quorate --group quorate --mode 700 /var/lib/quorate
   setpriv --reuid quorate --regid quorate --clear-groups quorated serve --config /etc/quorate/quorate.toml \

@@ -20,7 +20,7 @@ pub struct Target {
 /// All fuzz targets.
 pub const TARGETS: [Target; 9] = [
     Target { name: "zookeeper", read: sent::zookeeper, seeds: sent::requests_of_all_kinds },
-    Target { name: "dns", read: sent::dns, seeds: sent::dns_question },
+    Target { name: "dns", read: sent::dns, seeds: sent::dns_queries },
     Target { name: "nodes", read: sent::nodes, seeds: sent::nodes_and_names },
     Target { name: "log", read: stored::log, seeds: stored::log_records },
     Target { name: "commands", read: stored::commands, seeds: || vec![stored::batch().to_vec()] },
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_target_takes_its_seeds_whole_and_cut_short() {
+    fn every_target_handles_every_prefix_of_its_seeds() {
         for target in &TARGETS {
             for seed in (target.seeds)() {
                 for end in 0..=seed.len() {

@@ -16,12 +16,12 @@ static TARGET: LazyLock<&Target> = LazyLock::new(|| {
 });
 
 fn write_seeds() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: quorate-fuzz DIR")?);
+    let dir = PathBuf::from(std::env::args_os().nth(1).ok_or("usage: quorate-fuzz DIR")?);
     for target in &TARGETS {
-        let folder = folder.join(target.name);
-        fs::create_dir_all(&folder)?;
+        let dir = dir.join(target.name);
+        fs::create_dir_all(&dir)?;
         for (number, seed) in (target.seeds)().iter().enumerate() {
-            fs::write(folder.join(format!("seed-{number}")), seed)?;
+            fs::write(dir.join(format!("seed-{number}")), seed)?;
         }
         println!("{}", target.name);
     }

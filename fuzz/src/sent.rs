@@ -41,16 +41,16 @@ pub fn requests_of_all_kinds() -> Vec<Vec<u8>> {
 
 /// Parses a DNS query and the names in its questions.
 pub fn dns(data: &[u8]) {
-    let Ok(asked) = simple_dns::Packet::parse(data) else { return };
-    for question in &asked.questions {
+    let Ok(query) = simple_dns::Packet::parse(data) else { return };
+    for question in &query.questions {
         let labels: Vec<String> =
             question.qname.iter().map(|label| String::from_utf8_lossy(label.as_ref()).into_owned()).collect();
         let _ = names::read(&labels, &["internal".to_owned()]);
     }
-    let _ = asked.build_bytes_vec_compressed();
+    let _ = query.build_bytes_vec_compressed();
 }
 
-pub fn dns_question() -> Vec<Vec<u8>> {
+pub fn dns_queries() -> Vec<Vec<u8>> {
     let head = [0, 7, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     vec![[&head[..], b"\x03web\x07default\x03svc\x08internal\x00\x00\x01\x00\x01"].concat()]
 }
@@ -107,11 +107,11 @@ pub fn nodes_and_names() -> Vec<Vec<u8>> {
         "spiffe:spiffe://a/b/* spiffe://a/b/c",
         "digest:a:b",
     ];
-    records.map(Vec::from).into_iter().chain(texts.map(Vec::from)).chain([question()]).collect()
+    records.map(Vec::from).into_iter().chain(texts.map(Vec::from)).chain([status_request()]).collect()
 }
 
 /// Returns a framed `Status` request from one member to another.
-fn question() -> Vec<u8> {
+fn status_request() -> Vec<u8> {
     let message = messages::encode(&Envelope { cluster: 1, from: 1, to: 2 }, &PeerRequest::Status);
     let length = u32::try_from(1 + message.len()).unwrap_or(u32::MAX);
     [&length.to_be_bytes()[..], &[0], &message].concat()
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_members_question_is_one_frame() {
-        assert_eq!(frames::messages_in(&question()).count(), 1);
+    fn the_status_request_seed_is_one_frame() {
+        assert_eq!(frames::messages_in(&status_request()).count(), 1);
     }
 }

@@ -14,8 +14,8 @@ use quorate_storage::checkpoint::{CheckpointMeta, Manifest};
 use quorate_storage::log_store::format;
 use quorate_storage::{boot_counter_file, bootstrap_file};
 
-const FOUNDING: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
-const STARTS: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
+const INCARNATION_FILE: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
+const BOOT_COUNTER_FILE: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
 /// Minimal checkpoint metadata without its checksum: cluster version 1, zero counters and empty lists.
 const META: [u8; 27] = {
     let mut meta = [0; 27];
@@ -42,10 +42,10 @@ pub fn log_records() -> Vec<Vec<u8>> {
 /// Parses the input as a log entry's batch and applies its commands to an empty state.
 pub fn commands(data: &[u8]) {
     let payload = Bytes::copy_from_slice(data);
-    let Ok((stamp, commands)) = Batch::parse(&payload) else { return };
+    let Ok((header, commands)) = Batch::parse(&payload) else { return };
     let mut state = State::new();
     for command in commands.take(100).flatten() {
-        state.apply(&stamp, &command);
+        state.apply(&header, &command);
     }
 }
 
@@ -85,7 +85,7 @@ pub fn state(data: &[u8]) {
 
 pub fn states() -> Vec<Vec<u8>> {
     let manifest = [&1_u32.to_le_bytes()[..], &[0; 16], &with_checksum(&META)].concat();
-    vec![records(), entries(), META.into(), manifest, FOUNDING.into(), STARTS.into()]
+    vec![records(), entries(), META.into(), manifest, INCARNATION_FILE.into(), BOOT_COUNTER_FILE.into()]
 }
 
 /// Loads the records of a checkpoint or snapshot. Slot numbers above 65,535 are rejected, because loading
@@ -95,8 +95,8 @@ fn load(data: &[u8]) -> Option<State> {
     for record in record_file::records(data) {
         let (key, value) = record.ok()?;
         // Tags 3 and 4 mark ACL and znode records. The slot number follows the tag.
-        let is_far = matches!(key, [3 | 4, place @ ..] if place > &[0, 1][..]);
-        if is_far {
+        let slot_too_high = matches!(key, [3 | 4, slot @ ..] if slot > &[0, 1][..]);
+        if slot_too_high {
             return None;
         }
         loader.push(key, value.unwrap_or_default()).ok()?;
@@ -137,8 +137,8 @@ fn entries() -> Vec<u8> {
 fn records() -> Vec<u8> {
     let mut state = State::new();
     let payload = batch();
-    if let Ok((stamp, commands)) = Batch::parse(&payload) {
-        commands.flatten().for_each(|command| _ = state.apply(&stamp, &command));
+    if let Ok((header, commands)) = Batch::parse(&payload) {
+        commands.flatten().for_each(|command| _ = state.apply(&header, &command));
     }
     let mut bytes = Vec::new();
     for record in state.all_records() {
@@ -173,7 +173,7 @@ mod tests {
         assert!(load(&records()).is_some());
         assert!(is_backup(&entries()));
         assert!(is_meta(&META));
-        assert!(bootstrap_file::parse(&with_checksum_line(FOUNDING)).is_ok());
-        assert!(boot_counter_file::parse(&with_checksum_line(STARTS)).is_some());
+        assert!(bootstrap_file::parse(&with_checksum_line(INCARNATION_FILE)).is_ok());
+        assert!(boot_counter_file::parse(&with_checksum_line(BOOT_COUNTER_FILE)).is_some());
     }
 }

@@ -6,8 +6,8 @@ use super::{MEMBERS, Plan, peer_version, ports::PortBlock};
 use crate::failure::Outcome;
 use crate::targets::etcd_status;
 
-pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> {
-    let founders: Vec<String> = (0..MEMBERS)
+pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+    let initial_members: Vec<String> = (0..MEMBERS)
         .map(|index| format!("member-{}=http://{}", index + 1, ports.address(index, 1)))
         .collect();
     let member = |index: usize| {
@@ -18,7 +18,7 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> 
             "--name",
             &name,
             "--data-dir",
-            &folder.join(&name).display().to_string(),
+            &dir.join(&name).display().to_string(),
             "--listen-client-urls",
             &client,
             "--advertise-client-urls",
@@ -28,7 +28,7 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> 
             "--initial-advertise-peer-urls",
             &peer,
             "--initial-cluster",
-            &founders.join(","),
+            &initial_members.join(","),
         ];
         Plan {
             program: peers.join("etcd"),
@@ -40,7 +40,7 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> 
 }
 
 /// Returns whether the etcd member at `endpoint` is the leader.
-pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
+pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
     let status = etcd_status(endpoint).await?;
     Ok(status.header.is_some_and(|header| header.member_id == status.leader))
 }

@@ -30,11 +30,11 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// Starts a guard that removes `folder` during cleanup.
-    pub(super) fn start(folder: &Path) -> Outcome<Guard> {
+    /// Starts a guard that removes `dir` during cleanup.
+    pub(super) fn start(dir: &Path) -> Outcome<Guard> {
         let mut shell = Command::new("/bin/sh")
             .args(["-c", SCRIPT, "quorate-bench-guard"])
-            .arg(folder)
+            .arg(dir)
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -46,15 +46,15 @@ impl Guard {
 
     /// Registers a process to be killed when the benchmark exits.
     pub(super) fn add(&mut self, pid: u32) -> Outcome<()> {
-        self.tell("add", pid)
+        self.send_command("add", pid)
     }
 
     /// Unregisters a process that has been reaped, because the kernel may reuse its pid.
     pub(super) fn forget(&mut self, pid: u32) -> Outcome<()> {
-        self.tell("forget", pid)
+        self.send_command("forget", pid)
     }
 
-    fn tell(&mut self, word: &str, pid: u32) -> Outcome<()> {
+    fn send_command(&mut self, word: &str, pid: u32) -> Outcome<()> {
         if let Some(pipe) = &mut self.pipe {
             writeln!(pipe, "{word} {pid}")?;
         }

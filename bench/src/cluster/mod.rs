@@ -33,11 +33,11 @@ use guard::Guard;
 pub const MEMBERS: usize = 3;
 
 /// Maximum time for a new cluster or a restarted member to serve a write.
-const READY_PATIENCE: Duration = Duration::from_secs(120);
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Interval between polls of a member's status.
-const ASK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout of a single status poll.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The command line and client endpoint of one member.
 struct Plan {
@@ -87,7 +87,7 @@ pub struct Cluster {
     protocol: Protocol,
     members: Vec<Member>,
     guard: Guard,
-    folder: TempDir,
+    dir: TempDir,
     _ports: ports::PortBlock,
 }
 
@@ -99,21 +99,23 @@ impl Cluster {
     /// includes the last lines of each member's log.
     pub async fn start(protocol: Protocol, programs: &Programs) -> Outcome<Cluster> {
         let ports = ports::PortBlock::take()?;
-        let folder = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
+        let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
         let plans = match protocol {
-            Protocol::Quorate => quorate::plan(&programs.quorated, folder.path(), &ports),
+            Protocol::Quorate => quorate::plan(&programs.quorated, dir.path(), &ports),
             Protocol::QuorateTls => {
-                let plans = quorate::plan(&programs.quorated, folder.path(), &ports);
-                tls::with_certificates(plans, folder.path())?
+                let plans = quorate::plan(&programs.quorated, dir.path(), &ports);
+                tls::with_certificates(plans, dir.path())?
             }
-            Protocol::QuorateZookeeper => quorate::plan_with_door(&programs.quorated, folder.path(), &ports),
-            Protocol::Zookeeper => zookeeper::plan(&programs.peers, folder.path(), &ports)?,
-            Protocol::Etcd => etcd::plan(&programs.peers, folder.path(), &ports),
+            Protocol::QuorateZookeeper => {
+                quorate::plan_with_zookeeper(&programs.quorated, dir.path(), &ports)
+            }
+            Protocol::Zookeeper => zookeeper::plan(&programs.peers, dir.path(), &ports)?,
+            Protocol::Etcd => etcd::plan(&programs.peers, dir.path(), &ports),
         };
-        let guard = Guard::start(folder.path())?;
-        let mut cluster = Cluster { protocol, members: Vec::new(), guard, folder, _ports: ports };
+        let guard = Guard::start(dir.path())?;
+        let mut cluster = Cluster { protocol, members: Vec::new(), guard, dir, _ports: ports };
         for (index, plan) in plans.into_iter().enumerate() {
-            let log = cluster.folder.path().join(format!("{}.log", index + 1));
+            let log = cluster.dir.path().join(format!("{}.log", index + 1));
             cluster.members.push(Member { plan, log, child: None });
             cluster.launch(index)?;
         }
@@ -157,7 +159,7 @@ impl Cluster {
         let started = Instant::now();
         let child = Command::new(&member.plan.program)
             .args(&member.plan.arguments)
-            .current_dir(self.folder.path())
+            .current_dir(self.dir.path())
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
@@ -165,7 +167,10 @@ impl Cluster {
             .process_group(0)
             .spawn()
             .map_err(|error| {
-                format!("failed to start {}: {error} (run bench/install-peers.sh for ZooKeeper and etcd)", member.plan.program.display())
+                format!(
+                    "failed to start {}: {error} (run bench/install-peers.sh for ZooKeeper and etcd)",
+                    member.plan.program.display()
+                )
             })?;
         self.guard.add(child.id())?;
         member.child = Some(child);
@@ -197,9 +202,9 @@ impl Cluster {
     pub async fn stop(&mut self, index: usize) -> Outcome<()> {
         let Some(child) = &mut self.members[index].child else { return Ok(()) };
         kill_process(Pid::from_child(child), Signal::TERM)?;
-        within(READY_PATIENCE, "the member to exit", async {
+        within(READY_TIMEOUT, "the member to exit", async {
             while child.try_wait()?.is_none() {
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
             Ok(())
         })
@@ -215,8 +220,8 @@ impl Cluster {
         let started = Instant::now();
         let path = format!("/ready-{}", fastrand::u64(..));
         let mut failure = String::from("no attempt was made");
-        while started.elapsed() < READY_PATIENCE {
-            let attempt = within(ANSWER_PATIENCE, "the first write", async {
+        while started.elapsed() < READY_TIMEOUT {
+            let attempt = within(POLL_TIMEOUT, "the first write", async {
                 let connection = self.connect(index).await?;
                 // The node may already exist if the response to an earlier attempt was lost.
                 let created = connection.create(&path, &Bytes::new()).await;
@@ -228,7 +233,7 @@ impl Cluster {
                 Ok(()) => return Ok(()),
                 Err(error) => failure = error.to_string(),
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(format!("{} {} is not ready: {failure}", self.protocol.name(), self.endpoint(index)).into())
     }
@@ -236,27 +241,27 @@ impl Cluster {
     /// Waits until the cluster has a leader and returns its index.
     pub async fn leader(&self) -> Outcome<usize> {
         let started = Instant::now();
-        while started.elapsed() < READY_PATIENCE {
+        while started.elapsed() < READY_TIMEOUT {
             for (index, member) in self.members.iter().enumerate() {
                 if member.child.is_none() {
                     continue;
                 }
-                let leads = async {
+                let is_leader = async {
                     match self.protocol {
                         Protocol::Quorate | Protocol::QuorateTls => {
-                            quorate::leads(self.endpoint(index)).await
+                            quorate::is_leader(self.endpoint(index)).await
                         }
                         Protocol::QuorateZookeeper | Protocol::Zookeeper => {
-                            zookeeper::leads(self.endpoint(index)).await
+                            zookeeper::is_leader(self.endpoint(index)).await
                         }
-                        Protocol::Etcd => etcd::leads(self.endpoint(index)).await,
+                        Protocol::Etcd => etcd::is_leader(self.endpoint(index)).await,
                     }
                 };
-                if let Ok(true) = within(ANSWER_PATIENCE, "the member's status", leads).await {
+                if let Ok(true) = within(POLL_TIMEOUT, "the member's status", is_leader).await {
                     return Ok(index);
                 }
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(format!("{}: timed out waiting for a leader", self.protocol.name()).into())
     }
@@ -277,7 +282,9 @@ impl Cluster {
             Protocol::QuorateTls => {
                 quorate::description(&programs.quorated, "client_tls, peer_tls = required; ")
             }
-            Protocol::QuorateZookeeper => quorate::description(&programs.quorated, quorate::DOOR),
+            Protocol::QuorateZookeeper => {
+                quorate::description(&programs.quorated, quorate::ZOOKEEPER_SETTINGS)
+            }
             Protocol::Zookeeper => zookeeper::description(&programs.peers),
             Protocol::Etcd => etcd::description(&programs.peers),
         }

@@ -26,13 +26,13 @@ pub(super) struct PortBlock {
 impl PortBlock {
     /// Reserves a block in which every port is free.
     pub(super) fn take() -> Outcome<PortBlock> {
-        let folder = std::env::temp_dir().join("quorate-bench-ports");
-        std::fs::create_dir_all(&folder)?;
+        let dir = std::env::temp_dir().join("quorate-bench-ports");
+        std::fs::create_dir_all(&dir)?;
         let blocks = (LAST - FIRST) / BLOCK;
         let start = fastrand::u16(..blocks);
         for index in 0..blocks {
             let first = FIRST + (start + index) % blocks * BLOCK;
-            let path = folder.join(first.to_string());
+            let path = dir.join(first.to_string());
             let lock = File::options().create(true).truncate(false).write(true).open(path)?;
             let is_free = lock.try_lock().is_ok()
                 && (first..first + BLOCK).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());

@@ -15,7 +15,7 @@ pub fn resident_mib(pids: &[u32]) -> Option<f64> {
 }
 
 /// Returns the peak resident set size of a process, in MiB.
-pub fn most_resident_mib(pid: u32) -> Option<f64> {
+pub fn peak_resident_mib(pid: u32) -> Option<f64> {
     Some(status_kib(pid, "VmHWM:")? as f64 / 1024.0)
 }
 

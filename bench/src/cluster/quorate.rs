@@ -11,10 +11,10 @@ use crate::failure::Outcome;
 
 /// Extra settings for ZooKeeper clients, as shown in reports. The connection limit is raised because the
 /// fan-out workload opens more than 60 connections from one address.
-pub(super) const DOOR: &str = "zookeeper_listen, zookeeper_connections = 100000; ";
+pub(super) const ZOOKEEPER_SETTINGS: &str = "zookeeper_listen, zookeeper_connections = 100000; ";
 
-pub(super) fn plan(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> {
-    let founders: Vec<String> = (0..MEMBERS)
+pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+    let initial_members: Vec<String> = (0..MEMBERS)
         .map(|index| format!("{}={}/{}", index + 1, ports.address(index, 1), ports.address(index, 0)))
         .collect();
     let member = |index: usize| {
@@ -23,9 +23,9 @@ pub(super) fn plan(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Pla
             "--member-id",
             &(index + 1).to_string(),
             "--data-dir",
-            &folder.join(format!("member-{}", index + 1)).display().to_string(),
+            &dir.join(format!("member-{}", index + 1)).display().to_string(),
             "--initial-cluster",
-            &founders.join(","),
+            &initial_members.join(","),
             "--client-listen",
             &ports.address(index, 0),
             "--peer-listen",
@@ -43,18 +43,18 @@ pub(super) fn plan(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Pla
 }
 
 /// Returns the same members as [`plan`], with the ZooKeeper frontend as their client endpoint.
-pub(super) fn plan_with_door(quorated: &Path, folder: &Path, ports: &PortBlock) -> Vec<Plan> {
-    let mut plans = plan(quorated, folder, ports);
+pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+    let mut plans = plan(quorated, dir, ports);
     for (index, plan) in plans.iter_mut().enumerate() {
         plan.endpoint = ports.address(index, 3);
-        let door = ["--zookeeper-connections", "100000", "--zookeeper-listen", &plan.endpoint];
-        plan.arguments.extend(door.map(str::to_owned));
+        let flags = ["--zookeeper-connections", "100000", "--zookeeper-listen", &plan.endpoint];
+        plan.arguments.extend(flags.map(str::to_owned));
     }
     plans
 }
 
 /// Returns whether the member at `endpoint` is the leader.
-pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
+pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
     let channel = client(&[endpoint.to_owned()]).channel().await?;
     let status = ClusterClient::new(channel).status(StatusRequest {}).await?.into_inner();
     Ok(status.leader_id == Some(status.member_id))
@@ -62,8 +62,8 @@ pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
 
 /// Returns the version of `quorated` and a summary of its settings, prefixed with `set`.
 pub(super) fn description(quorated: &Path, set: &str) -> (String, String) {
-    let asked = Command::new(quorated).arg("--version").output();
-    let version = match asked {
+    let result = Command::new(quorated).arg("--version").output();
+    let version = match result {
         Ok(output) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
         Err(error) => format!("quorated, version unknown: {error}"),
     };

@@ -15,12 +15,12 @@ use crate::failure::Outcome;
 const DAYS: u32 = 1;
 
 /// Issues certificates and configures the members to require TLS on client and peer ports.
-pub(super) fn with_certificates(mut plans: Vec<Plan>, folder: &Path) -> Outcome<Vec<Plan>> {
-    let (authority, believed) = Authority::create("bench", DAYS)?;
-    let ca = folder.join("ca.pem");
-    std::fs::write(&ca, believed.certificate)?;
+pub(super) fn with_certificates(mut plans: Vec<Plan>, dir: &Path) -> Outcome<Vec<Plan>> {
+    let (authority, ca_files) = Authority::create("bench", DAYS)?;
+    let ca = dir.join("ca.pem");
+    std::fs::write(&ca, ca_files.certificate)?;
     let hosts = || vec!["127.0.0.1".to_owned()];
-    let files = |name: &str| (folder.join(format!("{name}.pem")), folder.join(format!("{name}-key.pem")));
+    let files = |name: &str| (dir.join(format!("{name}.pem")), dir.join(format!("{name}-key.pem")));
     let (certificate, key) = files("client");
     authority.issue(&Owner::Client("bench".into()), DAYS)?.write(&certificate, &key)?;
     for (id, plan) in (1..=MEMBERS as u64).zip(&mut plans) {
@@ -35,7 +35,7 @@ pub(super) fn with_certificates(mut plans: Vec<Plan>, folder: &Path) -> Outcome<
         for flag in ["--client-tls", "--peer-tls"] {
             plan.arguments.extend([flag.to_owned(), "required".to_owned()]);
         }
-        plan.endpoint = format!("https://{}#{}", plan.endpoint, folder.display());
+        plan.endpoint = format!("https://{}#{}", plan.endpoint, dir.display());
     }
     Ok(plans)
 }
@@ -46,10 +46,10 @@ pub fn client(endpoints: &[String]) -> ClientBuilder {
         endpoints.iter().map(|endpoint| endpoint.split('#').next().unwrap_or_default().to_owned());
     let builder = ClientBuilder::default().endpoints(addresses.collect::<Vec<_>>());
     match endpoints.iter().find_map(|endpoint| endpoint.split_once('#')) {
-        Some((_, folder)) => {
-            let folder = Path::new(folder);
-            let files = TlsFiles::new().authority(folder.join("ca.pem"));
-            builder.tls_files(files.certificate(folder.join("client.pem"), folder.join("client-key.pem")))
+        Some((_, dir)) => {
+            let dir = Path::new(dir);
+            let files = TlsFiles::new().authority(dir.join("ca.pem"));
+            builder.tls_files(files.certificate(dir.join("client.pem"), dir.join("client-key.pem")))
         }
         None => builder,
     }

@@ -13,7 +13,7 @@ use crate::failure::Outcome;
 /// The heap limit of upstream's start script. Debian's script would allow a quarter of the RAM.
 const HEAP: &str = "-Xmx1000m";
 
-pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Outcome<Vec<Plan>> {
+pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Outcome<Vec<Plan>> {
     let jars = peers.join("zookeeper");
     if !jars.is_dir() {
         return Err(format!("{} not found; run bench/install-peers.sh", jars.display()).into());
@@ -23,10 +23,10 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Outcome<Ve
         .collect();
     let mut plans = Vec::new();
     for index in 0..MEMBERS {
-        let data = folder.join(format!("member-{}", index + 1));
+        let data = dir.join(format!("member-{}", index + 1));
         std::fs::create_dir_all(&data)?;
         std::fs::write(data.join("myid"), (index + 1).to_string())?;
-        let configuration = folder.join(format!("zoo-{}.cfg", index + 1));
+        let configuration = dir.join(format!("zoo-{}.cfg", index + 1));
         // The first three settings come from zoo_sample.cfg. `maxClientCnxns` is lifted because the fan-out
         // workload opens more than 60 connections from one address.
         let text = format!(
@@ -54,12 +54,12 @@ pub(super) fn plan(peers: &Path, folder: &Path, ports: &PortBlock) -> Outcome<Ve
 }
 
 /// Returns whether the member at `endpoint` is the leader, using the four-letter command `srvr`.
-pub(super) async fn leads(endpoint: &str) -> Outcome<bool> {
+pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
     let mut stream = TcpStream::connect(endpoint).await?;
     stream.write_all(b"srvr").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer.contains("Mode: leader"))
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response.contains("Mode: leader"))
 }
 
 /// Returns the largest live heap among the JVMs in MiB, or `None` if `jcmd` is not installed. This triggers a
@@ -75,8 +75,8 @@ pub(super) fn live_heap_mib(pids: &[u32]) -> Option<f64> {
 }
 
 pub(super) fn description(peers: &Path) -> (String, String) {
-    let asked = Command::new("/usr/bin/java").arg("-version").output();
-    let java = match asked {
+    let result = Command::new("/usr/bin/java").arg("-version").output();
+    let java = match result {
         Ok(output) => String::from_utf8_lossy(&output.stderr).lines().next().unwrap_or_default().to_owned(),
         Err(error) => error.to_string(),
     };

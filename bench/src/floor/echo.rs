@@ -19,15 +19,15 @@ use crate::failure::{Failure, Outcome};
 use crate::generated::quorate::bench::v1::EchoMessage;
 use crate::generated::quorate::bench::v1::echo_client::EchoClient;
 use crate::generated::quorate::bench::v1::echo_server::{Echo, EchoServer};
-use crate::workloads::{Figures, Meter, histogram};
+use crate::workloads::{Recorder, Stats, histogram};
 
 /// Payload size of each message, in bytes.
 const PAYLOAD: usize = 100;
 
-struct Answerer;
+struct EchoService;
 
 #[tonic::async_trait]
-impl Echo for Answerer {
+impl Echo for EchoService {
     async fn unary(&self, request: Request<EchoMessage>) -> Result<Response<EchoMessage>, Status> {
         Ok(Response::new(request.into_inner()))
     }
@@ -42,22 +42,22 @@ impl Echo for Answerer {
     }
 }
 
-pub(super) async fn run(duration: Duration) -> Outcome<Vec<Figures>> {
+pub(super) async fn run(duration: Duration) -> Outcome<Vec<Stats>> {
     let (address_sender, address) = oneshot::channel();
     let (stop, stopped) = oneshot::channel::<()>();
     let server = std::thread::spawn(move || serve(address_sender, stopped));
     let address = address.await?;
-    let mut figures = Vec::new();
+    let mut stats = Vec::new();
     for (label, connections, in_flight) in
         [("tonic unary echo, 8 × 8", 8, 8), ("tonic unary echo, 8 × 32", 8, 32)]
     {
-        figures.push(unary(label, &address, connections, in_flight, duration).await?);
+        stats.push(unary(label, &address, connections, in_flight, duration).await?);
     }
-    figures.push(stream("tonic stream echo, 8 × 32", &address, 8, 32, duration).await?);
+    stats.push(stream("tonic stream echo, 8 × 32", &address, 8, 32, duration).await?);
     // Sending fails only if the server has already failed, and `join` reports that error.
     let _ = stop.send(());
     server.join().map_err(|_| "the echo server panicked")??;
-    Ok(figures)
+    Ok(stats)
 }
 
 fn serve(address: oneshot::Sender<String>, stopped: oneshot::Receiver<()>) -> Outcome<()> {
@@ -68,7 +68,7 @@ fn serve(address: oneshot::Sender<String>, stopped: oneshot::Receiver<()>) -> Ou
         let _ = address.send(listener.local_addr()?.to_string());
         let served = Server::builder()
             .tcp_nodelay(true)
-            .add_service(EchoServer::new(Answerer))
+            .add_service(EchoServer::new(EchoService))
             .serve_with_incoming_shutdown(TcpListenerStream::new(listener), stopped.map(drop));
         Ok(served.await?)
     })
@@ -89,29 +89,29 @@ async fn unary(
     connections: usize,
     in_flight: usize,
     duration: Duration,
-) -> Outcome<Figures> {
+) -> Outcome<Stats> {
     let mut clients = Vec::new();
     for _ in 0..connections {
         clients.push(connect(address).await?);
     }
-    let meter = Meter::start(&[]);
-    let until = meter.started() + duration;
+    let recorder = Recorder::start(&[]);
+    let until = recorder.started() + duration;
     let mut sessions = JoinSet::new();
     for client in clients {
         sessions.spawn(async move {
             let mut times = histogram();
-            let mut under_way = FuturesUnordered::new();
+            let mut pending = FuturesUnordered::new();
             loop {
-                while Instant::now() < until && under_way.len() < in_flight {
+                while Instant::now() < until && pending.len() < in_flight {
                     let (mut client, sent) = (client.clone(), Instant::now());
-                    under_way.push(async move { client.unary(message()).await.map(|_| sent) });
+                    pending.push(async move { client.unary(message()).await.map(|_| sent) });
                 }
-                let Some(answered) = under_way.next().await else { return Ok::<_, Failure>(times) };
-                times.record(u64::try_from(answered?.elapsed().as_micros())?.max(1))?;
+                let Some(completed) = pending.next().await else { return Ok::<_, Failure>(times) };
+                times.record(u64::try_from(completed?.elapsed().as_micros())?.max(1))?;
             }
         });
     }
-    gather(label, meter, sessions).await
+    gather(label, recorder, sessions).await
 }
 
 async fn stream(
@@ -120,19 +120,19 @@ async fn stream(
     connections: usize,
     in_flight: usize,
     duration: Duration,
-) -> Outcome<Figures> {
+) -> Outcome<Stats> {
     let mut clients = Vec::new();
     for _ in 0..connections {
         clients.push(connect(address).await?);
     }
-    let meter = Meter::start(&[]);
-    let until = meter.started() + duration;
+    let recorder = Recorder::start(&[]);
+    let until = recorder.started() + duration;
     let mut sessions = JoinSet::new();
     for mut client in clients {
         sessions.spawn(async move {
             let mut times = histogram();
             let (sender, receiver) = mpsc::channel(in_flight);
-            let mut answers = client.stream(ReceiverStream::new(receiver)).await?.into_inner();
+            let mut responses = client.stream(ReceiverStream::new(receiver)).await?.into_inner();
             let mut sent = std::collections::VecDeque::with_capacity(in_flight);
             loop {
                 while Instant::now() < until && sent.len() < in_flight {
@@ -140,23 +140,23 @@ async fn stream(
                     sender.send(message()).await?;
                 }
                 let Some(at) = sent.pop_front() else { return Ok::<_, Failure>(times) };
-                answers.message().await?.ok_or("the echo stream ended unexpectedly")?;
+                responses.message().await?.ok_or("the echo stream ended unexpectedly")?;
                 times.record(u64::try_from(at.elapsed().as_micros())?.max(1))?;
             }
         });
     }
-    gather(label, meter, sessions).await
+    gather(label, recorder, sessions).await
 }
 
 async fn gather(
     label: &str,
-    meter: Meter,
+    recorder: Recorder,
     mut sessions: JoinSet<Outcome<hdrhistogram::Histogram<u64>>>,
-) -> Outcome<Figures> {
+) -> Outcome<Stats> {
     let mut times = histogram();
     while let Some(session) = sessions.join_next().await {
         times.add(&session??)?;
     }
     let operations = times.len();
-    Ok(meter.finish(label, operations).with_times(&times))
+    Ok(recorder.finish(label, operations).with_times(&times))
 }

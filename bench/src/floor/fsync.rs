@@ -6,16 +6,16 @@ use std::io::{Seek, SeekFrom, Write};
 use std::time::{Duration, Instant};
 
 use crate::failure::Outcome;
-use crate::workloads::{Figures, Meter, histogram};
+use crate::workloads::{Recorder, Stats, histogram};
 
 const BLOCK: [u8; 4096] = [7; 4096];
 /// Size of the preallocated file, in blocks (16 MiB).
 const BLOCKS: u64 = 4096;
 
-pub(super) fn run(duration: Duration) -> Outcome<Vec<Figures>> {
-    let folder = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
-    let appended = measure("fdatasync, appending", File::create(folder.path().join("a"))?, duration, None)?;
-    let mut file = File::create(folder.path().join("b"))?;
+pub(super) fn run(duration: Duration) -> Outcome<Vec<Stats>> {
+    let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
+    let appended = measure("fdatasync, appending", File::create(dir.path().join("a"))?, duration, None)?;
+    let mut file = File::create(dir.path().join("b"))?;
     for _ in 0..BLOCKS {
         file.write_all(&BLOCK)?;
     }
@@ -24,10 +24,10 @@ pub(super) fn run(duration: Duration) -> Outcome<Vec<Figures>> {
     Ok(vec![appended, preallocated])
 }
 
-fn measure(label: &str, mut file: File, duration: Duration, wrap: Option<u64>) -> Outcome<Figures> {
+fn measure(label: &str, mut file: File, duration: Duration, wrap: Option<u64>) -> Outcome<Stats> {
     let mut times = histogram();
-    let meter = Meter::start(&[]);
-    let until = meter.started() + duration;
+    let recorder = Recorder::start(&[]);
+    let until = recorder.started() + duration;
     let mut count = 0_u64;
     while Instant::now() < until {
         if wrap.is_some_and(|blocks| count.is_multiple_of(blocks)) {
@@ -39,5 +39,5 @@ fn measure(label: &str, mut file: File, duration: Duration, wrap: Option<u64>) -
         times.record(u64::try_from(started.elapsed().as_micros())?.max(1))?;
         count += 1;
     }
-    Ok(meter.finish(label, count).with_times(&times))
+    Ok(recorder.finish(label, count).with_times(&times))
 }

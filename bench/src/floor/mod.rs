@@ -6,11 +6,11 @@ mod fsync;
 use std::time::Duration;
 
 use crate::failure::Outcome;
-use crate::workloads::Figures;
+use crate::workloads::Stats;
 
 /// Runs each baseline measurement for `duration`.
-pub async fn run(duration: Duration) -> Outcome<Vec<Figures>> {
-    let mut figures = fsync::run(duration)?;
-    figures.extend(echo::run(duration).await?);
-    Ok(figures)
+pub async fn run(duration: Duration) -> Outcome<Vec<Stats>> {
+    let mut stats = fsync::run(duration)?;
+    stats.extend(echo::run(duration).await?);
+    Ok(stats)
 }

@@ -3,7 +3,7 @@
 //! [`Report`] holds all measurements, computes medians and ratios, and serializes to JSON. The submodules
 //! render it as a table or a plot, and check it against the performance goals.
 
-mod aims;
+mod goals;
 mod plot;
 mod table;
 
@@ -12,14 +12,14 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::targets::Protocol;
-use crate::workloads::Figures;
+use crate::workloads::Stats;
 
 pub use plot::svg;
-pub use table::{aims_text, floor_text, text};
+pub use table::{baseline_text, goals_text, text};
 
 /// The version and configuration of one target.
 #[derive(Clone, Debug, Serialize)]
-pub struct TargetNote {
+pub struct TargetInfo {
     /// The target's name, such as `etcd`.
     pub target: &'static str,
     /// The server's version.
@@ -38,12 +38,13 @@ pub struct Run {
     /// The machine's load average after the run, which reveals interference from other processes.
     pub load_average: Option<f64>,
     /// The measurements of this run.
-    pub figures: Figures,
+    #[serde(rename = "figures")]
+    pub stats: Stats,
 }
 
 /// A run that failed.
 #[derive(Clone, Debug, Serialize)]
-pub struct Broken {
+pub struct FailedRun {
     /// Round number, starting at 1.
     pub round: usize,
     /// Name of the target.
@@ -64,44 +65,45 @@ pub struct Report {
     /// The load average before the comparison. An idle machine shows less than 0.2.
     pub load_average_before: Option<f64>,
     /// The servers that were compared.
-    pub targets: Vec<TargetNote>,
+    pub targets: Vec<TargetInfo>,
     /// Size of each value, in bytes.
     pub value_bytes: usize,
     /// Duration of each steady-state workload, in seconds.
     pub seconds: f64,
     /// Baseline measurements of the disk and of gRPC.
-    pub floor: Vec<Figures>,
+    pub floor: Vec<Stats>,
     /// Every run, in order.
     pub runs: Vec<Run>,
     /// The runs that failed.
-    pub broken: Vec<Broken>,
+    #[serde(rename = "broken")]
+    pub failed: Vec<FailedRun>,
 }
 
 /// Selects one statistic, such as throughput or p99 latency, from a run's results.
-pub type Pick = fn(&Figures) -> Option<f64>;
+pub type Selector = fn(&Stats) -> Option<f64>;
 
 impl Report {
     /// Returns the distinct row labels, in order of first appearance.
     pub fn labels(&self) -> Vec<&str> {
         let mut labels: Vec<&str> = Vec::new();
         for run in &self.runs {
-            if !labels.contains(&run.figures.label.as_str()) {
-                labels.push(&run.figures.label);
+            if !labels.contains(&run.stats.label.as_str()) {
+                labels.push(&run.stats.label);
             }
         }
         labels
     }
 
     /// Returns the median of a statistic over all rounds.
-    pub fn median(&self, label: &str, target: Protocol, pick: Pick) -> Option<f64> {
+    pub fn median(&self, label: &str, target: Protocol, pick: Selector) -> Option<f64> {
         median(self.by_round(label, target, pick).into_values().collect())
     }
 
     /// Divides one target's statistic by another's within each round, and returns the median ratio.
     pub fn ratio(
         &self,
-        (label, target, pick): (&str, Protocol, Pick),
-        (other_label, other, other_pick): (&str, Protocol, Pick),
+        (label, target, pick): (&str, Protocol, Selector),
+        (other_label, other, other_pick): (&str, Protocol, Selector),
     ) -> Option<f64> {
         let ours = self.by_round(label, target, pick);
         let theirs = self.by_round(other_label, other, other_pick);
@@ -111,19 +113,19 @@ impl Report {
         median(ratios.collect())
     }
 
-    fn by_round(&self, label: &str, target: Protocol, pick: Pick) -> BTreeMap<usize, f64> {
-        let runs = self.runs.iter().filter(|run| run.target == target.name() && run.figures.label == label);
-        runs.filter_map(|run| pick(&run.figures).map(|figure| (run.round, figure))).collect()
+    fn by_round(&self, label: &str, target: Protocol, pick: Selector) -> BTreeMap<usize, f64> {
+        let runs = self.runs.iter().filter(|run| run.target == target.name() && run.stats.label == label);
+        runs.filter_map(|run| pick(&run.stats).map(|number| (run.round, number))).collect()
     }
 }
 
-fn median(mut figures: Vec<f64>) -> Option<f64> {
-    figures.sort_by(f64::total_cmp);
-    let middle = figures.len() / 2;
-    match figures.len() {
+fn median(mut stats: Vec<f64>) -> Option<f64> {
+    stats.sort_by(f64::total_cmp);
+    let middle = stats.len() / 2;
+    match stats.len() {
         0 => None,
-        odd if odd % 2 == 1 => Some(figures[middle]),
-        _ => Some(f64::midpoint(figures[middle - 1], figures[middle])),
+        odd if odd % 2 == 1 => Some(stats[middle]),
+        _ => Some(f64::midpoint(stats[middle - 1], stats[middle])),
     }
 }
 
@@ -131,12 +133,12 @@ fn median(mut figures: Vec<f64>) -> Option<f64> {
 mod tests {
     use super::*;
 
-    fn report(figures: &[(usize, Protocol, f64)]) -> Report {
-        let runs = figures.iter().map(|(round, target, throughput)| Run {
+    fn report(stats: &[(usize, Protocol, f64)]) -> Report {
+        let runs = stats.iter().map(|(round, target, throughput)| Run {
             round: *round,
             target: target.name(),
             load_average: None,
-            figures: Figures { throughput: Some(*throughput), ..Figures::named("set") },
+            stats: Stats { throughput: Some(*throughput), ..Stats::named("set") },
         });
         Report { runs: runs.collect(), ..Report::default() }
     }
@@ -153,16 +155,16 @@ mod tests {
             (3, Quorate, 4.0),
             (3, Zookeeper, 1.0),
         ]);
-        let throughput: Pick = |figures| figures.throughput;
+        let throughput: Selector = |stats| stats.throughput;
         assert_eq!(report.ratio(("set", Quorate, throughput), ("set", Zookeeper, throughput)), Some(4.0));
         assert_eq!(report.median("set", Quorate, throughput), Some(30.0));
     }
 
     #[test]
-    fn a_round_that_failed_for_one_gives_no_ratio() {
+    fn a_round_without_both_targets_gives_no_ratio() {
         use Protocol::{Etcd, Quorate};
         let report = report(&[(1, Quorate, 40.0), (2, Etcd, 10.0)]);
-        let throughput: Pick = |figures| figures.throughput;
+        let throughput: Selector = |stats| stats.throughput;
         assert_eq!(report.ratio(("set", Quorate, throughput), ("set", Etcd, throughput)), None);
     }
 

@@ -5,7 +5,7 @@ use std::fmt::Write;
 
 use crate::targets::Protocol;
 
-use super::{Pick, Report};
+use super::{Report, Selector};
 
 const WIDTH: f64 = 960.0;
 /// Width of the left margin, which holds the row labels.
@@ -28,23 +28,23 @@ type Bar = (Protocol, &'static str, f64);
 
 /// Renders the report as an SVG document.
 pub fn svg(report: &Report) -> String {
-    let throughput: Pick = |figures| figures.throughput;
+    let throughput: Selector = |stats| stats.throughput;
     let rows: Vec<(&str, Vec<Bar>)> = report
         .labels()
         .into_iter()
         .map(|label| {
             let bars = TARGETS.iter().filter_map(|(target, colour)| {
-                report.median(label, *target, throughput).map(|figure| (*target, *colour, figure))
+                report.median(label, *target, throughput).map(|number| (*target, *colour, number))
             });
             (label, bars.collect())
         })
         .filter(|(_, bars): &(_, Vec<Bar>)| !bars.is_empty())
         .collect();
-    let figures = || rows.iter().flat_map(|(_, bars)| bars.iter().map(|bar| bar.2.max(1.0)));
-    let low = figures().fold(f64::INFINITY, f64::min).log10().floor().min(2.0);
-    let high = figures().fold(10.0_f64.powf(low + 1.0), f64::max).log10().ceil();
+    let stats = || rows.iter().flat_map(|(_, bars)| bars.iter().map(|bar| bar.2.max(1.0)));
+    let low = stats().fold(f64::INFINITY, f64::min).log10().floor().min(2.0);
+    let high = stats().fold(10.0_f64.powf(low + 1.0), f64::max).log10().ceil();
     let scale = (WIDTH - LEFT - RIGHT) / (high - low);
-    let x = |figure: f64| LEFT + (figure.max(1.0).log10() - low).max(0.0) * scale;
+    let x = |number: f64| LEFT + (number.max(1.0).log10() - low).max(0.0) * scale;
     let height = TOP + rows.iter().map(|(_, bars)| bars.len() as f64 * BAR + GAP).sum::<f64>() + 24.0;
 
     let mut out = format!(
@@ -88,17 +88,17 @@ pub fn svg(report: &Report) -> String {
             ),
         );
         let ours = bars.iter().find(|bar| bar.0 == Protocol::Quorate).map(|bar| bar.2);
-        for (target, colour, figure) in bars {
-            let ratio = ours.filter(|_| *target != Protocol::Quorate).map(|ours| ours / figure);
+        for (target, colour, number) in bars {
+            let ratio = ours.filter(|_| *target != Protocol::Quorate).map(|ours| ours / number);
             let note = ratio.map_or(String::new(), |ratio| format!(" (quorate: {ratio:.1}×)"));
             put(
                 &mut out,
                 format_args!(
                     "<rect x=\"{LEFT}\" y=\"{y:.1}\" width=\"{:.1}\" height=\"{:.1}\" fill=\"{colour}\"/>\
-                     <text x=\"{:.1}\" y=\"{:.1}\" font-size=\"11\">{figure:.0}{note}</text>",
-                    (x(*figure) - LEFT).max(1.0),
+                     <text x=\"{:.1}\" y=\"{:.1}\" font-size=\"11\">{number:.0}{note}</text>",
+                    (x(*number) - LEFT).max(1.0),
                     BAR - 2.0,
-                    x(*figure) + 5.0,
+                    x(*number) + 5.0,
                     y + BAR - 4.0
                 ),
             );

@@ -3,10 +3,10 @@
 use std::fmt::Write;
 
 use crate::targets::Protocol;
-use crate::workloads::Figures;
+use crate::workloads::Stats;
 
-use super::aims::{self, Direction};
-use super::{Pick, Report};
+use super::goals::{self, Direction};
+use super::{Report, Selector};
 
 const TARGETS: [Protocol; 5] = [
     Protocol::Quorate,
@@ -23,14 +23,14 @@ const RATIOS: [(Protocol, Protocol, &str); 4] = [
     (Protocol::QuorateTls, Protocol::Quorate, "tls ÷ plain"),
 ];
 
-const COLUMNS: [(&str, Pick); 7] = [
-    ("ops/s", |figures| figures.throughput),
-    ("p50 µs", |figures| figures.p50),
-    ("p99 µs", |figures| figures.p99),
-    ("p99.9 µs", |figures| figures.p999),
-    ("server µs/op", |figures| figures.server_cpu),
-    ("client µs/op", |figures| figures.client_cpu),
-    ("MiB", |figures| figures.resident),
+const COLUMNS: [(&str, Selector); 7] = [
+    ("ops/s", |stats| stats.throughput),
+    ("p50 µs", |stats| stats.p50),
+    ("p99 µs", |stats| stats.p99),
+    ("p99.9 µs", |stats| stats.p999),
+    ("server µs/op", |stats| stats.server_cpu),
+    ("client µs/op", |stats| stats.client_cpu),
+    ("MiB", |stats| stats.resident),
 ];
 
 /// Formats the settings, the medians over all rounds, and Quorate's ratios to the other servers.
@@ -66,19 +66,19 @@ pub fn text(report: &Report) -> String {
                 continue;
             }
             let _ = write!(out, "{:<24} {name:<17}", "");
-            let row = row.map(|ratio| ratio.map_or("–".into(), |ratio| format!("{}×", figure(ratio))));
+            let row = row.map(|ratio| ratio.map_or("–".into(), |ratio| format!("{}×", number(ratio))));
             for (cell, width) in row.iter().zip(WIDTHS) {
                 let _ = write!(out, " {cell:>width$}");
             }
             out.push('\n');
         }
     }
-    for broken in &report.broken {
+    for failed in &report.failed {
         line(
             &mut out,
             format_args!(
                 "FAILED {} {} round {}: {}",
-                broken.target, broken.workload, broken.round, broken.reason
+                failed.target, failed.workload, failed.round, failed.reason
             ),
         );
     }
@@ -86,40 +86,40 @@ pub fn text(report: &Report) -> String {
 }
 
 /// Formats the baseline measurements as a table.
-pub fn floor_text(floor: &[Figures]) -> String {
+pub fn baseline_text(floor: &[Stats]) -> String {
     let mut out = String::new();
     header(&mut out);
-    for figures in floor {
-        let _ = write!(out, "{:<24} {:<17}", figures.label, "baseline");
-        cells(&mut out, COLUMNS.map(|(_, pick)| pick(figures)));
+    for stats in floor {
+        let _ = write!(out, "{:<24} {:<17}", stats.label, "baseline");
+        cells(&mut out, COLUMNS.map(|(_, pick)| pick(stats)));
     }
     out
 }
 
 /// Formats each performance goal with its measured ratio and whether it was met.
-pub fn aims_text(report: &Report) -> String {
+pub fn goals_text(report: &Report) -> String {
     let mut out = String::new();
     let memory =
         report.labels().into_iter().find(|label| label.starts_with("memory, ") && label.ends_with("nodes"));
-    for aim in aims::all(memory.unwrap_or("memory")) {
-        let Some(ratio) = aim.ratio(report) else { continue };
-        let word = match aim.direction {
+    for goal in goals::all(memory.unwrap_or("memory")) {
+        let Some(ratio) = goal.ratio(report) else { continue };
+        let word = match goal.direction {
             Direction::AtLeast => "≥",
             Direction::AtMost => "≤",
         };
-        let (least, most) = aim.wanted;
-        let verdict = if aim.is_met(ratio, most) {
+        let (required, stretch) = goal.thresholds;
+        let verdict = if goal.is_met(ratio, stretch) {
             "stretch goal met"
-        } else if aim.is_met(ratio, least) {
+        } else if goal.is_met(ratio, required) {
             "met"
         } else {
             "MISSED"
         };
-        let against = if aim.theirs.1 == Protocol::Quorate { "itself" } else { aim.theirs.1.name() };
-        let wanted = format!("{word} {least}× ({most}×)");
+        let against = if goal.theirs.1 == Protocol::Quorate { "itself" } else { goal.theirs.1.name() };
+        let thresholds = format!("{word} {required}× ({stretch}×)");
         line(
             &mut out,
-            format_args!("{:<44} {against:<10} {:>8}× {wanted:>16}  {verdict}", aim.what, figure(ratio)),
+            format_args!("{:<44} {against:<10} {:>8}× {thresholds:>16}  {verdict}", goal.what, number(ratio)),
         );
     }
     out
@@ -137,14 +137,14 @@ fn header(out: &mut String) {
 
 fn cells(out: &mut String, row: [Option<f64>; 7]) {
     for (cell, width) in row.into_iter().zip(WIDTHS) {
-        let cell = cell.map_or("–".into(), figure);
+        let cell = cell.map_or("–".into(), number);
         let _ = write!(out, " {cell:>width$}");
     }
     out.push('\n');
 }
 
 /// Formats a number with two decimals below 10, one below 100, and none from 100 up.
-fn figure(value: f64) -> String {
+fn number(value: f64) -> String {
     match value.abs() {
         large if large >= 100.0 => format!("{value:.0}"),
         middle if middle >= 10.0 => format!("{value:.1}"),

@@ -10,10 +10,10 @@ use crate::cluster::Cluster;
 use crate::cluster::tls::client;
 use crate::failure::Outcome;
 use crate::followers::{Api, Followers};
-use crate::workloads::{Meter, Shape, Subject, Workload, beside, run_steady};
+use crate::workloads::{Params, Recorder, TargetCluster, Workload, large_writes, run_steady};
 
 /// A single session with one small request in flight.
-const LONE: Shape = Shape {
+const SINGLE_CLIENT: Params = Params {
     connections: 1,
     in_flight: 1,
     value_bytes: 100,
@@ -22,7 +22,7 @@ const LONE: Shape = Shape {
     kills: 0,
 };
 /// Number of sessions over which the lock contenders are spread.
-const CONTENDING: usize = 15;
+const CONTENDER_SESSIONS: usize = 15;
 /// Number of clients that subscribe to the service.
 const FOLLOWERS: usize = 200;
 /// Children created in one transaction.
@@ -31,8 +31,12 @@ const BATCH: usize = 500;
 const LISTS: usize = 20;
 
 pub(super) async fn contenders(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
-    let shape = Shape { connections: count.min(CONTENDING), in_flight: count.div_ceil(CONTENDING), ..LONE };
-    let rows = run_steady(Workload::Lock, &Subject::of(cluster), &shape).await?;
+    let params = Params {
+        connections: count.min(CONTENDER_SESSIONS),
+        in_flight: count.div_ceil(CONTENDER_SESSIONS),
+        ..SINGLE_CLIENT
+    };
+    let rows = run_steady(Workload::Lock, &TargetCluster::of(cluster), &params).await?;
     let amount = rows.first().and_then(|row| row.server_cpu).ok_or("the lock was never handed over")?;
     Ok(vec![Cost { what: "CPU time per lock hand-over", amount, unit: "µs" }])
 }
@@ -41,9 +45,9 @@ pub(super) async fn instances(cluster: &Cluster, count: usize) -> Outcome<Vec<Co
     let found = Followers::of_one_service(cluster, Api::Registry, FOLLOWERS, count).measure().await?;
     Ok(vec![
         Cost { what: "CPU time per change", amount: found.change_ms, unit: "ms" },
-        Cost { what: "CPU time per initial response", amount: found.first_answer_ms, unit: "ms" },
-        Cost { what: "memory per client", amount: found.kib_a_stream, unit: "KiB" },
-        Cost { what: "peak memory while all clients connect", amount: found.mib_at_most, unit: "MiB" },
+        Cost { what: "CPU time per initial response", amount: found.first_response_ms, unit: "ms" },
+        Cost { what: "memory per client", amount: found.kib_per_stream, unit: "KiB" },
+        Cost { what: "peak memory while all clients connect", amount: found.mib_peak, unit: "MiB" },
     ])
 }
 
@@ -54,19 +58,19 @@ pub(super) async fn children(cluster: &Cluster, count: usize) -> Outcome<Vec<Cos
         let paths: Vec<String> = (first..count).take(BATCH).map(|child| format!("/many/{child}")).collect();
         writer.create_many(&paths, &Bytes::new()).await?;
     }
-    Subject::of(cluster).settle().await;
+    TargetCluster::of(cluster).settle().await;
     let reader = client(&cluster.endpoints()).connect().await?;
-    let meter = Meter::start(&cluster.pids());
+    let recorder = Recorder::start(&cluster.pids());
     let mut names = 0;
     for _ in 0..LISTS {
         names += reader.list("/many").await?.children.len() as u64;
     }
-    let micros = meter.finish("list", names).server_cpu.ok_or("listing /many returned no children")?;
+    let micros = recorder.finish("list", names).server_cpu.ok_or("listing /many returned no children")?;
     Ok(vec![Cost { what: "CPU time per name in a full list", amount: micros * 1000.0, unit: "ns" }])
 }
 
 pub(super) async fn large(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
-    let rows = beside::run(&Subject::of(cluster), &LONE, count).await?;
+    let rows = large_writes::run(&TargetCluster::of(cluster), &SINGLE_CLIENT, count).await?;
     let (median, slow) =
         rows.first().and_then(|row| row.p50.zip(row.p99)).ok_or("no small set request completed")?;
     Ok(vec![

@@ -8,7 +8,7 @@ use quorate_proto::v1;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use tokio::time::sleep;
 
-use super::{Cost, GIVEN_BACK, resident_kib};
+use super::{Cost, MEMORY_RELEASE_DELAY, resident_kib};
 use crate::cluster::processes::cpu_micros;
 use crate::cluster::{Cluster, MEMBERS};
 use crate::failure::Outcome;
@@ -16,16 +16,16 @@ use crate::followers::connect;
 use crate::targets::Freshness;
 
 /// Measurement period, long enough to include several heartbeats of each session.
-const WATCHED: Duration = Duration::from_secs(10);
+const MEASUREMENT_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent connection attempts.
-const CONNECTING: usize = 64;
+const MAX_CONCURRENT_CONNECTS: usize = 64;
 /// Watch streams that share a connection.
-const STREAMS_A_CONNECTION: usize = 100;
+const STREAMS_PER_CONNECTION: usize = 100;
 
 /// The combined resource usage of all members.
 struct Usage {
     kib: f64,
-    micros_a_second: f64,
+    micros_per_second: f64,
 }
 
 impl Usage {
@@ -33,13 +33,13 @@ impl Usage {
         let before = cpu_micros(&cluster.pids());
         sleep(time).await;
         let used = cpu_micros(&cluster.pids()).saturating_sub(before);
-        Usage { kib: resident_kib(cluster), micros_a_second: used as f64 / time.as_secs_f64() }
+        Usage { kib: resident_kib(cluster), micros_per_second: used as f64 / time.as_secs_f64() }
     }
 
     /// Measures usage again and returns the increase over `self` per client.
     async fn added_by_each(&self, count: usize, cluster: &Cluster) -> Vec<Cost> {
-        let (now, count) = (Usage::over(WATCHED, cluster).await, count as f64);
-        let micros = now.micros_a_second - self.micros_a_second;
+        let (now, count) = (Usage::over(MEASUREMENT_PERIOD, cluster).await, count as f64);
+        let micros = now.micros_per_second - self.micros_per_second;
         vec![
             Cost { what: "memory per client", amount: (now.kib - self.kib) / count, unit: "KiB" },
             Cost { what: "CPU time per client per second", amount: micros / count, unit: "µs" },
@@ -48,9 +48,9 @@ impl Usage {
 }
 
 pub(super) async fn sessions(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
-    let without = Usage::over(GIVEN_BACK, cluster).await;
+    let without = Usage::over(MEMORY_RELEASE_DELAY, cluster).await;
     let connecting = stream::iter(0..count).map(|index| cluster.connect(index));
-    let sessions: Vec<_> = connecting.buffer_unordered(CONNECTING).try_collect().await?;
+    let sessions: Vec<_> = connecting.buffer_unordered(MAX_CONCURRENT_CONNECTS).try_collect().await?;
     let costs = without.added_by_each(count, cluster).await;
     // The results are valid only if no session has expired.
     try_join_all(sessions.iter().map(|session| session.get("/", Freshness::Local))).await?;
@@ -58,16 +58,16 @@ pub(super) async fn sessions(cluster: &Cluster, count: usize) -> Outcome<Vec<Cos
 }
 
 pub(super) async fn streams(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
-    let without = Usage::over(GIVEN_BACK, cluster).await;
+    let without = Usage::over(MEMORY_RELEASE_DELAY, cluster).await;
     let mut streams = Vec::new();
-    for (index, first) in (0..count).step_by(STREAMS_A_CONNECTION).enumerate() {
+    for (index, first) in (0..count).step_by(STREAMS_PER_CONNECTION).enumerate() {
         let znodes = ZnodesClient::new(connect(cluster.endpoint(index % MEMBERS)).await?);
         let watch = async |number| {
             let (path, kind) = (format!("/quiet/{number}"), v1::WatchKind::Persistent.into());
             let request = v1::WatchRequest { path, kind, ..v1::WatchRequest::default() };
             znodes.clone().watch(request).await.map(tonic::Response::into_inner)
         };
-        streams.extend(try_join_all((first..count).take(STREAMS_A_CONNECTION).map(watch)).await?);
+        streams.extend(try_join_all((first..count).take(STREAMS_PER_CONNECTION).map(watch)).await?);
     }
     tokio::select! {
         costs = without.added_by_each(count, cluster) => Ok(costs),

@@ -17,14 +17,14 @@ use crate::failure::Outcome;
 use crate::targets::Protocol;
 
 /// Time to wait for members to return freed memory to the OS, which they do every five seconds.
-const GIVEN_BACK: Duration = Duration::from_secs(7);
+const MEMORY_RELEASE_DELAY: Duration = Duration::from_secs(7);
 
 /// Options of `quorate-bench scale`.
 #[derive(Args)]
 pub struct Scale {
     /// Resources to scale up. Default: all.
     #[arg(value_enum)]
-    things: Vec<Thing>,
+    resources: Vec<Resource>,
     /// The smaller count, N. The default depends on the resource.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     count: Option<u32>,
@@ -32,7 +32,7 @@ pub struct Scale {
 
 /// The resource whose count is scaled.
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Thing {
+enum Resource {
     /// Idle sessions, each with a connection of its own. N is 1,000.
     Sessions,
     /// Idle watch streams without a session. N is 1,000.
@@ -56,30 +56,30 @@ struct Cost {
     unit: &'static str,
 }
 
-impl Thing {
+impl Resource {
     /// Returns the row label and the default N.
     fn name_and_count(self) -> (&'static str, usize) {
         match self {
-            Thing::Sessions => ("idle sessions", 1_000),
-            Thing::Streams => ("idle watch streams", 1_000),
-            Thing::Watches => ("watches", 100_000),
-            Thing::Contenders => ("contenders for a lock", 300),
-            Thing::Instances => ("instances, 200 watchers", 2_000),
-            Thing::Children => ("children", 50_000),
-            Thing::Large => ("sets of 1 MB in flight", 10),
+            Resource::Sessions => ("idle sessions", 1_000),
+            Resource::Streams => ("idle watch streams", 1_000),
+            Resource::Watches => ("watches", 100_000),
+            Resource::Contenders => ("contenders for a lock", 300),
+            Resource::Instances => ("instances, 200 watchers", 2_000),
+            Resource::Children => ("children", 50_000),
+            Resource::Large => ("sets of 1 MB in flight", 10),
         }
     }
 
     async fn measure(self, programs: &Programs, count: usize) -> Outcome<Vec<Cost>> {
         let cluster = &Cluster::start(Protocol::Quorate, programs).await?;
         match self {
-            Thing::Sessions => idle::sessions(cluster, count).await,
-            Thing::Streams => idle::streams(cluster, count).await,
-            Thing::Watches => watches::run(cluster, count).await,
-            Thing::Contenders => busy::contenders(cluster, count).await,
-            Thing::Instances => busy::instances(cluster, count).await,
-            Thing::Children => busy::children(cluster, count).await,
-            Thing::Large => busy::large(cluster, count).await,
+            Resource::Sessions => idle::sessions(cluster, count).await,
+            Resource::Streams => idle::streams(cluster, count).await,
+            Resource::Watches => watches::run(cluster, count).await,
+            Resource::Contenders => busy::contenders(cluster, count).await,
+            Resource::Instances => busy::instances(cluster, count).await,
+            Resource::Children => busy::children(cluster, count).await,
+            Resource::Large => busy::large(cluster, count).await,
         }
     }
 }
@@ -88,42 +88,42 @@ impl Scale {
     /// Runs the measurements and prints them as a Markdown table. Returns whether all succeeded.
     pub async fn run(self) -> Outcome<bool> {
         let programs = Programs::find()?;
-        let things = if self.things.is_empty() { Thing::value_variants() } else { &self.things };
+        let resources = if self.resources.is_empty() { Resource::value_variants() } else { &self.resources };
         println!("{}\n|---|---|--:|--:|", row("N", "cost", "with N", "with 10 N"));
-        let bar = progress_bar(things.len() as u64);
-        let mut is_whole = true;
-        for thing in bar.wrap_iter(things.iter()) {
-            let (name, own_count) = thing.name_and_count();
+        let bar = progress_bar(resources.len() as u64);
+        let mut all_succeeded = true;
+        for resource in bar.wrap_iter(resources.iter()) {
+            let (name, own_count) = resource.name_and_count();
             let count = self.count.map_or(own_count, |count| count as usize);
             bar.set_message(name);
             let both = async {
                 Outcome::Ok((
-                    thing.measure(&programs, count).await?,
-                    thing.measure(&programs, 10 * count).await?,
+                    resource.measure(&programs, count).await?,
+                    resource.measure(&programs, 10 * count).await?,
                 ))
             };
             match both.await {
                 Ok((few, many)) => bar.suspend(|| print_rows(&format!("{count} {name}"), &few, &many)),
                 Err(error) => {
                     bar.suspend(|| eprintln!("{name}: {error}"));
-                    is_whole = false;
+                    all_succeeded = false;
                 }
             }
         }
         bar.finish_and_clear();
-        Ok(is_whole)
+        Ok(all_succeeded)
     }
 }
 
-fn print_rows(mut thing: &str, few: &[Cost], many: &[Cost]) {
+fn print_rows(mut resource: &str, few: &[Cost], many: &[Cost]) {
     let cell = |cost: &Cost| format!("{:.*} {}", usize::from(cost.amount < 10.0), cost.amount, cost.unit);
     for (few, many) in few.iter().zip(many) {
-        println!("{}", row(std::mem::take(&mut thing), few.what, &cell(few), &cell(many)));
+        println!("{}", row(std::mem::take(&mut resource), few.what, &cell(few), &cell(many)));
     }
 }
 
-fn row(thing: &str, what: &str, few: &str, many: &str) -> String {
-    format!("| {thing:<30} | {what:<38} | {few:>10} | {many:>10} |")
+fn row(resource: &str, what: &str, few: &str, many: &str) -> String {
+    format!("| {resource:<30} | {what:<38} | {few:>10} | {many:>10} |")
 }
 
 /// Returns the total resident memory of all members, in KiB.

@@ -13,31 +13,31 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::{Cost, GIVEN_BACK, resident_kib};
+use super::{Cost, MEMORY_RELEASE_DELAY, resident_kib};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::followers::connect;
 
 /// Half of the per-connection watch limit.
-const WATCHES_A_SESSION: usize = 50_000;
-const WATCHES_A_FRAME: usize = 500;
+const WATCHES_PER_SESSION: usize = 50_000;
+const WATCHES_PER_FRAME: usize = 500;
 /// The maximum session timeout that members grant. It is needed because these sessions send no heartbeats.
 const TIMEOUT_MS: u32 = 40_000;
 
 /// The two halves of a session stream. The stream stays open until both are dropped.
-type Open = (mpsc::Sender<v1::ClientFrame>, Streaming<v1::ServerFrame>);
+type SessionStream = (mpsc::Sender<v1::ClientFrame>, Streaming<v1::ServerFrame>);
 
 pub(super) async fn run(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
-    sleep(GIVEN_BACK).await;
+    sleep(MEMORY_RELEASE_DELAY).await;
     let before = resident_kib(cluster);
     let mut sessions = Vec::new();
-    for first in (0..count).step_by(WATCHES_A_SESSION) {
-        sessions.push(watch_all(cluster.endpoint(0), first..count.min(first + WATCHES_A_SESSION)).await?);
+    for first in (0..count).step_by(WATCHES_PER_SESSION) {
+        sessions.push(watch_all(cluster.endpoint(0), first..count.min(first + WATCHES_PER_SESSION)).await?);
     }
-    sleep(GIVEN_BACK).await;
+    sleep(MEMORY_RELEASE_DELAY).await;
     let with = resident_kib(cluster) - before;
     drop(sessions);
-    sleep(GIVEN_BACK).await;
+    sleep(MEMORY_RELEASE_DELAY).await;
     let left = resident_kib(cluster) - before;
     Ok(vec![
         Cost { what: "memory per watch", amount: with * 1024.0 / count as f64, unit: "bytes" },
@@ -46,27 +46,27 @@ pub(super) async fn run(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
 }
 
 /// Opens a session that watches a path for each number.
-async fn watch_all(endpoint: &str, numbers: Range<usize>) -> Outcome<Open> {
-    let mut unanswered = numbers.len();
+async fn watch_all(endpoint: &str, numbers: Range<usize>) -> Outcome<SessionStream> {
+    let mut pending = numbers.len();
     let hello = v1::Connect { timeout_ms: TIMEOUT_MS, ..v1::Connect::default() };
     let hello = v1::ClientFrame { connect: Some(hello), ..v1::ClientFrame::default() };
-    let watches = stream::iter(numbers.map(add_watch)).chunks(WATCHES_A_FRAME);
+    let watches = stream::iter(numbers.map(add_watch)).chunks(WATCHES_PER_FRAME);
     let watches = watches.map(|requests| v1::ClientFrame { requests, ..v1::ClientFrame::default() });
     let (requests, later) = mpsc::channel(1);
     let frames = stream::iter([hello]).chain(watches).chain(ReceiverStream::new(later));
-    let mut answers = SessionClient::new(connect(endpoint).await?).open(frames).await?.into_inner();
-    while unanswered > 0 {
-        for message in answers.message().await?.ok_or("the session stream ended unexpectedly")?.messages {
+    let mut responses = SessionClient::new(connect(endpoint).await?).open(frames).await?.into_inner();
+    while pending > 0 {
+        for message in responses.message().await?.ok_or("the session stream ended unexpectedly")?.messages {
             match message.message {
                 Some(v1::server_message::Message::Reply(v1::Reply {
                     outcome: Some(v1::reply::Outcome::Read(_)),
                     ..
-                })) => unanswered -= 1,
+                })) => pending -= 1,
                 other => return Err(format!("unexpected response to AddWatch: {other:?}").into()),
             }
         }
     }
-    Ok((requests, answers))
+    Ok((requests, responses))
 }
 
 fn add_watch(number: usize) -> v1::Request {

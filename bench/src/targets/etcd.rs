@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use tokio::sync::OnceCell;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Answer, Changes, Connection, Freshness, Held};
+use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture};
 use crate::failure::{Failure, Outcome};
 use crate::generated::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use crate::generated::etcdserverpb::kv_client::KvClient;
@@ -89,20 +89,20 @@ async fn commit(mut kv: KvClient<Channel>, transaction: TxnRequest) -> Outcome<(
 }
 
 impl Connection for Session {
-    fn answers_in_order(&self) -> bool {
+    fn responds_in_order(&self) -> bool {
         false
     }
 
-    fn create(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         Box::pin(commit(self.kv.clone(), creation([path].into_iter(), value, 0)))
     }
 
-    fn create_many(&self, paths: &[String], value: &Bytes) -> Answer<()> {
+    fn create_many(&self, paths: &[String], value: &Bytes) -> ResponseFuture<()> {
         let transaction = creation(paths.iter().map(String::as_str), value, 0);
         Box::pin(commit(self.kv.clone(), transaction))
     }
 
-    fn create_ephemeral(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create_ephemeral(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let (channel, kv, lease) = (self.channel.clone(), self.kv.clone(), self.lease.clone());
         let (path, value) = (path.to_owned(), value.clone());
         Box::pin(async move {
@@ -111,13 +111,13 @@ impl Connection for Session {
         })
     }
 
-    fn set(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn set(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let mut kv = self.kv.clone();
         let request = PutRequest { key: key(path), value: value.clone(), lease: 0 };
         Box::pin(async move { Ok(kv.put(request).await.map(drop)?) })
     }
 
-    fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes> {
+    fn get(&self, path: &str, freshness: Freshness) -> ResponseFuture<Bytes> {
         let mut kv = self.kv.clone();
         let request = RangeRequest { key: key(path), serializable: freshness == Freshness::Local };
         Box::pin(async move {
@@ -126,42 +126,42 @@ impl Connection for Session {
         })
     }
 
-    fn watch(&self, path: &str) -> Answer<Changes> {
+    fn watch(&self, path: &str) -> ResponseFuture<Changes> {
         let mut client = WatchClient::new(self.channel.clone());
         let create = RequestUnion::CreateRequest(WatchCreateRequest { key: key(path) });
         let request = WatchRequest { request_union: Some(create) };
         Box::pin(async move {
             // Keep the request stream open, because closing it would cancel the watch.
             let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-            let mut answers = client.watch(requests).await?.into_inner();
-            match answers.message().await? {
-                Some(answer) if answer.created => {}
+            let mut responses = client.watch(requests).await?.into_inner();
+            match responses.message().await? {
+                Some(response) if response.created => {}
                 other => return Err(format!("etcd did not create the watch: {other:?}").into()),
             }
-            let changes = answers.flat_map(|answer| {
-                let told: Vec<Outcome<()>> = match answer {
-                    Ok(answer) if answer.canceled => vec![Err("the watch was cancelled".into())],
-                    Ok(answer) => answer.events.iter().map(|_| Ok(())).collect(),
+            let changes = responses.flat_map(|response| {
+                let changes: Vec<Outcome<()>> = match response {
+                    Ok(response) if response.canceled => vec![Err("the watch was cancelled".into())],
+                    Ok(response) => response.events.iter().map(|_| Ok(())).collect(),
                     Err(status) => vec![Err(status.into())],
                 };
-                futures_util::stream::iter(told)
+                futures_util::stream::iter(changes)
             });
             Ok(changes.boxed())
         })
     }
 
-    fn lock(&self, path: &str) -> Answer<Box<dyn Held>> {
+    fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
         let (channel, lease) = (self.channel.clone(), self.lease.clone());
         let name = key(path);
         Box::pin(async move {
             let lease = *lease.get_or_try_init(|| grant(channel.clone())).await?;
             let mut client = LockClient::new(channel);
             let key = client.lock(LockRequest { name, lease }).await?.into_inner().key;
-            Ok(Box::new(Holding { client, key }) as Box<dyn Held>)
+            Ok(Box::new(AcquiredLock { client, key }) as Box<dyn HeldLock>)
         })
     }
 
-    fn close(self: Box<Self>) -> Answer<()> {
+    fn close(self: Box<Self>) -> ResponseFuture<()> {
         Box::pin(async move {
             if let Some(lease) = self.lease.get() {
                 let request = LeaseRevokeRequest { id: *lease };
@@ -172,13 +172,13 @@ impl Connection for Session {
     }
 }
 
-struct Holding {
+struct AcquiredLock {
     client: LockClient<Channel>,
     key: Bytes,
 }
 
-impl Held for Holding {
-    fn release(mut self: Box<Self>) -> Answer<()> {
+impl HeldLock for AcquiredLock {
+    fn release(mut self: Box<Self>) -> ResponseFuture<()> {
         Box::pin(async move {
             self.client.unlock(UnlockRequest { key: self.key }).await?;
             Ok(())

@@ -22,13 +22,13 @@ use crate::failure::{Failure, Outcome};
 pub use etcd::status as etcd_status;
 
 /// The pending response to a request. The request is sent no later than the first poll.
-pub type Answer<T> = BoxFuture<'static, Outcome<T>>;
+pub type ResponseFuture<T> = BoxFuture<'static, Outcome<T>>;
 
 /// One message for each change of a watched node.
 pub type Changes = BoxStream<'static, Outcome<()>>;
 
 /// Timeout for establishing a connection.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(15);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,41 +42,41 @@ pub enum Freshness {
 
 /// A client's session with one cluster.
 ///
-/// If [`Connection::answers_in_order`] is true, implementations must queue each request when its method is
+/// If [`Connection::responds_in_order`] is true, implementations must queue each request when its method is
 /// called. Otherwise they may defer it until the first poll.
 pub trait Connection: Send + Sync {
     /// Returns whether responses arrive in request order, so that awaiting the oldest is enough.
-    fn answers_in_order(&self) -> bool;
+    fn responds_in_order(&self) -> bool;
 
     /// Creates a persistent node; fails if it exists.
-    fn create(&self, path: &str, value: &Bytes) -> Answer<()>;
+    fn create(&self, path: &str, value: &Bytes) -> ResponseFuture<()>;
 
     /// Creates many persistent nodes in one transaction.
-    fn create_many(&self, paths: &[String], value: &Bytes) -> Answer<()>;
+    fn create_many(&self, paths: &[String], value: &Bytes) -> ResponseFuture<()>;
 
     /// Creates an ephemeral node that is owned by this session.
-    fn create_ephemeral(&self, path: &str, value: &Bytes) -> Answer<()>;
+    fn create_ephemeral(&self, path: &str, value: &Bytes) -> ResponseFuture<()>;
 
     /// Sets an existing node's data.
-    fn set(&self, path: &str, value: &Bytes) -> Answer<()>;
+    fn set(&self, path: &str, value: &Bytes) -> ResponseFuture<()>;
 
     /// Reads a node's data.
-    fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes>;
+    fn get(&self, path: &str, freshness: Freshness) -> ResponseFuture<Bytes>;
 
     /// Adds a persistent watch on a node, and resolves once the watch is registered.
-    fn watch(&self, path: &str) -> Answer<Changes>;
+    fn watch(&self, path: &str) -> ResponseFuture<Changes>;
 
     /// Acquires a lock, using the client library's recipe or the server's lock service.
-    fn lock(&self, path: &str) -> Answer<Box<dyn Held>>;
+    fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>>;
 
     /// Closes the session, and resolves once its ephemeral nodes are deleted.
-    fn close(self: Box<Self>) -> Answer<()>;
+    fn close(self: Box<Self>) -> ResponseFuture<()>;
 }
 
 /// A lock that is held.
-pub trait Held: Send {
+pub trait HeldLock: Send {
     /// Releases the lock. Depending on the client, resolves when the request is queued or completed.
-    fn release(self: Box<Self>) -> Answer<()>;
+    fn release(self: Box<Self>) -> ResponseFuture<()>;
 }
 
 /// The server and client protocol to benchmark.
@@ -115,7 +115,7 @@ impl Protocol {
                 Protocol::Etcd => etcd::connect(endpoints).await,
             }
         };
-        within(CONNECT_PATIENCE, "a connection", connect).await
+        within(CONNECT_TIMEOUT, "a connection", connect).await
     }
 
     /// Returns whether the protocol supports unary calls without a session.
@@ -127,7 +127,7 @@ impl Protocol {
     /// connections are of this kind, and ZooKeeper has no equivalent.
     pub async fn connect_unary(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
         match self {
-            Protocol::Quorate => within(CONNECT_PATIENCE, "a connection", unary::connect(endpoints)).await,
+            Protocol::Quorate => within(CONNECT_TIMEOUT, "a connection", unary::connect(endpoints)).await,
             Protocol::Etcd => self.connect(endpoints).await,
             Protocol::QuorateTls | Protocol::QuorateZookeeper | Protocol::Zookeeper => {
                 Err("this target does not support unary calls".into())
@@ -145,6 +145,6 @@ pub async fn within<T>(limit: Duration, what: &str, wait: impl Future<Output = O
 }
 
 /// Returns a future that fails because the target does not support the operation.
-fn unsupported<T>(what: &'static str) -> Answer<T> {
+fn unsupported<T>(what: &'static str) -> ResponseFuture<T> {
     Box::pin(async move { Err(Failure::from(format!("this target does not support {what}"))) })
 }

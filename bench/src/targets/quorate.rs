@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use quorate::recipes::{Lock, LockGuard};
 use quorate::{Client, Consistency, CreateMode};
 
-use super::{Answer, Changes, Connection, Freshness, Held};
+use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture};
 use crate::cluster::tls::client;
 use crate::failure::{Failure, Outcome};
 
@@ -23,16 +23,16 @@ pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>
 }
 
 impl Connection for Session {
-    fn answers_in_order(&self) -> bool {
+    fn responds_in_order(&self) -> bool {
         true
     }
 
-    fn create(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let pending = self.client.create(path, value.clone()).send();
         Box::pin(async move { Ok(pending.await.map(drop)?) })
     }
 
-    fn create_many(&self, paths: &[String], value: &Bytes) -> Answer<()> {
+    fn create_many(&self, paths: &[String], value: &Bytes) -> ResponseFuture<()> {
         let mut transaction = self.client.transaction();
         for path in paths {
             transaction = transaction.create(path, value.clone());
@@ -41,17 +41,17 @@ impl Connection for Session {
         Box::pin(async move { Ok(pending.await.map(drop)?) })
     }
 
-    fn create_ephemeral(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create_ephemeral(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let pending = self.client.create(path, value.clone()).mode(CreateMode::Ephemeral).send();
         Box::pin(async move { Ok(pending.await.map(drop)?) })
     }
 
-    fn set(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn set(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let pending = self.client.set(path, value.clone()).send();
         Box::pin(async move { Ok(pending.await.map(drop)?) })
     }
 
-    fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes> {
+    fn get(&self, path: &str, freshness: Freshness) -> ResponseFuture<Bytes> {
         let consistency = match freshness {
             Freshness::Local => Consistency::Session,
             Freshness::Linearizable => Consistency::Linearizable,
@@ -60,7 +60,7 @@ impl Connection for Session {
         Box::pin(async move { Ok(pending.await?.data.unwrap_or_default()) })
     }
 
-    fn watch(&self, path: &str) -> Answer<Changes> {
+    fn watch(&self, path: &str) -> ResponseFuture<Changes> {
         let pending = self.client.watch(path).send();
         Box::pin(async move {
             let changes = pending.await?.map(|event| event.map(drop).map_err(Failure::from));
@@ -68,23 +68,25 @@ impl Connection for Session {
         })
     }
 
-    fn lock(&self, path: &str) -> Answer<Box<dyn Held>> {
+    fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
         let lock = Lock::new(&self.client, path);
-        Box::pin(async move { Ok(Box::new(Holding { guard: lock.acquire().await? }) as Box<dyn Held>) })
+        Box::pin(
+            async move { Ok(Box::new(AcquiredLock { guard: lock.acquire().await? }) as Box<dyn HeldLock>) },
+        )
     }
 
-    fn close(self: Box<Self>) -> Answer<()> {
+    fn close(self: Box<Self>) -> ResponseFuture<()> {
         let closing = self.client.close();
         Box::pin(async move { Ok(closing.await?) })
     }
 }
 
-struct Holding {
+struct AcquiredLock {
     guard: LockGuard,
 }
 
-impl Held for Holding {
-    fn release(self: Box<Self>) -> Answer<()> {
+impl HeldLock for AcquiredLock {
+    fn release(self: Box<Self>) -> ResponseFuture<()> {
         Box::pin(async move { Ok(self.guard.release().await?) })
     }
 }

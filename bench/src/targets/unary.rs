@@ -8,7 +8,7 @@ use quorate::proto::znodes_client::ZnodesClient;
 use quorate::proto::{CreateRequest, GetRequest, SetRequest};
 use tonic::transport::Channel;
 
-use super::{Answer, Changes, Connection, Freshness, Held, unsupported};
+use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture, unsupported};
 use crate::failure::Outcome;
 
 struct Calls {
@@ -21,33 +21,33 @@ pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>
 }
 
 impl Connection for Calls {
-    fn answers_in_order(&self) -> bool {
+    fn responds_in_order(&self) -> bool {
         false
     }
 
-    fn create(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let mut client = self.client.clone();
         let request =
             CreateRequest { path: path.to_owned(), data: Some(value.clone()), ..CreateRequest::default() };
         Box::pin(async move { Ok(client.create(request).await.map(drop)?) })
     }
 
-    fn create_many(&self, _paths: &[String], _value: &Bytes) -> Answer<()> {
+    fn create_many(&self, _paths: &[String], _value: &Bytes) -> ResponseFuture<()> {
         unsupported("a transaction")
     }
 
-    fn create_ephemeral(&self, _path: &str, _value: &Bytes) -> Answer<()> {
+    fn create_ephemeral(&self, _path: &str, _value: &Bytes) -> ResponseFuture<()> {
         unsupported("an ephemeral node")
     }
 
-    fn set(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn set(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let mut client = self.client.clone();
         let request =
             SetRequest { path: path.to_owned(), data: Some(value.clone()), ..SetRequest::default() };
         Box::pin(async move { Ok(client.set(request).await.map(drop)?) })
     }
 
-    fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes> {
+    fn get(&self, path: &str, freshness: Freshness) -> ResponseFuture<Bytes> {
         let mut client = self.client.clone();
         let level = match freshness {
             Freshness::Local => Level::Session,
@@ -58,15 +58,15 @@ impl Connection for Calls {
         Box::pin(async move { Ok(client.get(request).await?.into_inner().data.unwrap_or_default()) })
     }
 
-    fn watch(&self, _path: &str) -> Answer<Changes> {
+    fn watch(&self, _path: &str) -> ResponseFuture<Changes> {
         unsupported("a watch")
     }
 
-    fn lock(&self, _path: &str) -> Answer<Box<dyn Held>> {
+    fn lock(&self, _path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
         unsupported("a lock")
     }
 
-    fn close(self: Box<Self>) -> Answer<()> {
+    fn close(self: Box<Self>) -> ResponseFuture<()> {
         Box::pin(async { Ok(()) })
     }
 }

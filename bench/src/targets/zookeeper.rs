@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use zookeeper_client::{Acls, AddWatchMode, Client, CreateMode, CreateOptions, EventType, LockPrefix};
 
-use super::{Answer, Changes, Connection, Freshness, Held};
+use super::{Changes, Connection, Freshness, HeldLock, ResponseFuture};
 use crate::failure::{Failure, Outcome};
 
 const PERSISTENT: CreateOptions<'static> = CreateMode::Persistent.with_acls(Acls::anyone_all());
@@ -29,7 +29,7 @@ pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>
 
 /// Polls `future` once with a no-op waker, which queues its request. No wakeup is lost, because the caller's
 /// later poll registers the real waker.
-fn queued<T: Send + 'static>(future: impl Future<Output = Outcome<T>> + Send + 'static) -> Answer<T> {
+fn queued<T: Send + 'static>(future: impl Future<Output = Outcome<T>> + Send + 'static) -> ResponseFuture<T> {
     let mut future = Box::pin(future);
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Pending => future,
@@ -38,22 +38,22 @@ fn queued<T: Send + 'static>(future: impl Future<Output = Outcome<T>> + Send + '
 }
 
 impl Session {
-    fn create_node(&self, path: &str, value: &Bytes, options: CreateOptions<'static>) -> Answer<()> {
+    fn create_node(&self, path: &str, value: &Bytes, options: CreateOptions<'static>) -> ResponseFuture<()> {
         let (client, path, value) = (self.client.clone(), path.to_owned(), value.clone());
         queued(async move { Ok(client.create(&path, &value, &options).await.map(drop)?) })
     }
 }
 
 impl Connection for Session {
-    fn answers_in_order(&self) -> bool {
+    fn responds_in_order(&self) -> bool {
         true
     }
 
-    fn create(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         self.create_node(path, value, PERSISTENT)
     }
 
-    fn create_many(&self, paths: &[String], value: &Bytes) -> Answer<()> {
+    fn create_many(&self, paths: &[String], value: &Bytes) -> ResponseFuture<()> {
         let (client, paths, value) = (self.client.clone(), paths.to_vec(), value.clone());
         queued(async move {
             let mut writer = client.new_multi_writer();
@@ -64,16 +64,16 @@ impl Connection for Session {
         })
     }
 
-    fn create_ephemeral(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn create_ephemeral(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         self.create_node(path, value, EPHEMERAL)
     }
 
-    fn set(&self, path: &str, value: &Bytes) -> Answer<()> {
+    fn set(&self, path: &str, value: &Bytes) -> ResponseFuture<()> {
         let (client, path, value) = (self.client.clone(), path.to_owned(), value.clone());
         queued(async move { Ok(client.set_data(&path, &value, None).await.map(drop)?) })
     }
 
-    fn get(&self, path: &str, freshness: Freshness) -> Answer<Bytes> {
+    fn get(&self, path: &str, freshness: Freshness) -> ResponseFuture<Bytes> {
         let (client, path) = (self.client.clone(), path.to_owned());
         queued(async move {
             // Queue both requests at once. Session ordering guarantees that the read runs after the sync.
@@ -86,7 +86,7 @@ impl Connection for Session {
         })
     }
 
-    fn watch(&self, path: &str) -> Answer<Changes> {
+    fn watch(&self, path: &str) -> ResponseFuture<Changes> {
         let (client, path) = (self.client.clone(), path.to_owned());
         queued(async move {
             let watcher = client.watch(&path, AddWatchMode::Persistent).await?;
@@ -96,22 +96,28 @@ impl Connection for Session {
                 if event.event_type != EventType::Session {
                     return Some((Ok(()), Some(watcher)));
                 }
-                Some((Err(Failure::from(format!("watch interrupted by session state {:?}", event.session_state))), None))
+                Some((
+                    Err(Failure::from(format!(
+                        "watch interrupted by session state {:?}",
+                        event.session_state
+                    ))),
+                    None,
+                ))
             });
             Ok(changes.boxed())
         })
     }
 
-    fn lock(&self, path: &str) -> Answer<Box<dyn Held>> {
+    fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {
         let (client, path) = (self.client.clone(), path.to_owned());
         Box::pin(async move {
             let prefix = LockPrefix::new_curator(&path, "lock-")?;
             let lock = client.lock(prefix, b"", Acls::anyone_all()).await?.into_owned();
-            Ok(Box::new(Holding { lock }) as Box<dyn Held>)
+            Ok(Box::new(AcquiredLock { lock }) as Box<dyn HeldLock>)
         })
     }
 
-    fn close(self: Box<Self>) -> Answer<()> {
+    fn close(self: Box<Self>) -> ResponseFuture<()> {
         // The crate closes the session in the background when the last handle is dropped. The state watcher
         // reports when that has completed.
         let mut states = self.client.state_watcher();
@@ -123,12 +129,12 @@ impl Connection for Session {
     }
 }
 
-struct Holding {
+struct AcquiredLock {
     lock: zookeeper_client::OwnedLockClient,
 }
 
-impl Held for Holding {
-    fn release(self: Box<Self>) -> Answer<()> {
+impl HeldLock for AcquiredLock {
+    fn release(self: Box<Self>) -> ResponseFuture<()> {
         // Dropping the lock queues the deletion of its node.
         drop(self.lock);
         Box::pin(async { Ok(()) })

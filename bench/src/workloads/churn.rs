@@ -6,25 +6,26 @@ use std::time::Instant;
 use tokio::task::JoinSet;
 
 use super::closed_loop::micros;
-use super::{Figures, Meter, Shape, Subject, ensure, histogram, unique};
+use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram, unique};
 use crate::failure::{Failure, Outcome};
 
-pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
+pub(super) async fn run(cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
     let root = "/bench/churn";
-    let first = subject.connect(0).await?;
+    let first = cluster_info.connect(0).await?;
     ensure(&*first, root).await;
     first.close().await?;
     let own = unique();
-    let meter = Meter::start(&subject.pids);
-    let (until, warm_until) = (meter.started() + shape.duration, meter.started() + shape.duration / 10);
+    let recorder = Recorder::start(&cluster_info.pids);
+    let (until, warm_until) =
+        (recorder.started() + params.duration, recorder.started() + params.duration / 10);
     let mut clients = JoinSet::new();
-    for index in 0..shape.connections {
-        let (subject, value, own) = (subject.clone(), shape.value(), own.clone());
+    for index in 0..params.connections {
+        let (cluster_info, value, own) = (cluster_info.clone(), params.value(), own.clone());
         clients.spawn(async move {
             let (mut times, mut count) = (histogram(), 0_u64);
             while Instant::now() < until {
                 let started = Instant::now();
-                let connection = subject.connect(index + count as usize).await?;
+                let connection = cluster_info.connect(index + count as usize).await?;
                 connection.create_ephemeral(&format!("{root}/{own}-{index}-{count}"), &value).await?;
                 connection.close().await?;
                 if started >= warm_until {
@@ -41,5 +42,5 @@ pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures
         times.add(&own)?;
         operations += count;
     }
-    Ok(vec![meter.finish("ephemeral churn", operations).with_times(&times)])
+    Ok(vec![recorder.finish("ephemeral churn", operations).with_times(&times)])
 }

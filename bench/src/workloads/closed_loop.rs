@@ -10,13 +10,13 @@ use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
 use tokio::task::JoinSet;
 
-use super::{Figures, Meter, Shape, histogram};
+use super::{Params, Recorder, Stats, histogram};
 use crate::failure::Outcome;
-use crate::targets::{Answer, Connection};
+use crate::targets::{Connection, ResponseFuture};
 
 /// Sends a session's next request. The arguments are the connection, the session's index, and the number of
 /// requests sent so far.
-pub(super) type Send = dyn Fn(&dyn Connection, usize, u64) -> Answer<()> + std::marker::Send + Sync;
+pub(super) type Send = dyn Fn(&dyn Connection, usize, u64) -> ResponseFuture<()> + std::marker::Send + Sync;
 
 /// The latencies and operation count of one session.
 struct Tally {
@@ -29,17 +29,17 @@ pub(super) async fn run(
     label: &str,
     connections: Vec<Box<dyn Connection>>,
     pids: &[u32],
-    shape: &Shape,
+    params: &Params,
     send: Arc<Send>,
-) -> Outcome<Figures> {
-    let meter = Meter::start(pids);
-    let until = meter.started() + shape.duration;
-    let warm_until = meter.started() + shape.duration / 10;
+) -> Outcome<Stats> {
+    let recorder = Recorder::start(pids);
+    let until = recorder.started() + params.duration;
+    let warm_until = recorder.started() + params.duration / 10;
     let mut sessions = JoinSet::new();
     for (index, connection) in connections.into_iter().enumerate() {
-        let (send, in_flight) = (send.clone(), shape.in_flight);
+        let (send, in_flight) = (send.clone(), params.in_flight);
         sessions.spawn(async move {
-            let tally = if connection.answers_in_order() {
+            let tally = if connection.responds_in_order() {
                 in_order(&*connection, index, in_flight, warm_until, until, &*send).await
             } else {
                 in_any_order(&*connection, index, in_flight, warm_until, until, &*send).await
@@ -56,12 +56,12 @@ pub(super) async fn run(
         connections.push(connection);
     }
     let warm = warm_until.elapsed().as_secs_f64();
-    let mut figures = meter.finish(label, operations).with_times(&times);
-    figures.throughput = Some(times.len() as f64 / warm);
+    let mut stats = recorder.finish(label, operations).with_times(&times);
+    stats.throughput = Some(times.len() as f64 / warm);
     for connection in connections {
         connection.close().await?;
     }
-    Ok(figures)
+    Ok(stats)
 }
 
 /// Drives a session whose responses arrive in order. Awaiting only the oldest request lets one wakeup handle
@@ -75,18 +75,18 @@ async fn in_order(
     send: &Send,
 ) -> Outcome<Tally> {
     let mut tally = Tally { times: histogram(), operations: 0 };
-    let mut under_way = VecDeque::with_capacity(in_flight);
+    let mut pending = VecDeque::with_capacity(in_flight);
     let mut count = 0;
     loop {
         let mut now = Instant::now();
-        while now < until && under_way.len() < in_flight {
-            under_way.push_back((now, send(connection, session, count)));
+        while now < until && pending.len() < in_flight {
+            pending.push_back((now, send(connection, session, count)));
             count += 1;
             now = Instant::now();
         }
-        let Some((sent, answer)) = under_way.pop_front() else { return Ok(tally) };
-        answer.await?;
-        tally.note(sent, warm_until)?;
+        let Some((sent, response)) = pending.pop_front() else { return Ok(tally) };
+        response.await?;
+        tally.record(sent, warm_until)?;
     }
 }
 
@@ -100,21 +100,21 @@ async fn in_any_order(
     send: &Send,
 ) -> Outcome<Tally> {
     let mut tally = Tally { times: histogram(), operations: 0 };
-    let mut under_way = FuturesUnordered::new();
+    let mut pending = FuturesUnordered::new();
     let mut count = 0;
     loop {
-        while Instant::now() < until && under_way.len() < in_flight {
-            let (sent, answer) = (Instant::now(), send(connection, session, count));
-            under_way.push(async move { answer.await.map(|()| sent) });
+        while Instant::now() < until && pending.len() < in_flight {
+            let (sent, response) = (Instant::now(), send(connection, session, count));
+            pending.push(async move { response.await.map(|()| sent) });
             count += 1;
         }
-        let Some(answered) = under_way.next().await else { return Ok(tally) };
-        tally.note(answered?, warm_until)?;
+        let Some(completed) = pending.next().await else { return Ok(tally) };
+        tally.record(completed?, warm_until)?;
     }
 }
 
 impl Tally {
-    fn note(&mut self, sent: Instant, warm_until: Instant) -> Outcome<()> {
+    fn record(&mut self, sent: Instant, warm_until: Instant) -> Outcome<()> {
         self.operations += 1;
         if sent >= warm_until {
             self.times.record(micros(sent.elapsed()))?;

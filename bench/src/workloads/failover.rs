@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
 use super::closed_loop::micros;
-use super::{Figures, Shape, ensure_hundred, histogram};
+use super::{Params, Stats, ensure_nodes, histogram};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::targets::{Connection, within};
@@ -20,20 +20,20 @@ use crate::targets::{Connection, within};
 /// Interval between probe writes, which do not wait for earlier responses.
 const PROBE: Duration = Duration::from_millis(5);
 /// Timeout of a single write.
-const WRITE_PATIENCE: Duration = Duration::from_secs(5);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum time for the cluster to accept writes again after the kill.
-const FAILOVER_PATIENCE: Duration = Duration::from_secs(60);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time for which the load runs before each kill.
 const SETTLE: Duration = Duration::from_secs(2);
 
 /// Records when the leader was killed and when the first later write was acknowledged.
 #[derive(Default)]
-struct Watcher {
+struct OutageTimer {
     killed_and_first: Mutex<(Option<Instant>, Option<Instant>)>,
-    is_back: Notify,
+    recovered: Notify,
 }
 
-impl Watcher {
+impl OutageTimer {
     fn killed(&self, at: Instant) {
         *self.killed_and_first.lock().unwrap_or_else(PoisonError::into_inner) = (Some(at), None);
     }
@@ -44,7 +44,7 @@ impl Watcher {
             && sent > killed
         {
             state.1 = Some(Instant::now());
-            self.is_back.notify_one();
+            self.recovered.notify_one();
         }
     }
 
@@ -55,40 +55,41 @@ impl Watcher {
             {
                 return first - killed;
             }
-            self.is_back.notified().await;
+            self.recovered.notified().await;
         }
     }
 }
 
-pub(super) async fn run(cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
+pub(super) async fn run(cluster: &mut Cluster, params: &Params) -> Outcome<Vec<Stats>> {
     let mut times = histogram();
-    for kill in 0..shape.kills {
-        let outage = one_kill(cluster, shape).await.map_err(|error| format!("kill {}: {error}", kill + 1))?;
+    for kill in 0..params.kills {
+        let outage =
+            one_kill(cluster, params).await.map_err(|error| format!("kill {}: {error}", kill + 1))?;
         times.record(micros(outage))?;
     }
-    Ok(vec![Figures::named("failover").with_times(&times)])
+    Ok(vec![Stats::named("failover").with_times(&times)])
 }
 
-async fn one_kill(cluster: &mut Cluster, shape: &Shape) -> Outcome<Duration> {
-    let watcher = Arc::new(Watcher::default());
+async fn one_kill(cluster: &mut Cluster, params: &Params) -> Outcome<Duration> {
+    let timer = Arc::new(OutageTimer::default());
     let mut load = JoinSet::new();
     let endpoints = cluster.endpoints();
-    for index in 0..shape.connections {
+    for index in 0..params.connections {
         // Give each session all endpoints, so that it can fail over to another member.
         let mut own = endpoints.clone();
         own.rotate_left(index % endpoints.len());
         let connection: Arc<dyn Connection> = cluster.protocol().connect(&own).await?.into();
         let root = format!("/bench/failover/{index}");
-        ensure_hundred(&*connection, &root, &shape.value()).await;
-        for _ in 0..shape.in_flight {
-            load.spawn(write_on(connection.clone(), format!("{root}/1"), shape.value(), watcher.clone()));
+        ensure_nodes(&*connection, &root, &params.value()).await;
+        for _ in 0..params.in_flight {
+            load.spawn(write_loop(connection.clone(), format!("{root}/1"), params.value(), timer.clone()));
         }
-        load.spawn(probe(connection, format!("{root}/2"), shape.value(), watcher.clone()));
+        load.spawn(probe(connection, format!("{root}/2"), params.value(), timer.clone()));
     }
     tokio::time::sleep(SETTLE).await;
     let leader = cluster.leader().await?;
-    watcher.killed(cluster.signal_kill(leader)?);
-    let outage = within(FAILOVER_PATIENCE, "the next write", async { Ok(watcher.outage().await) }).await?;
+    timer.killed(cluster.signal_kill(leader)?);
+    let outage = within(FAILOVER_TIMEOUT, "the next write", async { Ok(timer.outage().await) }).await?;
     load.shutdown().await;
     cluster.kill(leader)?;
     cluster.launch(leader)?;
@@ -97,27 +98,27 @@ async fn one_kill(cluster: &mut Cluster, shape: &Shape) -> Outcome<Duration> {
 }
 
 /// Sends writes sequentially until cancelled, retrying after errors.
-async fn write_on(connection: Arc<dyn Connection>, path: String, value: Bytes, watcher: Arc<Watcher>) {
+async fn write_loop(connection: Arc<dyn Connection>, path: String, value: Bytes, timer: Arc<OutageTimer>) {
     loop {
         let sent = Instant::now();
-        match within(WRITE_PATIENCE, "a write", connection.set(&path, &value)).await {
-            Ok(()) => watcher.acknowledged(sent),
+        match within(WRITE_TIMEOUT, "a write", connection.set(&path, &value)).await {
+            Ok(()) => timer.acknowledged(sent),
             Err(_) => tokio::time::sleep(PROBE).await,
         }
     }
 }
 
 /// Sends a write every few milliseconds. Dropping the future cancels the writes in flight.
-async fn probe(connection: Arc<dyn Connection>, path: String, value: Bytes, watcher: Arc<Watcher>) {
-    let mut under_way = JoinSet::new();
+async fn probe(connection: Arc<dyn Connection>, path: String, value: Bytes, timer: Arc<OutageTimer>) {
+    let mut pending = JoinSet::new();
     let mut ticks = tokio::time::interval(PROBE);
     loop {
         ticks.tick().await;
-        while under_way.try_join_next().is_some() {}
-        let (sent, answer, watcher) = (Instant::now(), connection.set(&path, &value), watcher.clone());
-        under_way.spawn(async move {
-            if within(WRITE_PATIENCE, "a write", answer).await.is_ok() {
-                watcher.acknowledged(sent);
+        while pending.try_join_next().is_some() {}
+        let (sent, response, timer) = (Instant::now(), connection.set(&path, &value), timer.clone());
+        pending.spawn(async move {
+            if within(WRITE_TIMEOUT, "a write", response).await.is_ok() {
+                timer.acknowledged(sent);
             }
         });
     }

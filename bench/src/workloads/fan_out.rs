@@ -13,83 +13,83 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::closed_loop::micros;
-use super::{Figures, Meter, Shape, Subject, ensure, histogram};
+use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram};
 use crate::failure::Outcome;
 use crate::targets::{Freshness, within};
 
 /// Maximum time for one change to reach all watchers.
-const PATIENCE: Duration = Duration::from_secs(20);
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of concurrent connection attempts.
-const CONNECTING: usize = 32;
+const MAX_CONCURRENT_CONNECTS: usize = 32;
 
-pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
+pub(super) async fn run(cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
     let path = "/bench/fan-out";
-    let writer = subject.connect(0).await?;
+    let writer = cluster_info.connect(0).await?;
     ensure(&*writer, path).await;
-    writer.set(path, &shape.value()).await?;
+    writer.set(path, &params.value()).await?;
 
-    let heard = Arc::new(AtomicUsize::new(0));
+    let delivered = Arc::new(AtomicUsize::new(0));
     // The last watcher to receive an event reports the time. Only one round is in flight at once.
-    let (told, mut all_heard) = mpsc::channel::<Outcome<Instant>>(1 + shape.connections);
+    let (round_done, mut round_results) = mpsc::channel::<Outcome<Instant>>(1 + params.connections);
     let mut watchers = JoinSet::new();
-    let standing: Vec<_> = futures_util::stream::iter(0..shape.connections)
+    let watches: Vec<_> = futures_util::stream::iter(0..params.connections)
         .map(|index| async move {
-            let connection = subject.connect(index + 1).await?;
+            let connection = cluster_info.connect(index + 1).await?;
             // Catch up first, or a lagging member would send an event for the initial set.
             connection.get(path, Freshness::Linearizable).await?;
             let changes = connection.watch(path).await?;
             Outcome::Ok((connection, changes))
         })
-        .buffer_unordered(CONNECTING)
+        .buffer_unordered(MAX_CONCURRENT_CONNECTS)
         .try_collect()
         .await?;
-    for (connection, mut changes) in standing {
-        let (heard, told, count) = (heard.clone(), told.clone(), shape.connections);
+    for (connection, mut changes) in watches {
+        let (delivered, round_done, count) = (delivered.clone(), round_done.clone(), params.connections);
         watchers.spawn(async move {
             while let Some(change) = changes.next().await {
-                let word = match change {
-                    Ok(()) if (heard.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(count) => {
+                let result = match change {
+                    Ok(()) if (delivered.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(count) => {
                         Ok(Instant::now())
                     }
                     Ok(()) => continue,
                     Err(error) => Err(error),
                 };
                 // If the channel is full or closed, the run has already failed or finished.
-                let _ = told.try_send(word);
+                let _ = round_done.try_send(result);
             }
             drop(connection);
         });
     }
 
-    let meter = Meter::start(&subject.pids);
-    let until = meter.started() + shape.duration;
-    let warm_until = meter.started() + shape.duration / 10;
-    let (mut from_send, mut from_answer, mut rounds) = (histogram(), histogram(), 0_u64);
-    let value = shape.value();
+    let recorder = Recorder::start(&cluster_info.pids);
+    let until = recorder.started() + params.duration;
+    let warm_until = recorder.started() + params.duration / 10;
+    let (mut from_send, mut from_ack, mut rounds) = (histogram(), histogram(), 0_u64);
+    let value = params.value();
     while Instant::now() < until {
         let sent = Instant::now();
         writer.set(path, &value).await?;
-        let answered = Instant::now();
-        let last = within(PATIENCE, "the last delivery", async {
-            all_heard.recv().await.ok_or("all watcher tasks have exited")?
+        let acknowledged_at = Instant::now();
+        let last = within(DELIVERY_TIMEOUT, "the last delivery", async {
+            round_results.recv().await.ok_or("all watcher tasks have exited")?
         });
         let last = last.await.map_err(|error| {
             format!(
                 "{error}; {} of {} watchers received the event",
-                heard.load(Ordering::Relaxed) % shape.connections,
-                shape.connections
+                delivered.load(Ordering::Relaxed) % params.connections,
+                params.connections
             )
         })?;
         rounds += 1;
         if sent >= warm_until {
             from_send.record(micros(last - sent))?;
-            from_answer.record(micros(last.saturating_duration_since(answered)))?;
+            from_ack.record(micros(last.saturating_duration_since(acknowledged_at)))?;
         }
     }
-    let deliveries = rounds * shape.connections as u64;
-    let figures = meter.finish("fan-out, send to last", deliveries).with_times(&from_send);
-    let acknowledged = Figures::named("fan-out, answer to last").with_times(&from_answer);
+    let deliveries = rounds * params.connections as u64;
+    let stats = recorder.finish("fan-out, send to last", deliveries).with_times(&from_send);
+    let acknowledged = Stats::named("fan-out, answer to last").with_times(&from_ack);
     watchers.shutdown().await;
     writer.close().await?;
-    Ok(vec![figures, acknowledged])
+    Ok(vec![stats, acknowledged])
 }

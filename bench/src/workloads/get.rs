@@ -2,26 +2,30 @@
 
 use std::sync::Arc;
 
-use super::{Figures, Shape, Subject, closed_loop, ensure_hundred, hundred};
+use super::{Params, Stats, TargetCluster, closed_loop, ensure_nodes, node_paths};
 use crate::failure::Outcome;
 use crate::targets::Freshness;
 
-pub(super) async fn run(subject: &Subject, shape: &Shape, freshness: Freshness) -> Outcome<Vec<Figures>> {
+pub(super) async fn run(
+    cluster_info: &TargetCluster,
+    params: &Params,
+    freshness: Freshness,
+) -> Outcome<Vec<Stats>> {
     let label = match freshness {
         Freshness::Local => "get, local",
         Freshness::Linearizable => "get, linearizable",
     };
-    let connections = subject.connect_all(shape.connections).await?;
-    let value = shape.value();
+    let connections = cluster_info.connect_all(params.connections).await?;
+    let value = params.value();
     for (index, connection) in connections.iter().enumerate() {
-        ensure_hundred(&**connection, &format!("/bench/get/{index}"), &value).await;
+        ensure_nodes(&**connection, &format!("/bench/get/{index}"), &value).await;
         // Catch up with a linearizable read, because the member may not have applied the last create yet.
         connection.get(&format!("/bench/get/{index}/99"), Freshness::Linearizable).await?;
     }
-    let paths = hundred("/bench/get", connections.len());
+    let paths = node_paths("/bench/get", connections.len());
     let send: Arc<closed_loop::Send> = Arc::new(move |connection, session, count| {
-        let answer = connection.get(&paths[session][count as usize % 100], freshness);
-        Box::pin(async move { answer.await.map(drop) })
+        let response = connection.get(&paths[session][count as usize % 100], freshness);
+        Box::pin(async move { response.await.map(drop) })
     });
-    Ok(vec![closed_loop::run(label, connections, &subject.pids, shape, send).await?])
+    Ok(vec![closed_loop::run(label, connections, &cluster_info.pids, params, send).await?])
 }

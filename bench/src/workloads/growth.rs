@@ -2,35 +2,35 @@
 
 use std::sync::Arc;
 
-use super::{Figures, Meter, Shape, Subject, closed_loop, tree};
+use super::{Params, Recorder, Stats, TargetCluster, closed_loop, tree};
 use crate::cluster::Cluster;
 use crate::failure::Outcome;
 
 /// Number of nodes in the small tree.
 const SMALL: u64 = 1000;
 /// Duration multiplier, so that the run includes periodic server work such as checkpoints.
-const LONGER: u32 = 4;
+const DURATION_FACTOR: u32 = 4;
 
-pub(super) async fn run(cluster: &Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
-    let subject = Subject::of(cluster);
-    let mut figures = Vec::new();
-    tree::fill(cluster, shape, 0, SMALL.min(shape.nodes)).await?;
+pub(super) async fn run(cluster: &Cluster, params: &Params) -> Outcome<Vec<Stats>> {
+    let cluster_info = TargetCluster::of(cluster);
+    let mut stats = Vec::new();
+    tree::fill(cluster, params, 0, SMALL.min(params.nodes)).await?;
     // Discard one warm-up run, so that the server behaves like a long-running one.
-    measure(&subject, shape, "", SMALL).await?;
-    figures.push(measure(&subject, shape, "set in a small tree", SMALL).await?);
-    let meter = Meter::start(&subject.pids);
-    tree::fill(cluster, shape, SMALL.min(shape.nodes), shape.nodes).await?;
-    figures.push(meter.finish("load, 100 a transaction", shape.nodes - SMALL.min(shape.nodes)));
-    figures.push(measure(&subject, shape, "set in a large tree", shape.nodes).await?);
-    Ok(figures)
+    measure(&cluster_info, params, "", SMALL).await?;
+    stats.push(measure(&cluster_info, params, "set in a small tree", SMALL).await?);
+    let recorder = Recorder::start(&cluster_info.pids);
+    tree::fill(cluster, params, SMALL.min(params.nodes), params.nodes).await?;
+    stats.push(recorder.finish("load, 100 a transaction", params.nodes - SMALL.min(params.nodes)));
+    stats.push(measure(&cluster_info, params, "set in a large tree", params.nodes).await?);
+    Ok(stats)
 }
 
-async fn measure(subject: &Subject, shape: &Shape, label: &str, nodes: u64) -> Outcome<Figures> {
-    subject.settle().await;
-    let shape = &Shape { duration: shape.duration * LONGER, ..shape.clone() };
-    let connections = subject.connect_all(shape.connections).await?;
-    let value = shape.value();
+async fn measure(cluster_info: &TargetCluster, params: &Params, label: &str, nodes: u64) -> Outcome<Stats> {
+    cluster_info.settle().await;
+    let params = &Params { duration: params.duration * DURATION_FACTOR, ..params.clone() };
+    let connections = cluster_info.connect_all(params.connections).await?;
+    let value = params.value();
     let send: Arc<closed_loop::Send> =
         Arc::new(move |connection, _, _| connection.set(&tree::path(fastrand::u64(..nodes)), &value));
-    closed_loop::run(label, connections, &subject.pids, shape, send).await
+    closed_loop::run(label, connections, &cluster_info.pids, params, send).await
 }

@@ -6,30 +6,31 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 use super::closed_loop::micros;
-use super::{Figures, Meter, Shape, Subject, ensure, histogram, unique};
+use super::{Params, Recorder, Stats, TargetCluster, ensure, histogram, unique};
 use crate::failure::{Failure, Outcome};
 use crate::targets::within;
 
 /// Timeout of one acquisition. Exceeding it means that the lock hand-over has stalled.
-const PATIENCE: Duration = Duration::from_secs(15);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(15);
 
-pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
-    let connections = subject.connect_all(shape.connections).await?;
+pub(super) async fn run(cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
+    let connections = cluster_info.connect_all(params.connections).await?;
     let path = format!("/bench/locks/{}", unique());
     ensure(&*connections[0], &path).await;
-    let meter = Meter::start(&subject.pids);
-    let (until, warm_until) = (meter.started() + shape.duration, meter.started() + shape.duration / 10);
+    let recorder = Recorder::start(&cluster_info.pids);
+    let (until, warm_until) =
+        (recorder.started() + params.duration, recorder.started() + params.duration / 10);
     let mut sessions = JoinSet::new();
     for connection in connections {
-        let (path, in_flight) = (path.clone(), shape.in_flight);
+        let (path, in_flight) = (path.clone(), params.in_flight);
         sessions.spawn(async move {
             let contend = async || {
                 let (mut times, mut count) = (histogram(), 0_u64);
                 while Instant::now() < until {
-                    let asked = Instant::now();
-                    let held = within(PATIENCE, "the lock", connection.lock(&path)).await?;
-                    if asked >= warm_until {
-                        times.record(micros(asked.elapsed()))?;
+                    let requested = Instant::now();
+                    let held = within(ACQUIRE_TIMEOUT, "the lock", connection.lock(&path)).await?;
+                    if requested >= warm_until {
+                        times.record(micros(requested.elapsed()))?;
                     }
                     held.release().await?;
                     count += 1;
@@ -49,5 +50,5 @@ pub(super) async fn run(subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures
             operations += count;
         }
     }
-    Ok(vec![meter.finish("lock hand-over", operations).with_times(&times)])
+    Ok(vec![recorder.finish("lock hand-over", operations).with_times(&times)])
 }

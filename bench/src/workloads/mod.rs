@@ -5,23 +5,23 @@
 //!   an idle cluster.
 //!
 //! `closed_loop` drives sessions with a fixed number of requests in flight, `tree` populates a large tree,
-//! and [`Figures`] holds the results.
+//! and [`Stats`] holds the results.
 
-pub mod beside;
 mod churn;
 mod closed_loop;
 mod create;
 mod failover;
 mod fan_out;
-mod figures;
 mod get;
 mod growth;
+mod idle;
+pub mod large_writes;
 mod lock;
 mod memory;
 mod mixed;
-mod rest;
 mod restart;
 mod set;
+mod stats;
 pub mod tree;
 mod unary;
 
@@ -35,12 +35,12 @@ use crate::cluster::processes::cpu_micros;
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, Protocol};
 
-pub use figures::{Figures, Meter, histogram};
+pub use stats::{Recorder, Stats, histogram};
 
 /// Servers count as idle once they use less than 10% of one CPU over this interval.
-const SETTLE_LOOK: Duration = Duration::from_secs(1);
+const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the servers to become idle.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A benchmark workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
@@ -80,12 +80,12 @@ pub enum Workload {
 
 impl Workload {
     /// Returns whether the workload needs a dedicated cluster.
-    pub fn is_hard(self) -> bool {
+    pub fn is_disruptive(self) -> bool {
         matches!(self, Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart)
     }
 
     /// Returns whether the workload can run against `protocol`.
-    pub fn suits(self, protocol: Protocol) -> bool {
+    pub fn supports(self, protocol: Protocol) -> bool {
         match self {
             Workload::Unary => protocol.has_unary_calls(),
             // Under this load ZooKeeper loses its sessions, and etcd reaches its database size limit within
@@ -96,7 +96,7 @@ impl Workload {
     }
 
     /// Returns the default number of sessions and of requests in flight per session.
-    pub fn shape(self) -> (usize, usize) {
+    pub fn default_concurrency(self) -> (usize, usize) {
         match self {
             Workload::SetOne | Workload::Beside => (1, 1),
             Workload::Mixed => (64, 4),
@@ -111,7 +111,7 @@ impl Workload {
 
 /// The parameters of a workload run.
 #[derive(Clone, Debug)]
-pub struct Shape {
+pub struct Params {
     /// Number of sessions.
     pub connections: usize,
     /// Requests in flight per session.
@@ -126,7 +126,7 @@ pub struct Shape {
     pub kills: usize,
 }
 
-impl Shape {
+impl Params {
     /// Returns a value of the configured size.
     pub fn value(&self) -> Bytes {
         Bytes::from(vec![b'x'; self.value_bytes])
@@ -135,7 +135,7 @@ impl Shape {
 
 /// The cluster that a steady-state workload runs against.
 #[derive(Clone, Debug)]
-pub struct Subject {
+pub struct TargetCluster {
     /// The client protocol to use.
     pub protocol: Protocol,
     /// The members' client endpoints. Sessions are assigned to them round-robin.
@@ -144,10 +144,10 @@ pub struct Subject {
     pub pids: Vec<u32>,
 }
 
-impl Subject {
+impl TargetCluster {
     /// Describes a cluster that the benchmark has started.
-    pub fn of(cluster: &Cluster) -> Subject {
-        Subject { protocol: cluster.protocol(), endpoints: cluster.endpoints(), pids: cluster.pids() }
+    pub fn of(cluster: &Cluster) -> TargetCluster {
+        TargetCluster { protocol: cluster.protocol(), endpoints: cluster.endpoints(), pids: cluster.pids() }
     }
 
     async fn connect(&self, index: usize) -> Outcome<Box<dyn Connection>> {
@@ -157,12 +157,12 @@ impl Subject {
 
     /// Waits, for at most a minute, until the servers have finished background work from earlier workloads.
     pub async fn settle(&self) {
-        let until = Instant::now() + SETTLE_PATIENCE;
+        let until = Instant::now() + SETTLE_TIMEOUT;
         while !self.pids.is_empty() && Instant::now() < until {
             let before = cpu_micros(&self.pids);
-            tokio::time::sleep(SETTLE_LOOK).await;
+            tokio::time::sleep(SETTLE_INTERVAL).await;
             let used = Duration::from_micros(cpu_micros(&self.pids).saturating_sub(before));
-            if used < SETTLE_LOOK / 10 {
+            if used < SETTLE_INTERVAL / 10 {
                 return;
             }
         }
@@ -178,20 +178,24 @@ impl Subject {
 }
 
 /// Waits until the servers are idle, then runs a steady-state workload.
-pub async fn run_steady(workload: Workload, subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
-    subject.settle().await;
+pub async fn run_steady(
+    workload: Workload,
+    cluster_info: &TargetCluster,
+    params: &Params,
+) -> Outcome<Vec<Stats>> {
+    cluster_info.settle().await;
     match workload {
-        Workload::Set => set::run("set", subject, shape).await,
-        Workload::SetOne => set::run("set, 1 in flight", subject, shape).await,
-        Workload::Create => create::run(subject, shape).await,
-        Workload::Get => get::run(subject, shape, Freshness::Local).await,
-        Workload::GetLinearizable => get::run(subject, shape, Freshness::Linearizable).await,
-        Workload::Mixed => mixed::run(subject, shape).await,
-        Workload::FanOut => fan_out::run(subject, shape).await,
-        Workload::Churn => churn::run(subject, shape).await,
-        Workload::Lock => lock::run(subject, shape).await,
-        Workload::Unary => unary::run(subject, shape).await,
-        Workload::Beside => beside::run(subject, shape, 100).await,
+        Workload::Set => set::run("set", cluster_info, params).await,
+        Workload::SetOne => set::run("set, 1 in flight", cluster_info, params).await,
+        Workload::Create => create::run(cluster_info, params).await,
+        Workload::Get => get::run(cluster_info, params, Freshness::Local).await,
+        Workload::GetLinearizable => get::run(cluster_info, params, Freshness::Linearizable).await,
+        Workload::Mixed => mixed::run(cluster_info, params).await,
+        Workload::FanOut => fan_out::run(cluster_info, params).await,
+        Workload::Churn => churn::run(cluster_info, params).await,
+        Workload::Lock => lock::run(cluster_info, params).await,
+        Workload::Unary => unary::run(cluster_info, params).await,
+        Workload::Beside => large_writes::run(cluster_info, params, 100).await,
         Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart => {
             Err("this workload needs a dedicated cluster; run it with `quorate-bench compare`".into())
         }
@@ -199,16 +203,20 @@ pub async fn run_steady(workload: Workload, subject: &Subject, shape: &Shape) ->
 }
 
 /// Runs a disruptive workload. These share one cluster, so `Restart` reuses the tree from `Growth`.
-pub async fn run_hard(workload: Workload, cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
+pub async fn run_disruptive(
+    workload: Workload,
+    cluster: &mut Cluster,
+    params: &Params,
+) -> Outcome<Vec<Stats>> {
     match workload {
-        Workload::Rest => Ok(rest::run(cluster).await),
-        Workload::Failover => failover::run(cluster, shape).await,
+        Workload::Rest => Ok(idle::run(cluster).await),
+        Workload::Failover => failover::run(cluster, params).await,
         Workload::Growth => {
-            let mut figures = growth::run(cluster, shape).await?;
-            figures.extend(memory::run(cluster, shape).await);
-            Ok(figures)
+            let mut stats = growth::run(cluster, params).await?;
+            stats.extend(memory::run(cluster, params).await);
+            Ok(stats)
         }
-        Workload::Restart => restart::run(cluster, shape).await,
+        Workload::Restart => restart::run(cluster, params).await,
         steady => Err(format!("{steady:?} is a steady-state workload, not a disruptive one").into()),
     }
 }
@@ -223,7 +231,7 @@ async fn ensure(connection: &dyn Connection, path: &str) {
 }
 
 /// Creates 100 nodes below `path`.
-async fn ensure_hundred(connection: &dyn Connection, path: &str, value: &Bytes) {
+async fn ensure_nodes(connection: &dyn Connection, path: &str, value: &Bytes) {
     ensure(connection, path).await;
     let creations = (0..100).map(|node| connection.create(&format!("{path}/{node}"), value));
     // Ignore errors, because the nodes may exist from an earlier round.
@@ -231,7 +239,7 @@ async fn ensure_hundred(connection: &dyn Connection, path: &str, value: &Bytes) 
 }
 
 /// Returns the paths of each session's 100 nodes under `root`.
-fn hundred(root: &str, sessions: usize) -> Vec<Vec<String>> {
+fn node_paths(root: &str, sessions: usize) -> Vec<Vec<String>> {
     (0..sessions).map(|session| (0..100).map(|node| format!("{root}/{session}/{node}")).collect()).collect()
 }
 

@@ -7,31 +7,31 @@ use bytes::Bytes;
 use tokio::net::TcpStream;
 
 use super::closed_loop::micros;
-use super::{Figures, Shape, ensure, histogram, tree};
+use super::{Params, Stats, ensure, histogram, tree};
 use crate::cluster::{Cluster, MEMBERS};
 use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, within};
 
 /// Interval between polls of the restarted member.
-const ASK_AGAIN: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout of one poll. A member may accept connections before it responds to requests.
-const LOOK_PATIENCE: Duration = Duration::from_secs(2);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for the restarted member to serve the latest write.
-const PATIENCE: Duration = Duration::from_secs(180);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(180);
 /// The node that is written while the follower is down.
 const MARKER: &str = "/tree/marker";
 
-pub(super) async fn run(cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Figures>> {
-    let last = tree::path(shape.nodes.saturating_sub(1));
+pub(super) async fn run(cluster: &mut Cluster, params: &Params) -> Outcome<Vec<Stats>> {
+    let last = tree::path(params.nodes.saturating_sub(1));
     let first = cluster.connect(0).await?;
     if first.get(&last, Freshness::Linearizable).await.is_err() {
-        tree::fill(cluster, shape, 0, shape.nodes).await?;
+        tree::fill(cluster, params, 0, params.nodes).await?;
     }
     ensure(&*first, MARKER).await;
     first.close().await?;
 
     let mut times = histogram();
-    for kill in 0..shape.kills {
+    for kill in 0..params.kills {
         let leader = cluster.leader().await?;
         let follower = (leader + 1 + kill % (MEMBERS - 1)) % MEMBERS;
         cluster.kill(follower)?;
@@ -40,26 +40,27 @@ pub(super) async fn run(cluster: &mut Cluster, shape: &Shape) -> Outcome<Vec<Fig
         writer.set(MARKER, &marker).await?;
         writer.close().await?;
         let started = cluster.launch(follower)?;
-        let served = within(PATIENCE, "the restarted member", async {
+        let served = within(RESTART_TIMEOUT, "the restarted member", async {
             loop {
-                if let Ok(Some(at)) = within(LOOK_PATIENCE, "the marker read", look(cluster, follower, &marker)).await
+                if let Ok(Some(at)) =
+                    within(POLL_TIMEOUT, "the marker read", read_marker(cluster, follower, &marker)).await
                 {
                     return Ok(at);
                 }
-                tokio::time::sleep(ASK_AGAIN).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
         times.record(micros(served.await? - started))?;
         cluster.wait_ready(follower).await?;
     }
-    Ok(vec![Figures::named("restart of a follower").with_times(&times)])
+    Ok(vec![Stats::named("restart of a follower").with_times(&times)])
 }
 
 /// Reads the marker from `member`. Returns the time of the read, or `None` if the value is stale.
-async fn look(cluster: &Cluster, member: usize, marker: &Bytes) -> Outcome<Option<Instant>> {
+async fn read_marker(cluster: &Cluster, member: usize, marker: &Bytes) -> Outcome<Option<Instant>> {
     // Poll the port directly, because the client libraries would add reconnect backoff to the measurement.
     while TcpStream::connect(cluster.endpoint(member)).await.is_err() {
-        tokio::time::sleep(ASK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     let endpoint = [cluster.endpoint(member).to_owned()];
     let protocol = cluster.protocol();

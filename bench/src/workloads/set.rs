@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::{Figures, Shape, Subject, closed_loop, ensure_hundred, hundred};
+use super::{Params, Stats, TargetCluster, closed_loop, ensure_nodes, node_paths};
 use crate::failure::Outcome;
 
-pub(super) async fn run(label: &str, subject: &Subject, shape: &Shape) -> Outcome<Vec<Figures>> {
-    let connections = subject.connect_all(shape.connections).await?;
-    let value = shape.value();
+pub(super) async fn run(label: &str, cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
+    let connections = cluster_info.connect_all(params.connections).await?;
+    let value = params.value();
     for (index, connection) in connections.iter().enumerate() {
-        ensure_hundred(&**connection, &format!("/bench/set/{index}"), &value).await;
+        ensure_nodes(&**connection, &format!("/bench/set/{index}"), &value).await;
     }
-    let paths = hundred("/bench/set", connections.len());
+    let paths = node_paths("/bench/set", connections.len());
     let send: Arc<closed_loop::Send> = Arc::new(move |connection, session, count| {
         connection.set(&paths[session][count as usize % 100], &value)
     });
-    Ok(vec![closed_loop::run(label, connections, &subject.pids, shape, send).await?])
+    Ok(vec![closed_loop::run(label, connections, &cluster_info.pids, params, send).await?])
 }

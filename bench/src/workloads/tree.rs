@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 
-use super::{Shape, ensure};
+use super::{Params, ensure};
 use crate::cluster::{Cluster, MEMBERS};
 use crate::failure::Outcome;
 use crate::targets::Connection;
@@ -23,7 +23,7 @@ pub(super) fn path(index: u64) -> String {
 }
 
 /// Creates the nodes `from..to`.
-pub async fn fill(cluster: &Cluster, shape: &Shape, from: u64, to: u64) -> Outcome<()> {
+pub async fn fill(cluster: &Cluster, params: &Params, from: u64, to: u64) -> Outcome<()> {
     let first = cluster.connect(0).await?;
     ensure(&*first, "/tree").await;
     let parents: Vec<String> =
@@ -40,27 +40,27 @@ pub async fn fill(cluster: &Cluster, shape: &Shape, from: u64, to: u64) -> Outco
     let sessions = FuturesUnordered::new();
     for index in 0..MEMBERS {
         let connection = cluster.connect(index).await?;
-        sessions.push(fill_some(connection, shape, &batches, to));
+        sessions.push(fill_some(connection, params, &batches, to));
     }
     sessions.collect::<Vec<_>>().await.into_iter().collect()
 }
 
 async fn fill_some(
     connection: Box<dyn Connection>,
-    shape: &Shape,
+    params: &Params,
     batches: &std::cell::RefCell<VecDeque<u64>>,
     to: u64,
 ) -> Outcome<()> {
-    let value = shape.value();
-    let mut under_way = FuturesUnordered::new();
+    let value = params.value();
+    let mut pending = FuturesUnordered::new();
     loop {
-        while under_way.len() < IN_FLIGHT {
+        while pending.len() < IN_FLIGHT {
             let Some(start) = batches.borrow_mut().pop_front() else { break };
             let paths: Vec<String> = (start..to.min(start + BATCH)).map(path).collect();
-            under_way.push(connection.create_many(&paths, &value));
+            pending.push(connection.create_many(&paths, &value));
         }
-        match under_way.next().await {
-            Some(answer) => answer?,
+        match pending.next().await {
+            Some(response) => response?,
             None => return connection.close().await,
         }
     }

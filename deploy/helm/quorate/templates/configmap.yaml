@@ -4,13 +4,13 @@ metadata:
   name: {{ include "quorate.name" . }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 data:
-  {{- $founders := list }}
+  {{- $initial := list }}
   {{- range .Values.founders }}
-  {{- $founders = append $founders (int64 .) }}  {{- /* Helm parses numbers from values files as floats, and from --set as integers */}}
+  {{- $initial = append $initial (int64 .) }}  {{- /* Helm parses numbers from values files as floats, and from --set as integers */}}
   {{- end }}
   {{- range $index, $id := .Values.members }}
   {{- $host := include "quorate.host" (list $ $index) }}
-  {{- $joins := not (has (int64 $id) $founders) }}
+  {{- $joins := not (has (int64 $id) $initial) }}
   {{- $known := list }}
   {{- range $other, $member := $.Values.members }}
   {{- if not (and $joins (eq $other $index)) }}

@@ -9,7 +9,7 @@ use crate::cluster::processes;
 
 /// One row of the report. Statistics that the workload does not measure are `None`.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Figures {
+pub struct Stats {
     /// The row label, which names the workload.
     pub label: String,
     /// Operations per second.
@@ -28,14 +28,14 @@ pub struct Figures {
     pub resident: Option<f64>,
 }
 
-impl Figures {
+impl Stats {
     /// Creates a row with a label and no statistics.
-    pub fn named(label: impl Into<String>) -> Figures {
-        Figures { label: label.into(), ..Figures::default() }
+    pub fn named(label: impl Into<String>) -> Stats {
+        Stats { label: label.into(), ..Stats::default() }
     }
 
     /// Sets the latency percentiles from a histogram of microseconds.
-    pub fn with_times(mut self, times: &Histogram<u64>) -> Figures {
+    pub fn with_times(mut self, times: &Histogram<u64>) -> Stats {
         if !times.is_empty() {
             let at = |quantile| Some(times.value_at_quantile(quantile) as f64);
             (self.p50, self.p99, self.p999) = (at(0.5), at(0.99), at(0.999));
@@ -50,18 +50,23 @@ pub fn histogram() -> Histogram<u64> {
 }
 
 /// Measures elapsed time and the CPU time of the servers and of this process.
-pub struct Meter {
+pub struct Recorder {
     pids: Vec<u32>,
     servers: u64,
     client: u64,
     started: Instant,
 }
 
-impl Meter {
+impl Recorder {
     /// Starts measuring. `pids` are the server processes.
-    pub fn start(pids: &[u32]) -> Meter {
+    pub fn start(pids: &[u32]) -> Recorder {
         let client = processes::cpu_micros(&[std::process::id()]);
-        Meter { pids: pids.to_vec(), servers: processes::cpu_micros(pids), client, started: Instant::now() }
+        Recorder {
+            pids: pids.to_vec(),
+            servers: processes::cpu_micros(pids),
+            client,
+            started: Instant::now(),
+        }
     }
 
     /// Returns the time at which the measurement started.
@@ -70,18 +75,18 @@ impl Meter {
     }
 
     /// Stops measuring and computes throughput and CPU time per operation.
-    pub fn finish(self, label: impl Into<String>, operations: u64) -> Figures {
+    pub fn finish(self, label: impl Into<String>, operations: u64) -> Stats {
         let each = |micros: u64| (operations > 0).then(|| micros as f64 / operations as f64);
         let elapsed = self.started.elapsed().as_secs_f64();
         let client = processes::cpu_micros(&[std::process::id()]);
         let servers = processes::cpu_micros(&self.pids).saturating_sub(self.servers);
-        Figures {
+        Stats {
             label: label.into(),
             throughput: Some(operations as f64 / elapsed),
             server_cpu: each(servers).filter(|_| !self.pids.is_empty()),
             client_cpu: each(client.saturating_sub(self.client)),
             resident: processes::resident_mib(&self.pids),
-            ..Figures::default()
+            ..Stats::default()
         }
     }
 }

@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Figures, Meter, Shape, Subject, closed_loop, ensure};
+use super::{Params, Recorder, Stats, TargetCluster, closed_loop, ensure};
 use crate::failure::Outcome;
 use crate::targets::Connection;
 
@@ -18,8 +18,8 @@ const LARGE_BYTES: usize = 1_000_000;
 const IN_FLIGHT: usize = 4;
 
 /// Runs the workload with `count` large sets in flight.
-pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<Figures>> {
-    let small = subject.connect_all(shape.connections).await?;
+pub async fn run(cluster_info: &TargetCluster, params: &Params, count: usize) -> Outcome<Vec<Stats>> {
+    let small = cluster_info.connect_all(params.connections).await?;
     ensure(&*small[0], "/bench/beside/small").await;
     // Create all nodes before the load starts, because each create would otherwise queue behind large writes.
     let paths: Vec<String> =
@@ -27,7 +27,7 @@ pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<
     for path in &paths {
         ensure(&*small[0], path).await;
     }
-    let connections = subject.connect_all(paths.len()).await?;
+    let connections = cluster_info.connect_all(paths.len()).await?;
     let large = Bytes::from(vec![b'x'; LARGE_BYTES]);
     let (written, mut progress) = watch::channel(0);
     // Dropping the `JoinSet` on return aborts the writers.
@@ -41,19 +41,21 @@ pub async fn run(subject: &Subject, shape: &Shape, count: usize) -> Outcome<Vec<
         _ = progress.wait_for(|written| *written >= count) => {}
         Some(ended) = writers.join_next() => ended??,
     }
-    let value = shape.value();
+    let value = params.value();
     let send: Arc<closed_loop::Send> =
         Arc::new(move |connection, _, _| connection.set("/bench/beside/small", &value));
-    let (before, meter) = (*progress.borrow(), Meter::start(&subject.pids));
-    let mut figures =
-        closed_loop::run(&format!("set, beside {count} large"), small, &subject.pids, shape, send).await?;
-    let large = meter.finish(format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
+    let (before, recorder) = (*progress.borrow(), Recorder::start(&cluster_info.pids));
+    let mut stats =
+        closed_loop::run(&format!("set, beside {count} large"), small, &cluster_info.pids, params, send)
+            .await?;
+    let large =
+        recorder.finish(format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
     // The CPU times include the large sets, so they are meaningless for the small ones.
-    (figures.server_cpu, figures.client_cpu) = (None, None);
+    (stats.server_cpu, stats.client_cpu) = (None, None);
     if let Some(ended) = writers.try_join_next() {
         ended??;
     }
-    Ok(vec![figures, large])
+    Ok(vec![stats, large])
 }
 
 async fn write(
@@ -63,11 +65,11 @@ async fn write(
     in_flight: usize,
     written: watch::Sender<usize>,
 ) -> Outcome<()> {
-    let mut under_way: FuturesUnordered<_> = (0..in_flight).map(|_| connection.set(&path, &value)).collect();
-    while let Some(answer) = under_way.next().await {
-        answer?;
+    let mut pending: FuturesUnordered<_> = (0..in_flight).map(|_| connection.set(&path, &value)).collect();
+    while let Some(response) = pending.next().await {
+        response?;
         written.send_modify(|written| *written += 1);
-        under_way.push(connection.set(&path, &value));
+        pending.push(connection.set(&path, &value));
     }
     Ok(())
 }

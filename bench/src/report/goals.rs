@@ -1,9 +1,9 @@
 //! Performance goals: the ratios that Quorate should reach relative to ZooKeeper and etcd.
 
 use crate::targets::Protocol;
-use crate::workloads::Figures;
+use crate::workloads::Stats;
 
-use super::{Pick, Report};
+use super::{Report, Selector};
 
 /// Whether a goal is a lower or an upper bound on the ratio.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,69 +15,70 @@ pub(super) enum Direction {
 }
 
 /// A goal for the ratio of two measurements, `ours` divided by `theirs`.
-pub(super) struct Aim<'a> {
+pub(super) struct Goal<'a> {
     pub(super) what: &'static str,
-    pub(super) ours: (&'a str, Protocol, Pick),
-    pub(super) theirs: (&'a str, Protocol, Pick),
+    pub(super) ours: (&'a str, Protocol, Selector),
+    pub(super) theirs: (&'a str, Protocol, Selector),
     pub(super) direction: Direction,
     /// The required ratio and the stretch goal.
-    pub(super) wanted: (f64, f64),
+    pub(super) thresholds: (f64, f64),
 }
 
-impl Aim<'_> {
+impl Goal<'_> {
     /// Returns the measured ratio, or `None` if the report lacks either measurement.
     pub(super) fn ratio(&self, report: &Report) -> Option<f64> {
         report.ratio(self.ours, self.theirs)
     }
 
-    pub(super) fn is_met(&self, ratio: f64, wanted: f64) -> bool {
+    pub(super) fn is_met(&self, ratio: f64, thresholds: f64) -> bool {
         match self.direction {
-            Direction::AtLeast => ratio >= wanted,
-            Direction::AtMost => ratio <= wanted,
+            Direction::AtLeast => ratio >= thresholds,
+            Direction::AtMost => ratio <= thresholds,
         }
     }
 }
 
-fn throughput(figures: &Figures) -> Option<f64> {
-    figures.throughput
+fn throughput(stats: &Stats) -> Option<f64> {
+    stats.throughput
 }
 
-fn p50(figures: &Figures) -> Option<f64> {
-    figures.p50
+fn p50(stats: &Stats) -> Option<f64> {
+    stats.p50
 }
 
-fn p99(figures: &Figures) -> Option<f64> {
-    figures.p99
+fn p99(stats: &Stats) -> Option<f64> {
+    stats.p99
 }
 
-fn server_cpu(figures: &Figures) -> Option<f64> {
-    figures.server_cpu
+fn server_cpu(stats: &Stats) -> Option<f64> {
+    stats.server_cpu
 }
 
-fn resident(figures: &Figures) -> Option<f64> {
-    figures.resident
+fn resident(stats: &Stats) -> Option<f64> {
+    stats.resident
 }
 
 /// Returns all goals. `memory_label` is the label of the memory row, which includes the node count.
-pub(super) fn all(memory_label: &str) -> Vec<Aim<'_>> {
+pub(super) fn all(memory_label: &str) -> Vec<Goal<'_>> {
     use Direction::{AtLeast, AtMost};
     use Protocol::{Etcd, Quorate, QuorateZookeeper, Zookeeper};
-    let same = |what, label, pick, other, direction, wanted| Aim {
+    let same = |what, label, pick, other, direction, thresholds| Goal {
         what,
         ours: (label, Quorate, pick),
         theirs: (label, other, pick),
         direction,
-        wanted,
+        thresholds,
     };
-    let door = |what, label, pick, direction, wanted| Aim {
+    let zookeeper_api = |what, label, pick, direction, thresholds| Goal {
         what,
         ours: (label, QuorateZookeeper, pick),
         theirs: (label, Zookeeper, pick),
         direction,
-        wanted,
+        thresholds,
     };
-    let throughput: Pick = throughput;
-    let (p50, p99, server_cpu, resident): (Pick, Pick, Pick, Pick) = (p50, p99, server_cpu, resident);
+    let throughput: Selector = throughput;
+    let (p50, p99, server_cpu, resident): (Selector, Selector, Selector, Selector) =
+        (p50, p99, server_cpu, resident);
     vec![
         same("set 8 × 32", "set", throughput, Zookeeper, AtLeast, (5.0, 12.0)),
         same("set 8 × 32", "set", throughput, Etcd, AtLeast, (5.0, 10.0)),
@@ -108,27 +109,33 @@ pub(super) fn all(memory_label: &str) -> Vec<Aim<'_>> {
         same("idle, memory", "at rest, a second", resident, Etcd, AtMost, (2.0, 1.0)),
         same("failover, median", "failover", p50, Zookeeper, AtMost, (1.0, 0.5)),
         same("failover, median", "failover", p50, Etcd, AtMost, (1.0, 0.15)),
-        Aim {
+        Goal {
             what: "memory against live heap",
             ours: (memory_label, Quorate, resident),
             theirs: ("memory, live heap", Zookeeper, resident),
             direction: AtMost,
-            wanted: (1.0, 0.5),
+            thresholds: (1.0, 0.5),
         },
         same("memory", memory_label, resident, Etcd, AtMost, (1.0, 0.3)),
         same("restart", "restart of a follower", p50, Zookeeper, AtMost, (1.0, 0.25)),
         same("restart", "restart of a follower", p50, Etcd, AtMost, (1.0, 0.4)),
-        Aim {
+        Goal {
             what: "server CPU per set, large vs small tree",
             ours: ("set in a large tree", Quorate, server_cpu),
             theirs: ("set in a small tree", Quorate, server_cpu),
             direction: AtMost,
-            wanted: (1.3, 1.05),
+            thresholds: (1.3, 1.05),
         },
         same("unary create against put", "unary create", throughput, Etcd, AtLeast, (2.5, 4.0)),
-        door("ZooKeeper API: set 8 × 32", "set", throughput, AtLeast, (4.0, 4.0)),
-        door("ZooKeeper API: get, local", "get, local", throughput, AtLeast, (2.0, 2.0)),
-        door("ZooKeeper API: server CPU per set", "set", server_cpu, AtMost, (0.25, 0.25)),
-        door("ZooKeeper API: server CPU per get, local", "get, local", server_cpu, AtMost, (0.25, 0.25)),
+        zookeeper_api("ZooKeeper API: set 8 × 32", "set", throughput, AtLeast, (4.0, 4.0)),
+        zookeeper_api("ZooKeeper API: get, local", "get, local", throughput, AtLeast, (2.0, 2.0)),
+        zookeeper_api("ZooKeeper API: server CPU per set", "set", server_cpu, AtMost, (0.25, 0.25)),
+        zookeeper_api(
+            "ZooKeeper API: server CPU per get, local",
+            "get, local",
+            server_cpu,
+            AtMost,
+            (0.25, 0.25),
+        ),
     ]
 }
