@@ -1,8 +1,8 @@
-//! What roles allow on nodes, found by path.
+//! Indexes the permissions that roles grant on nodes, as a trie of path segments.
 //!
 //! ```text
-//!   /apps ─ web ──▶ role web: cdrw     a path that a role names is closed to whoever has no role there,
-//!         └ * ─ settings ──▶ ops: r    and so is all below it
+//!   /apps ─ web ──▶ role web: cdrw     once a role names a path, that path and its subtree are
+//!         └ * ─ settings ──▶ ops: r    accessible only to callers with a role that covers them
 //! ```
 
 use std::collections::BTreeMap;
@@ -10,25 +10,25 @@ use std::collections::BTreeMap;
 use crate::acl::{self, AclEntry, Identity, Permissions};
 use crate::roles::{Line, lines};
 
-/// What all roles allow.
+/// The path permissions of all roles.
 #[derive(Debug, Default)]
 pub struct Access {
-    /// Who has each role that names a path.
+    /// The identities that hold each role, by role index. Roles without a path are omitted.
     holders: Vec<Vec<AclEntry>>,
     top: Place,
 }
 
 #[derive(Debug, Default)]
 struct Place {
-    /// What which role may do here and below.
+    /// The permissions that each role (by index) has on this path and its subtree.
     allowed: Vec<(usize, Permissions)>,
     named: BTreeMap<String, Place>,
-    /// `*`
+    /// The child for the wildcard segment `*`.
     any: Option<Box<Place>>,
 }
 
 impl Access {
-    /// Adds a role, as its node has it.
+    /// Adds a role, given the data of its node.
     pub fn add(&mut self, data: &[u8]) {
         let (role, mut holders, mut has_paths) = (self.holders.len(), Vec::new(), false);
         for line in lines(data).flatten() {
@@ -54,13 +54,13 @@ impl Access {
         }
     }
 
-    /// Whether no role names a path.
+    /// Returns whether no role names a path.
     pub fn is_silent(&self) -> bool {
         self.holders.is_empty()
     }
 
-    /// Whether roles give these identities one of the `wanted` permissions on a path. Where no role has a say,
-    /// all have them.
+    /// Returns whether roles grant these identities one of the `wanted` permissions on `path`. A path that no
+    /// role covers is open to all callers.
     pub fn permits(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
         if self.is_silent() || identities.iter().any(|caller| caller.scheme == Identity::SUPER) {
             return true;
@@ -72,7 +72,7 @@ impl Access {
             for (role, permissions) in places.iter().flat_map(|place| &place.allowed) {
                 is_open = false;
                 let holders = &self.holders[*role];
-                // An empty ACL would allow everybody everything.
+                // Check for a role without holders, because an empty ACL would permit every caller.
                 if permissions.intersects(wanted)
                     && !holders.is_empty()
                     && acl::permits(holders, Permissions::READ, identities)

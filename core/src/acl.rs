@@ -30,21 +30,21 @@ impl Permissions {
     pub const DELETE: Permissions = Permissions(8);
     /// Set the ACL.
     pub const ADMIN: Permissions = Permissions(16);
-    /// All of them.
+    /// All permissions.
     pub const ALL: Permissions = Permissions(31);
 
-    /// Whether any permission of `other` is in this set.
+    /// Returns whether any permission of `other` is in this set.
     pub fn intersects(self, other: Permissions) -> bool {
         self.0 & other.0 != 0
     }
 
-    /// Both sets together.
+    /// Returns the union of both sets.
     pub fn union(self, other: Permissions) -> Permissions {
         Permissions(self.0 | other.0)
     }
 }
 
-/// In ZooKeeper's order.
+/// The letter of each permission, in the order in which ZooKeeper prints them.
 const LETTERS: [(char, Permissions); 5] = [
     ('c', Permissions::CREATE),
     ('d', Permissions::DELETE),
@@ -81,24 +81,24 @@ impl FromStr for Permissions {
     }
 }
 
-/// One line of a node's ACL: who (scheme and id) has which permissions.
+/// One entry of a node's ACL: grants permissions to the identities that match its scheme and id.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct AclEntry {
-    /// What is allowed.
+    /// The permissions granted.
     pub permissions: Permissions,
-    /// `world`, `auth`, `digest`, `ip`, `x509`, `spiffe`.
+    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509` or `spiffe`.
     pub scheme: String,
-    /// The scheme's own id: `anyone`, `user:base64(sha1(user:password))`, `10.0.0.0/8`, ….
+    /// The id within the scheme, such as `anyone`, `user:base64(sha1(user:password))` or `10.0.0.0/8`.
     pub id: String,
 }
 
 impl AclEntry {
-    /// The open ACL: everyone may do everything.
+    /// Returns the open ACL, which grants all permissions to every client.
     pub fn open() -> Vec<AclEntry> {
         AclEntry::of_world(Permissions::ALL)
     }
 
-    /// Everyone may read, and only the superuser may change anything.
+    /// Returns an ACL that lets every client read, and only the superuser make changes.
     pub fn readable() -> Vec<AclEntry> {
         AclEntry::of_world(Permissions::READ)
     }
@@ -108,12 +108,12 @@ impl AclEntry {
     }
 }
 
-/// An identity that a connection has proved.
+/// An identity of a client connection: its address, or the result of authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
-    /// `ip`, `digest`, `x509`, `spiffe`, or [`Identity::SUPER`].
+    /// The authentication scheme: `ip`, `digest`, `x509`, `spiffe`, or [`Identity::SUPER`].
     pub scheme: String,
-    /// The scheme's own id.
+    /// The id within the scheme, such as an IP address or a certificate's subject.
     pub id: String,
 }
 
@@ -121,12 +121,12 @@ impl Identity {
     /// The scheme of the superuser, who passes all checks. The server grants it, and no ACL can name it.
     pub const SUPER: &'static str = "super";
 
-    /// Returns the one whom no ACL keeps out.
+    /// Returns the identity of the superuser, which passes every ACL check.
     pub fn superuser() -> Identity {
         Identity { scheme: Identity::SUPER.into(), id: String::new() }
     }
 
-    /// Returns the id for others to see: of a digest only the user.
+    /// Returns the id in a form that is safe to display: for `digest`, the user name without the hash.
     pub fn user(&self) -> &str {
         match self.scheme.as_str() {
             "digest" => self.id.split(':').next().unwrap_or_default(),
@@ -134,7 +134,7 @@ impl Identity {
         }
     }
 
-    /// Returns whether this identity was proved by a credential. An address alone proves nothing.
+    /// Returns whether this identity comes from a credential. An IP address does not count as authentication.
     fn is_authenticated(&self, rules: Rules) -> bool {
         match self.scheme.as_str() {
             "digest" | "x509" => true,
@@ -144,12 +144,12 @@ impl Identity {
     }
 }
 
-/// The most entries of a list. Beyond it the list is refused as [`ErrorKind::InvalidAcl`]: checks
-/// look at every entry.
+/// The maximum number of entries in an ACL, because each check scans all of them. A longer ACL is rejected
+/// with [`ErrorKind::InvalidAcl`].
 pub const ACL_ENTRIES_MAX: usize = 256;
 
-/// The longest id of an entry, and of an identity that a member takes for proved. Lists are interned and
-/// outlive their nodes in the change log, which counts the changes alone.
+/// The maximum length in bytes of the id in an ACL entry or an authenticated identity. The limit bounds
+/// memory: the change log keeps interned ACLs alive after their nodes are deleted.
 pub const ID_BYTES_MAX: usize = 1024;
 
 /// Returns whether this list gives the identities one of the `wanted` permissions. The superuser has all.
@@ -176,12 +176,12 @@ pub fn permits(list: &[AclEntry], wanted: Permissions, identities: &[Identity]) 
     list.iter().any(granted) || identities.iter().any(|caller| caller.scheme == Identity::SUPER)
 }
 
-/// Returns the list to store: checks the entries, replaces "auth" by the caller's identities, and removes
+/// Returns the ACL to store: validates the entries, replaces "auth" with the caller's identities, and removes
 /// duplicates.
 ///
 /// # Errors
-/// [`ErrorKind::InvalidAcl`] for an empty list, an unknown scheme, a malformed id, or "auth" from a caller
-/// who has proved nothing.
+/// [`ErrorKind::InvalidAcl`] for an empty list, an unknown scheme, a malformed id, or "auth" from an
+/// unauthenticated caller.
 pub fn resolve<'a>(
     list: &'a [AclEntry],
     identities: &[Identity],
@@ -233,15 +233,15 @@ pub fn resolve<'a>(
     Ok(Cow::Owned(resolved))
 }
 
-/// The id that a `digest` credential proves: `user:base64(sha1(user:password))`. One without a colon is
-/// all user, as ZooKeeper takes it. `None` unless it is UTF-8.
+/// Returns the id for a `digest` credential: `user:base64(sha1(user:password))`, or `None` if the credential
+/// is not UTF-8. As in ZooKeeper, a credential without a colon is treated as a user name.
 pub fn digest_id(credential: &[u8]) -> Option<String> {
     let user = std::str::from_utf8(credential).ok()?.split(':').next()?;
     Some(format!("{user}:{}", BASE64_STANDARD.encode(Sha1::digest(credential))))
 }
 
-/// Returns the list for a caller without ADMIN. Digests are replaced by "x", because they can be attacked
-/// offline.
+/// Returns the ACL as shown to a caller without ADMIN. Password hashes are replaced with "x", because they
+/// can be cracked offline.
 pub fn masked(list: &[AclEntry]) -> Vec<AclEntry> {
     let mut list = list.to_vec();
     for entry in list.iter_mut().filter(|entry| entry.scheme == "digest") {
@@ -267,7 +267,8 @@ fn is_valid(entry: &AclEntry, rules: Rules) -> bool {
     }
 }
 
-/// Whether this is an id such as `spiffe://example.org/web`, or all ids below one: `spiffe://example.org/*`.
+/// Returns whether `text` is a SPIFFE id such as `spiffe://example.org/web`, or a wildcard pattern such as
+/// `spiffe://example.org/*`.
 fn is_spiffe_pattern(text: &str) -> bool {
     let id = text.strip_suffix("/*").unwrap_or(text);
     id.strip_prefix("spiffe://")
@@ -368,7 +369,8 @@ mod tests {
     fn auth_stands_for_every_proved_identity() {
         let callers = [identity("ip", "1.2.3.4"), identity("digest", "u:h"), identity("digest", "v:i")];
         let list = [entry(31, "auth", ""), entry(31, "digest", "u:h"), entry(31, "auth", "")];
-        let resolved = resolve(&list, &callers, Rules::FIRST).expect("two identities were proved");
+        let resolved =
+            resolve(&list, &callers, Rules::FIRST).expect("the caller has two authenticated identities");
         assert_eq!(resolved[..], [entry(31, "digest", "u:h"), entry(31, "digest", "v:i")]);
         assert!(resolve(&list, &callers[..1], Rules::FIRST).is_err());
     }
@@ -408,13 +410,13 @@ mod tests {
             ("spiffe://example.or/*", false),
         ] {
             let list = [entry(1, "spiffe", id)];
-            assert!(resolve(&list, &[], Rules::FIRST).is_err(), "members of release 0.1.0 refuse it");
+            assert!(resolve(&list, &[], Rules::FIRST).is_err(), "release 0.1.0 rejects the spiffe scheme");
             resolve(&list, &[], NEWEST).expect(id);
             assert_eq!(permits(&list, Permissions::READ, &caller), expected, "{id}");
         }
         let auth = [entry(31, "auth", "")];
         assert!(resolve(&auth, &caller, Rules::FIRST).is_err());
-        let resolved = resolve(&auth, &caller, NEWEST).expect("it was proved");
+        let resolved = resolve(&auth, &caller, NEWEST).expect("the caller is authenticated");
         assert_eq!(resolved[..], [entry(31, "spiffe", "spiffe://example.org/team/web")]);
     }
 

@@ -1,7 +1,7 @@
 //! Stores each distinct ACL once; a node refers to it by a four-byte id.
 //!
-//! Ids are part of records, so a new list gets the lowest unused id. An id is free again when no node and no
-//! kept change uses it.
+//! Ids are stored in records, so allocation must be deterministic: a new ACL gets the lowest unused id. An id
+//! is freed when no node and no entry of the change log refers to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::acl::AclEntry;
 use crate::tree::slab::FreeSlots;
 
-/// An interned list.
+/// The id of an interned ACL.
 pub(crate) type AclId = u32;
 
 #[derive(Debug, Default)]
@@ -17,7 +17,7 @@ pub(crate) struct AclTable {
     entries: Vec<Option<Interned>>,
     unused: FreeSlots,
     by_list: BTreeMap<Arc<[AclEntry]>, AclId>,
-    /// Most creates repeat the list of the one before.
+    /// The most recently acquired id, as a fast path: consecutive creates usually have the same ACL.
     latest: AclId,
 }
 
@@ -28,34 +28,34 @@ struct Interned {
     users: u64,
 }
 
-/// No stored list is taken from beyond this id: a corrupt key must not grow the table to its end.
+/// The highest ACL id accepted when loading, so that a corrupt key cannot cause a huge allocation.
 pub(crate) const ID_LOADED_MAX: AclId = 1 << 24;
 
-/// What an entry takes beside its texts.
+/// The estimated size in bytes of an ACL entry, excluding its strings.
 const ENTRY_BYTES: usize = 64;
 
 impl AclTable {
-    /// The list of an id in use.
+    /// Returns the ACL of an id that is in use.
     pub fn list(&self, id: AclId) -> &Arc<[AclEntry]> {
         &self.entry(id).list
     }
 
-    /// About how many bytes the list takes, the same on all members.
+    /// Returns the estimated size of the ACL in bytes. The estimate is the same on all members.
     pub fn weight(&self, id: AclId) -> u64 {
         self.entry(id).weight
     }
 
-    /// Whether the id is in use.
+    /// Returns whether the id is in use.
     pub fn contains(&self, id: AclId) -> bool {
         matches!(self.entries.get(id as usize), Some(Some(_)))
     }
 
-    /// All ids in use, lowest first.
+    /// Returns all ids in use, in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = AclId> + '_ {
         (0..self.entries.len() as AclId).filter(|id| self.contains(*id))
     }
 
-    /// One more user of this list. True if the list is new.
+    /// Interns `list` and increments its reference count. Returns its id and whether it was newly added.
     pub fn acquire(&mut self, list: &[AclEntry]) -> (AclId, bool) {
         if let Some(Some(latest)) = self.entries.get_mut(self.latest as usize)
             && *latest.list == *list
@@ -76,19 +76,20 @@ impl AclTable {
         (id, true)
     }
 
-    /// One more user of an id in use.
+    /// Increments the reference count of an id that is in use.
     pub fn retain(&mut self, id: AclId) {
         self.entry_mut(id).users += 1;
     }
 
-    /// One user less. True if that was the last: then [`AclTable::remove`] it.
+    /// Decrements the reference count. Returns true if it reached zero; the caller must then call
+    /// [`AclTable::remove`].
     pub fn release(&mut self, id: AclId) -> bool {
         let entry = self.entry_mut(id);
         entry.users -= 1;
         entry.users == 0
     }
 
-    /// Removes an id without users.
+    /// Removes an ACL whose reference count is zero.
     pub fn remove(&mut self, id: AclId) {
         if let Some(entry) = self.entries[id as usize].take() {
             self.by_list.remove(&entry.list);
@@ -96,7 +97,7 @@ impl AclTable {
         }
     }
 
-    /// Puts a list at an id (loading). False if either is there already.
+    /// Inserts a stored ACL under `id` during loading. Returns false if the id or the ACL is already present.
     pub fn load(&mut self, id: AclId, list: Vec<AclEntry>) -> bool {
         if self.contains(id) || self.by_list.contains_key(list.as_slice()) {
             return false;
@@ -109,7 +110,7 @@ impl AclTable {
         true
     }
 
-    /// An id that nobody uses, if there is one (loading).
+    /// Returns an id whose reference count is zero, if any. Used to validate a loaded state.
     pub fn find_unused(&self) -> Option<AclId> {
         self.ids().find(|id| self.entry(*id).users == 0)
     }

@@ -1,6 +1,7 @@
-//! The payload of a log entry: one stamp, and the commands that the leader gathered under it.
+//! The payload of a log entry: an entry header, and the commands that the leader batched into the entry.
 //!
-//! Its bytes are a version, the stamp, then each command with its length (docs/formats.md).
+//! The encoding is a format version, the header, then each command prefixed with its length
+//! (docs/formats.md).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -9,12 +10,12 @@ use crate::command::{Command, Stamp};
 use crate::id::Timestamp;
 use crate::rules::{self, UnknownRules};
 
-/// The version that this code writes, and the only one it reads.
+/// The payload format version that this code writes, and the only one it reads.
 const VERSION: u8 = 1;
-/// Version, time, entropy.
+/// The size in bytes of the fixed prefix: format version, time and entropy.
 const HEAD_BYTES: usize = 1 + 8 + 16;
 
-/// Writes a payload.
+/// Builds the payload of a log entry.
 #[derive(Debug)]
 pub struct BatchBuilder {
     bytes: BytesMut,
@@ -22,7 +23,7 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// A payload without commands.
+    /// Starts a payload with the given entry header and no commands.
     pub fn new(stamp: Stamp) -> BatchBuilder {
         let mut bytes = BytesMut::with_capacity(512);
         bytes.put_u8(VERSION);
@@ -31,7 +32,7 @@ impl BatchBuilder {
         BatchBuilder { bytes, count: 0 }
     }
 
-    /// Adds a command as [`Command::encode`] wrote it.
+    /// Appends a command that was encoded by [`Command::encode`].
     pub fn push(&mut self, encoded_command: &[u8]) {
         let length = u32::try_from(encoded_command.len()).expect("requests are bounded far below 4 GiB");
         self.bytes.put_u32(length);
@@ -39,22 +40,22 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// How many commands there are.
+    /// Returns the number of commands.
     pub fn len(&self) -> usize {
         self.count
     }
 
-    /// Whether there is no command yet.
+    /// Returns whether the payload has no commands.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// How long the payload is so far.
+    /// Returns the current size of the payload in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The payload.
+    /// Returns the encoded payload.
     pub fn finish(self) -> Bytes {
         self.bytes.freeze()
     }
@@ -63,29 +64,30 @@ impl BatchBuilder {
 /// Why this build cannot apply a payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Inapplicable {
-    /// It cannot be decoded to its end.
+    /// The payload cannot be fully decoded.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
-    /// It needs a later release.
+    /// The payload requires a newer release.
     #[error(transparent)]
     Rules(#[from] UnknownRules),
 }
 
-/// Reads payloads.
+/// Decodes the payloads of log entries.
 #[derive(Debug)]
 pub enum Batch {}
 
 impl Batch {
-    /// The stamp, and the commands one by one. After an undecodable command there are no more.
+    /// Returns the entry header and an iterator over the commands. The iterator ends after the first decoding
+    /// error.
     ///
     /// # Errors
-    /// [`DecodeError`] if the head is malformed or of another version.
+    /// [`DecodeError`] if the header is malformed or has an unsupported format version.
     pub fn parse(
         payload: &Bytes,
     ) -> Result<(Stamp, impl Iterator<Item = Result<Command, DecodeError>> + use<>), DecodeError> {
         let mut reader = Reader::new(payload, "log payload");
         if reader.u8()? != VERSION {
-            return Err(DecodeError::new("log payload of another version"));
+            return Err(DecodeError::new("log payload with an unsupported format version"));
         }
         let stamp = Stamp { time: Timestamp(i64::from_be_bytes(reader.array()?)), entropy: reader.array()? };
         let mut rest = payload.slice(HEAD_BYTES..);
@@ -102,10 +104,10 @@ impl Batch {
         Ok((stamp, commands))
     }
 
-    /// The stamp and all commands, to be applied. All or nothing: a payload must not be half applied.
+    /// Decodes the entry header and all commands up front, so that a payload is never partially applied.
     ///
     /// # Errors
-    /// [`Inapplicable`].
+    /// [`Inapplicable`] if the payload is malformed or requires a newer release.
     pub fn to_apply(payload: &Bytes) -> Result<(Stamp, Vec<Command>), Inapplicable> {
         let (stamp, commands) = Batch::parse(payload)?;
         let commands: Vec<Command> = commands.collect::<Result<_, _>>()?;

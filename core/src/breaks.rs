@@ -1,19 +1,19 @@
-//! Bugs on purpose, which the simulator and the test harness must find.
+//! Injected bugs, which the simulator and the test harness must detect.
 //!
-//! `--cfg quorate_break="name"` builds one bug in. `"any"` builds all in, and the environment variable
-//! `QUORATE_BREAK` chooses one. Such a build fails unless the runner asks for it by setting
+//! `--cfg quorate_break="name"` compiles in one bug. `"any"` compiles in all of them, and the environment
+//! variable `QUORATE_BREAK` selects one at run time. Such a build fails unless the test runner sets
 //! `QUORATE_BREAK_RUNNER`. In every other build [`is_broken`] is a constant `false`, so the compiler removes
-//! all of this.
+//! the injected code.
 
 use std::sync::OnceLock;
 
 macro_rules! breaks {
     ($($(#[$doc:meta])+ $bug:ident = $name:tt,)+) => {
-        /// A bug.
+        /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Break { $($(#[$doc])+ $bug,)+ }
 
-        /// All of them, with their names, and whether this build has them.
+        /// Every injectable bug, with its name and whether it is compiled into this build.
         pub const BREAKS: &[(Break, &str, bool)] =
             &[$((Break::$bug, $name, cfg!(quorate_break = $name)),)+];
     };
@@ -22,85 +22,87 @@ macro_rules! breaks {
 breaks! {
     /// The log is written but never synced.
     SkipFsync = "skip_fsync",
-    /// A leader takes entries for replicated as soon as they are sent.
+    /// A leader treats entries as replicated as soon as they are sent.
     ReplyBeforeCommit = "reply_before_commit",
-    /// A write that arrives again is executed again.
+    /// A retried write is executed a second time.
     DropReplyTable = "drop_reply_table",
-    /// Linearizable reads are served without asking for a quorum.
+    /// Linearizable reads are served without a quorum check.
     StaleReads = "stale_reads",
-    /// The writer is answered before watches fire.
+    /// The response to a write is sent before its watch events.
     WatchesAfterReplies = "watches_after_replies",
-    /// Every member ends sessions that it has not heard of itself.
+    /// Each member expires the sessions whose heartbeats it has not received directly.
     ExpireByLocalClock = "expire_by_local_clock",
     /// Commands of a session's older attachments still take effect.
     OldEpochWrites = "old_epoch_writes",
-    /// A leader answers heartbeats without a quorum round.
+    /// A leader acknowledges heartbeats without a quorum round.
     HeartbeatWithoutQuorum = "heartbeat_without_quorum",
-    /// A member whose disk was lost takes part under its old id.
+    /// A member whose disk was wiped rejoins and votes under its old id.
     WipedIdVotes = "wiped_id_votes",
-    /// A member that hears of a leader before it knows the leader's address never asks again.
+    /// A member that learns of a leader before it knows the leader's address never looks the address up
+    /// again.
     ForgetsNewLeader = "forgets_new_leader",
-    /// A leader that was killed and is back within its term leads on in it.
+    /// A leader that restarts within its term continues to lead in that term.
     RestartedLeaderLeadsOn = "restarted_leader_leads_on",
-    /// A change of members that a leader change cut short stays so: the voters of before count, too.
+    /// A membership change that a leader change interrupted is never completed, so the old voters still
+    /// count.
     ChangeStaysCutShort = "change_stays_cut_short",
-    /// A leader leaves it to openraft to confirm that it still leads.
+    /// A leader relies on openraft's read index to confirm its leadership.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
-    /// Members of release 0.1.0 do not count when a leader makes sure that it still leads.
+    /// A leader ignores members of release 0.1.0 when it confirms its leadership.
     OldMembersDoNotCount = "old_members_do_not_count",
-    /// A guard of a lock holds for whoever asks.
+    /// A lock guard succeeds with any fencing token.
     GuardsLetAllIn = "guards_let_all_in",
-    /// A write takes effect whatever version it expects.
+    /// A write takes effect even if the expected version does not match.
     VersionsDoNotCount = "versions_do_not_count",
     /// Ephemeral nodes outlive their session.
     EphemeralsStay = "ephemerals_stay",
     /// A linearizable read does not wait for what was committed before it.
     ReadsDoNotWait = "reads_do_not_wait",
-    /// A leader that leads again goes by the deadlines of its first time.
+    /// A re-elected leader reuses the expiry deadlines from its earlier term.
     OldDeadlines = "old_deadlines",
-    /// A node does not count the children that were created in it.
+    /// A create does not increment the parent's counter of created children.
     CountersStay = "counters_stay",
-    /// A refused write is no transaction.
+    /// A rejected write does not consume a zxid.
     RefusalsTakeNoNumber = "refusals_take_no_number",
-    /// Whoever resumes a session is told of all its writes but the last.
+    /// A resumed session reports a last applied write number that is one too low.
     LastWriteForgotten = "last_write_forgotten",
-    /// A write takes effect though the one before it is missing.
+    /// A session's write is applied even though the preceding write number is missing.
     GapsPass = "gaps_pass",
     /// A new session gets the number of sessions as its id.
     SessionIdsRepeat = "session_ids_repeat",
-    /// The connections of a session have all the same epoch.
+    /// Attaching a session to a new connection does not increment its epoch.
     AttachKeepsEpoch = "attach_keeps_epoch",
-    /// A list leaves out the last of many children.
+    /// A long list of children omits the last child.
     ListsEndEarly = "lists_end_early",
-    /// Recursive watches do not hear of new data.
+    /// Recursive watches do not fire on data changes.
     ChangesGoUnheard = "changes_go_unheard",
-    /// A watch that is resumed gets its last event again.
+    /// A resumed watch receives its last event again.
     ReplayRepeats = "replay_repeats",
     /// A watch that is resumed misses its first event.
     ReplaySkips = "replay_skips",
-    /// What a refused transaction did before it failed is not taken back.
+    /// A failed multi is not rolled back.
     HalfTransactionsStay = "half_transactions_stay",
     /// A checkpoint keeps the records of deleted nodes.
     DeletedRecordsStay = "deleted_records_stay",
-    /// A checkpoint shows nodes as they are when it comes to them.
+    /// A checkpoint reads the current value of a node instead of its value when the checkpoint started.
     FrozenViewMoves = "frozen_view_moves",
-    /// A checkpoint knows sessions without their answers.
+    /// A checkpoint stores sessions without their cached replies.
     RepliesNotStored = "replies_not_stored",
-    /// Whoever resumes a session does not get the answers that it missed.
+    /// A resumed session does not receive the responses that it missed.
     KeptAnswersStay = "kept_answers_stay",
-    /// Whoever resumes a session gets the newest of the missed answers first.
+    /// A resumed session receives the missed responses in reverse order.
     AnswersReversed = "answers_reversed",
-    /// Writes that were lost with a leader are not proposed again.
+    /// Writes that were lost in a leader change are not proposed again.
     LostWritesStayLost = "lost_writes_stay_lost",
-    /// Sessions end after half of their timeout.
+    /// Sessions expire after half of their timeout.
     HalfTheTimeout = "half_the_timeout",
-    /// A new leader ends the sessions that it has not heard of yet.
+    /// A new leader expires the sessions from which it has not yet received a heartbeat.
     NewLeaderExpiresAll = "new_leader_expires_all",
-    /// A follower reads up to what it knows to be committed.
+    /// A follower serves reads at its local commit index, without requesting a read index from the leader.
     FollowersAskNobody = "followers_ask_nobody",
-    /// A leader is content with its own word that it leads.
+    /// A leader confirms its leadership without contacting a quorum.
     OneVoterConfirms = "one_voter_confirms",
-    /// Members stamp what they apply with times of their own.
+    /// Each member applies entries with its own clock instead of the time in the entry header.
     TimeByMember = "time_by_member",
     /// A deposed leader forwards its queued leader-only writes to the new leader.
     UnfencedLeaderWrites = "unfenced_leader_writes",
@@ -108,10 +110,10 @@ breaks! {
     NoPeerIdleTimeout = "no_peer_idle_timeout",
 }
 
-/// Whether the environment chooses.
+/// Whether `QUORATE_BREAK` selects the bug at run time.
 const ANY: bool = cfg!(quorate_break = "any");
 
-/// Whether this build has a bug on purpose.
+/// Whether any injected bug is compiled into this build.
 pub const BUILT_BROKEN: bool = ANY || {
     let mut broken = false;
     let mut index = 0;
@@ -124,10 +126,10 @@ pub const BUILT_BROKEN: bool = ANY || {
 
 const _: () = assert!(
     !BUILT_BROKEN || option_env!("QUORATE_BREAK_RUNNER").is_some(),
-    "quorate_break builds bugs in, for `jepsen-tests breaks` only; it is not for members that anybody uses"
+    "quorate_break injects bugs and is only for `jepsen-tests breaks`; never use it for a production build"
 );
 
-/// Whether this build has this bug.
+/// Returns whether `bug` is enabled in this build.
 #[inline(always)]
 pub fn is_broken(bug: Break) -> bool {
     BUILT_BROKEN && chosen(bug)

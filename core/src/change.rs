@@ -1,4 +1,4 @@
-//! What a transaction changed, and the events that watchers get.
+//! The changes that a transaction makes, and the events that watchers receive.
 //!
 //! Apply returns [`Change`]s in order. The state keeps the latest ones, so that watches can resume.
 //! [`crate::watches`] turns them into [`WatchEvent`]s.
@@ -12,42 +12,42 @@ use crate::id::Position;
 use crate::request::WatchId;
 use crate::znode::Stat;
 
-/// What happened to a node.
+/// The kind of change to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ChangeKind {
-    /// It was created.
+    /// The node was created.
     Created,
-    /// It was deleted.
+    /// The node was deleted.
     Deleted,
-    /// Its data was set.
+    /// The node's data was set.
     DataChanged,
 }
 
-/// One node's change, as the change log keeps it.
+/// A change to one node, as recorded in the change log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The transaction and the change's number in it.
+    /// The transaction's zxid and the index of this change within the transaction.
     pub position: Position,
-    /// What happened.
+    /// The kind of change.
     pub kind: ChangeKind,
-    /// The node.
+    /// The path of the node.
     pub path: Arc<str>,
-    /// After the change; before it for a deletion.
+    /// The node's Stat after the change, or before it for a deletion.
     pub stat: Stat,
-    /// The data after the change, if small enough to keep.
+    /// The node's data after the change, if it is small enough to be retained.
     pub value: Value,
-    /// The node's ACL at the change, or before a deletion. It decides who gets the event.
+    /// The node's ACL at the time of the change. Only clients with READ receive the event.
     pub acl: Arc<[AclEntry]>,
-    /// The parent's ACL. It decides who gets the event of changed children.
+    /// The parent's ACL. Only clients with READ receive the `NodeChildrenChanged` event.
     pub parent_acl: Arc<[AclEntry]>,
 }
 
-/// A value beside an event.
+/// The node data carried by an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// The data (null is not empty).
+    /// The data is included. `None` is null, which differs from empty data.
     Kept(Option<Bytes>),
-    /// Too large to keep: read the node.
+    /// The data is not included, for example because it is too large. Read the node to get it.
     NotKept,
 }
 
@@ -64,27 +64,27 @@ pub enum EventKind {
     NodeChildrenChanged,
 }
 
-/// The contents of an event, shared by all connections that get it.
+/// The contents of an event, shared by all connections that receive it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventBody {
-    /// The transaction and the change's number in it.
+    /// The transaction's zxid and the index of the change within the transaction.
     pub position: Position,
-    /// What happened.
+    /// The event type.
     pub kind: EventKind,
-    /// The watched node that it happened to (the parent, for children changed).
+    /// The path of the affected node. For `NodeChildrenChanged`, this is the parent.
     pub path: Arc<str>,
-    /// The changed node's Stat; the changed *child's* for children changed.
+    /// The Stat of the changed node. For `NodeChildrenChanged`, this is the *child's* Stat.
     pub stat: Stat,
     /// The changed node's data.
     pub value: Value,
 }
 
-/// One event for one connection: one per trigger, however many of its watches match.
+/// An event for one connection. It is sent once, even if several of the connection's watches match.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchEvent {
-    /// What it says.
+    /// The contents of the event.
     pub body: Arc<EventBody>,
-    /// Whether a matching watch asked for the value. Otherwise frontends leave it out.
+    /// Whether a matching watch requested the value. If not, frontends omit the value.
     pub with_value: bool,
     /// The connection's watches that matched, sorted.
     pub watches: Vec<WatchId>,

@@ -1,8 +1,9 @@
-//! The latest changes, kept so that watches can resume: encoded, in blocks, up to a number of bytes.
+//! The change log: recent changes, retained up to a size limit so that watches can resume.
 //!
-//! Each block is a record. It grows until it is full, and is dropped as a whole. Where a block ends depends
-//! only on the changes, so all members have the same blocks. Changes refer to ACLs by id, and the log keeps
-//! those ids in use. So their lists count, too, once for each block.
+//! Changes are encoded into blocks, and each block is stored as one record. A block grows until it is full,
+//! and is evicted as a whole. Block boundaries depend only on the changes, so all members have the same
+//! blocks. Changes refer to ACLs by id, which keeps those ACLs alive, so the size of each ACL also counts
+//! towards the limit, once per block.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,39 +19,39 @@ use crate::path::PATH_BYTES_MAX;
 use crate::record::PART_BYTES;
 use crate::znode::Stat;
 
-/// A block that has reached this size takes no more changes.
+/// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 16 * 1024;
-/// No value above this is kept, whatever the setting says: a block, its last change included, must fit one
-/// part of a record.
+/// The hard limit in bytes on a value in the change log, regardless of settings. A block, including its last
+/// change, must fit in one part of a record.
 pub(crate) const VALUE_BYTES_MAX: usize = 7 * 1024;
-/// A change's encoding beside its path and value is below this.
+/// An upper bound on the encoded size of a change, excluding its path and value.
 const HEAD_BYTES_MAX: usize = 512;
 const _: () = assert!(BLOCK_BYTES + VALUE_BYTES_MAX + PATH_BYTES_MAX + HEAD_BYTES_MAX <= PART_BYTES);
 
-/// Changes that stand and go together.
+/// Consecutive changes that are stored and evicted together.
 #[derive(Debug, Default)]
 pub(crate) struct Block {
     bytes: Vec<u8>,
     count: u32,
     last: Position,
-    /// Sum of the changes' hashes, as the digest has them.
+    /// The sum of the changes' hashes: the block's contribution to the digest.
     pub hash: u128,
-    /// ACLs in use here, and how often.
+    /// The ACLs that the changes refer to, each with its reference count.
     acls: Vec<(AclId, u64)>,
-    /// What the lists of these ACLs take.
+    /// The estimated size of those ACLs in bytes.
     acl_weight: u64,
 }
 
-/// An ACL, and what its list takes.
+/// An ACL id and the estimated size of the ACL in bytes.
 pub(crate) type WeighedAcl = (AclId, u64);
 
 impl Block {
-    /// The changes, encoded one after the other.
+    /// Returns the encoded changes, concatenated.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// ACLs in use here, and how often.
+    /// Returns the ACLs that the changes refer to, each with its reference count.
     pub fn acls(&self) -> &[(AclId, u64)] {
         &self.acls
     }
@@ -72,7 +73,7 @@ impl Block {
     }
 }
 
-/// All blocks, oldest first.
+/// The blocks of recent changes, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ChangeLog {
     blocks: VecDeque<Block>,
@@ -81,42 +82,42 @@ pub(crate) struct ChangeLog {
     bytes: u64,
     acl_weight: u64,
     count: u64,
-    /// The last change that is no longer kept.
+    /// The position of the newest change that has been evicted.
     pub floor: Position,
 }
 
 impl ChangeLog {
-    /// An empty log whose next block gets this number.
+    /// Creates an empty log whose next block gets the number `first`.
     pub fn starting_at(first: u64, floor: Position) -> ChangeLog {
         ChangeLog { first, floor, ..ChangeLog::default() }
     }
 
-    /// Bytes of all blocks.
+    /// Returns the total size of all blocks in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// How many changes are kept.
+    /// Returns the number of retained changes.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Numbers of the blocks that there are.
+    /// Returns the range of block numbers in the log.
     pub fn numbers(&self) -> std::ops::Range<u64> {
         self.first..self.first + self.blocks.len() as u64
     }
 
-    /// A block by its number.
+    /// Returns the block with this number, if it is retained.
     pub fn block(&self, number: u64) -> Option<&Block> {
         self.blocks.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Whether the next change begins a new block.
+    /// Returns whether the next change starts a new block.
     pub fn is_at_block_end(&self) -> bool {
         self.blocks.back().is_none_or(|block| block.bytes.len() >= BLOCK_BYTES)
     }
 
-    /// Adds the encoding of the newest change.
+    /// Appends an encoded change.
     pub fn append(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [WeighedAcl; 2]) {
         let known = self.blocks.back().map_or(0, |block| block.acl_weight);
         let is_at_block_end = self.is_at_block_end();
@@ -139,8 +140,8 @@ impl ChangeLog {
         self.count += 1;
     }
 
-    /// Takes out the oldest block if the log, or (`with_acls`) the log and the lists that it refers to, is larger than
-    /// `bytes_max`.
+    /// Removes and returns the oldest block if the log exceeds `bytes_max`. With `with_acls`, the ACLs that
+    /// the log refers to count towards its size.
     pub fn evict(&mut self, bytes_max: u64, with_acls: bool) -> Option<(u64, Block)> {
         if self.bytes + if with_acls { self.acl_weight } else { 0 } <= bytes_max {
             return None;
@@ -155,7 +156,8 @@ impl ChangeLog {
         Some((number, block))
     }
 
-    /// Changes behind `position`, oldest first. The caller has compared it with the floor.
+    /// Returns the changes after `position`, oldest first. The caller must check that `position` is not below
+    /// the floor.
     pub fn since<'a>(&'a self, position: Position, acls: &'a AclTable) -> impl Iterator<Item = Change> + 'a {
         let repeats = is_broken(Break::ReplayRepeats);
         let start = self.blocks.partition_point(|block| block.last <= position && !repeats);
@@ -171,7 +173,8 @@ impl ChangeLog {
             .map(|encoded| encoded.open(acls))
     }
 
-    /// The latest block that ends before `position`: where it begins, and its changes at paths that are wanted, oldest first.
+    /// Finds the newest block that ends before `position`. Returns the block's first position and its changes
+    /// whose paths match the predicate, oldest first.
     pub fn block_before(
         &self,
         position: Position,
@@ -191,7 +194,7 @@ impl ChangeLog {
         Some((first?, found))
     }
 
-    /// Adds a stored block, if it is one that follows.
+    /// Appends a stored block during loading. Fails unless the block directly follows the previous one.
     pub fn load(
         &mut self,
         number: u64,
@@ -233,7 +236,7 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// Every change's encoding, oldest first.
+    /// Returns the encoding of each change, oldest first.
     pub fn encodings(&self) -> impl Iterator<Item = &[u8]> {
         self.blocks.iter().flat_map(|block| {
             let mut reader = Reader::new(&block.bytes, "change");
@@ -273,8 +276,8 @@ pub(crate) fn encode(change: &Change, acls: [AclId; 2], out: &mut Vec<u8>) {
     }
 }
 
-/// Transactions as distances back from the change's own, the second time as a distance from the
-/// first: most of these are a byte or two.
+/// Appends a delta-encoded Stat: zxids relative to the change's zxid, and mtime relative to ctime. Most
+/// deltas take one or two bytes.
 fn put_stat(out: &mut Vec<u8>, stat: &Stat, zxid: Zxid) {
     let mut integers = Integers::<90>::new();
     for other in [stat.czxid, stat.mzxid, stat.pzxid] {
@@ -291,13 +294,13 @@ fn put_stat(out: &mut Vec<u8>, stat: &Stat, zxid: Zxid) {
     out.extend_from_slice(integers.as_slice());
 }
 
-/// A change as it stands in the log.
+/// A decoded change that borrows from its block and refers to ACLs by id.
 struct Encoded<'a> {
     kind: ChangeKind,
     position: Position,
     path: &'a str,
     stat: Stat,
-    /// Outer: kept; inner: null or not.
+    /// `None` if the value was not retained; `Some(None)` if the data is null.
     value: Option<Option<&'a [u8]>>,
     acl: AclId,
     parent_acl: AclId,

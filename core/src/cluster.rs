@@ -1,7 +1,7 @@
-//! What the cluster has agreed on about itself: its rules, its id, and its members' starts.
+//! Replicated cluster metadata: the cluster version, the cluster id, and each member's boot counter.
 //!
-//! Stored as a list of [`Fact`]s, so that a later version of the [rules](crate::rules) can add a kind of fact
-//! and older records still load. Under rules 1 there is no such record.
+//! The record is stored as a list of [`Fact`]s, so that a later [cluster version](crate::rules) can add a new
+//! kind of entry and older records still load. The record does not exist at cluster version 1.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +10,29 @@ use serde::{Deserialize, Serialize};
 use crate::codec::DecodeError;
 use crate::rules::Rules;
 
-/// One start of a member's disk.
+/// Identifies one boot of a member from its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Start {
-    /// How often the disk was started by then, this one included.
+    /// The boot counter: how many times the member has started from this data directory, including this boot.
     pub number: u64,
-    /// Drawn for this start alone: a copy of the disk may have come to the same number.
+    /// A random value unique to this boot, because a copy of the data directory may reach the same counter.
     pub mark: u64,
 }
 
-/// See the module's description.
+/// The replicated metadata of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRecord {
-    /// The rules that apply follows.
+    /// The cluster version, which determines the behaviour of apply.
     pub rules: Rules,
-    /// The cluster's id; 0 under rules 1.
+    /// The cluster id; 0 at cluster version 1.
     pub id: u128,
     /// The clusters whose snapshots this one was restored from, oldest first.
     pub came_from: Vec<u128>,
-    /// For each member, the latest start of its disk that the cluster knows of.
+    /// The latest known boot of each member, by member id.
     pub starts: BTreeMap<u64, Start>,
 }
 
-/// One entry of the record.
+/// One entry of the stored cluster record.
 #[derive(Debug, Serialize, Deserialize)]
 enum Fact {
     // The order is part of the stored format: append only.
@@ -49,17 +49,17 @@ impl Default for ClusterRecord {
 }
 
 impl ClusterRecord {
-    /// The stored form; `None` under rules 1, which know no such record.
+    /// Encodes the record. Returns `None` at cluster version 1, which does not store it.
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
         let mut facts = vec![Fact::Rules(self.rules.0), Fact::Id(self.id)];
         facts.extend(self.came_from.iter().copied().map(Fact::CameFrom));
         facts
             .extend(self.starts.iter().map(|(member, start)| Fact::Start { member: *member, start: *start }));
-        let encode = || postcard::to_stdvec(&facts).expect("facts have no unencodable part");
+        let encode = || postcard::to_stdvec(&facts).expect("the cluster record is always serializable");
         self.rules.keeps_cluster_record().then(encode)
     }
 
-    /// Reads what [`ClusterRecord::encode`] wrote.
+    /// Decodes the output of [`ClusterRecord::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterRecord, DecodeError> {
         let facts = match postcard::take_from_bytes::<Vec<Fact>>(bytes) {
             Ok((facts, [])) => facts,
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(ClusterRecord::default().encode(), None);
         let starts = BTreeMap::from([(1, Start { number: 4, mark: 8 }), (3, Start { number: 1, mark: 9 })]);
         let record = ClusterRecord { rules: Rules(2), id: 5, came_from: vec![9], starts };
-        let bytes = record.encode().expect("rules 2 keep it");
+        let bytes = record.encode().expect("cluster version 2 stores the record");
         assert_eq!(bytes, [5, 0, 2, 1, 5, 2, 9, 3, 1, 4, 8, 3, 3, 1, 9]);
         assert_eq!(ClusterRecord::decode(&bytes), Ok(record));
         assert!(ClusterRecord::decode(&bytes[..4]).is_err());

@@ -1,4 +1,4 @@
-//! The encoding of records on the hot path, written by hand to postcard's rules.
+//! A hand-written, postcard-compatible codec for records on the hot path.
 //!
 //! Integers are LEB128 varints, signed ones in zigzag. Byte strings start with their length. Decoding never
 //! reads past the end, and never allocates more than the input holds.
@@ -12,7 +12,7 @@ pub struct DecodeError {
 }
 
 impl DecodeError {
-    /// Names what was being decoded.
+    /// Creates an error; `what` names the item that failed to decode.
     pub(crate) fn new(what: &'static str) -> DecodeError {
         DecodeError { what }
     }
@@ -20,20 +20,21 @@ impl DecodeError {
 
 impl fmt::Display for DecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not decodable: {}", self.what)
+        write!(f, "failed to decode {}", self.what)
     }
 }
 
 impl std::error::Error for DecodeError {}
 
-/// Integers gathered on the stack, to be appended at once.
+/// A stack buffer of varints, so that several can be appended to the output in one copy.
 pub(crate) struct Integers<const N: usize> {
     bytes: [u8; N],
     length: usize,
 }
 
 impl<const N: usize> Integers<N> {
-    /// None yet. N must hold all that will be put: ten bytes for each of 64 bits, five for 32.
+    /// Creates an empty buffer. `N` must cover the worst case: ten bytes per 64-bit integer, five per 32-bit
+    /// one.
     pub fn new() -> Integers<N> {
         Integers { bytes: [0; N], length: 0 }
     }
@@ -56,7 +57,7 @@ impl<const N: usize> Integers<N> {
         self.put_u64(((value << 1) ^ (value >> 63)) as u64);
     }
 
-    /// All that was put.
+    /// Returns the encoded bytes.
     pub fn as_slice(&self) -> &[u8] {
         &self.bytes[..self.length]
     }
@@ -79,7 +80,7 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// Takes values off the front of some bytes.
+/// A cursor that decodes values from a byte slice.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -87,51 +88,52 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `bytes`; errors name `what`.
+    /// Creates a reader for `bytes`. `what` names the item in error messages.
     pub fn new(bytes: &'a [u8], what: &'static str) -> Reader<'a> {
         Reader { rest: bytes, what }
     }
 
-    /// What has not been read.
+    /// Returns the unread bytes.
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
-    /// Whether all has been read.
+    /// Returns whether all input has been read.
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// Reads what the cluster counts by ones. There must always be a next one, so what no cluster reaches is refused.
+    /// Reads a fixed-width counter. Rejects values above `u64::MAX / 2`, which no cluster reaches, so that
+    /// incrementing the counter cannot overflow.
     pub fn counter(&mut self) -> Result<u64, DecodeError> {
         let count = u64::from_le_bytes(self.array()?);
         if count > u64::MAX / 2 { Err(self.error()) } else { Ok(count) }
     }
 
-    /// The error for whatever is wrong here.
+    /// Returns a decoding error that names the item being read.
     pub fn error(&self) -> DecodeError {
         DecodeError::new(self.what)
     }
 
-    /// The next `length` bytes.
+    /// Reads the next `length` bytes.
     pub fn take(&mut self, length: usize) -> Result<&'a [u8], DecodeError> {
         let (taken, rest) = self.rest.split_at_checked(length).ok_or(self.error())?;
         self.rest = rest;
         Ok(taken)
     }
 
-    /// The next bytes as an array.
+    /// Reads the next `N` bytes as an array.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let taken = self.take(N)?;
         Ok(taken.try_into().expect("exactly N bytes were taken"))
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         Ok(self.take(1)?[0])
     }
 
-    /// An unsigned integer.
+    /// Reads an unsigned varint.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0u64;
         for place in 0..10 {
@@ -147,34 +149,34 @@ impl<'a> Reader<'a> {
         Err(self.error())
     }
 
-    /// An unsigned integer of 32 bits.
+    /// Reads an unsigned varint that must fit in 32 bits.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         u32::try_from(self.u64()?).map_err(|_| self.error())
     }
 
-    /// A signed integer.
+    /// Reads a zigzag-encoded varint.
     pub fn i64(&mut self) -> Result<i64, DecodeError> {
         let value = self.u64()?;
         Ok((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
-    /// A signed integer of 32 bits.
+    /// Reads a zigzag-encoded varint that must fit in 32 bits.
     pub fn i32(&mut self) -> Result<i32, DecodeError> {
         i32::try_from(self.i64()?).map_err(|_| self.error())
     }
 
-    /// A byte string.
+    /// Reads a length-prefixed byte string.
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.u64()?).map_err(|_| self.error())?;
         self.take(length)
     }
 
-    /// A string.
+    /// Reads a length-prefixed UTF-8 string.
     pub fn str(&mut self) -> Result<&'a str, DecodeError> {
         std::str::from_utf8(self.bytes()?).map_err(|_| self.error())
     }
 
-    /// Succeeds if all has been read.
+    /// Returns an error if any input is left unread.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(self.error()) }
     }

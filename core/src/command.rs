@@ -1,8 +1,8 @@
-//! Commands: what a log entry carries, and all that apply may read besides the state.
+//! Commands: the writes that log entries carry to the state machine.
 //!
-//! A door's request becomes a [`Command`] in the coordinator. The leader adds a [`Stamp`] when it
-//! gathers commands into one entry. Invariants:
-//! - apply reads the state, the stamp and the command, nothing else;
+//! The coordinator turns a frontend's request into a [`Command`]. The leader adds a [`Stamp`] when it
+//! batches commands into one entry. Invariants:
+//! - apply reads only the state, the entry header and the command;
 //! - the encoding (postcard) is a stored format: enum variants are appended, never reordered
 //!   (docs/formats.md).
 
@@ -17,63 +17,66 @@ use crate::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber, Zxid};
 use crate::settings::Setting;
 use crate::znode::CreateMode;
 
-/// What the leader adds to the commands of one entry.
+/// The header of a log entry: the time and randomness that the leader supplies for the entry's commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// The leader's wall clock. State time = max(state time, this).
+    /// The leader's wall clock. The state's time advances to this value, and never moves backwards.
     pub time: Timestamp,
-    /// Fresh from the leader's CSPRNG; session passwords are derived from it.
+    /// Random bytes from the leader's CSPRNG. Session passwords are derived from them.
     pub entropy: [u8; 16],
 }
 
-/// One write, as it stands in the log.
+/// One write, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Whose it is, and who awaits the answer.
+    /// The source of the command, which also receives the response.
     pub origin: Origin,
-    /// The caller's identities in the order in which they were gathered.
+    /// The caller's identities, in the order in which the connection acquired them.
     pub identities: Vec<Identity>,
-    /// What to do.
+    /// The operation to apply.
     pub operation: Operation,
 }
 
-/// Whose command it is: this decides how a repeat is recognised and where the answer goes.
+/// The source of a command. It determines how retries are detected and where the response goes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Origin {
-    /// A session's numbered write. The member that the session is attached to answers it.
+    /// A numbered write of a session. The member that the session is attached to sends the response.
     Session {
-        /// The session.
+        /// The session id.
         session: SessionId,
-        /// The attachment that sent it; apply refuses an older one.
+        /// The epoch of the connection that sent the write. Apply rejects writes from an older epoch.
         epoch: AttachEpoch,
-        /// Dense per session; a gap is refused, a repeat gets the first answer.
+        /// The write's sequence number within the session. Apply rejects a gap, and returns the cached reply
+        /// for a retry.
         number: WriteNumber,
-        /// The client holds all replies up to here; the state may forget them.
+        /// The client has received all replies up to this number, so the state may drop them.
         acknowledged: WriteNumber,
     },
-    /// A write without a session. The member named answers the ticket.
+    /// A write without a session. `member` matches the result to the waiting caller by `ticket`.
     Call {
-        /// Who awaits the answer.
+        /// The member that waits for the result.
         member: MemberId,
-        /// That member's own number for the call, unique over its restarts.
+        /// That member's id for the call, unique across its restarts.
         ticket: u64,
-        /// Makes the write exactly-once within a window of state time.
+        /// If set, retries with the same id take effect only once, within a window of state time.
         request: Option<RequestId>,
     },
-    /// The cluster's own housekeeping; carries what it judged, so that a repeat is a no-op.
+    /// Internal housekeeping by the cluster. The operation carries the state that it was based on, so
+    /// applying it twice is a no-op.
     House,
 }
 
-/// Names a unary write for exactly-once retries.
+/// An idempotency key that lets a write without a session be retried safely.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RequestId {
-    /// When the client first issued it; older than the window is refused "outcome unknown".
+    /// When the client first sent the request. An id older than the deduplication window is rejected with
+    /// `OutcomeUnknown`.
     pub issued: Timestamp,
     /// Unique among all requests issued at that time.
     pub nonce: [u8; 16],
 }
 
-/// What a write does.
+/// The operation that a command performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
     // The order is part of the stored format: append only.
@@ -81,76 +84,78 @@ pub enum Operation {
     Create(Create),
     /// Delete a childless node.
     Delete {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// The expected version; −1 is any.
+        /// The expected version; −1 matches any version.
         version: i32,
     },
     /// Delete a node and everything below it, in one transaction.
     DeleteRecursive {
-        /// The top of what goes.
+        /// The root of the subtree to delete.
         path: String,
-        /// The expected version of the top; −1 is any.
+        /// The expected version of the subtree's root; −1 matches any version.
         version: i32,
-        /// Refused with TooLarge if more nodes than this would go.
+        /// The maximum number of nodes to delete. A larger subtree is rejected with `TooLarge`.
         limit: u32,
     },
     /// Set a node's data.
     SetData {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Null is not empty.
+        /// The node's data. `None` is null, which differs from empty data.
         data: Option<Bytes>,
-        /// The expected version; −1 is any.
+        /// The expected version; −1 matches any version.
         version: i32,
     },
     /// Set a node's ACL.
     SetAcl {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// The new list.
+        /// The new ACL.
         acl: Vec<AclEntry>,
-        /// The expected *ACL* version; −1 is any.
+        /// The expected *ACL* version; −1 matches any version.
         version: i32,
     },
-    /// All of these or none, under one zxid.
+    /// Apply several operations atomically, under one zxid.
     Multi(Vec<MultiOperation>),
-    /// Fills a write number with a refusal decided at admission.
+    /// A write that was rejected before it was proposed. It still consumes its write number, so that the
+    /// session's numbers have no gap.
     Refused(Error),
     /// Open a session. Only with [`Origin::Call`].
     OpenSession {
-        /// Negotiated already.
+        /// The negotiated session timeout in milliseconds.
         timeout_ms: u32,
         /// The member that the session is attached to.
         member: MemberId,
     },
     /// Take over a session on a new connection. Only with [`Origin::Call`].
     Attach {
-        /// The session.
+        /// The session id.
         session: SessionId,
-        /// Must be the session's.
+        /// The session's password. The attach fails if it does not match.
         password: [u8; 16],
         /// The member that the session is attached to from now on.
         member: MemberId,
-        /// Negotiated anew.
+        /// The session timeout in milliseconds, as negotiated on the new connection.
         timeout_ms: u32,
     },
-    /// End a session: all its ephemerals go under one zxid.
+    /// End a session and delete all its ephemeral nodes under one zxid.
     CloseSession {
-        /// The session.
+        /// The session id.
         session: SessionId,
-        /// Why; an expiry names the epoch it judged and is a no-op if that moved.
+        /// Why the session ends. An expiry is a no-op if the session's epoch has changed since the leader
+        /// decided on it.
         reason: CloseReason,
     },
-    /// Remove a TTL or container node if it still is what the house judged.
+    /// Delete a TTL or container node, unless it has changed since the leader found it expired.
     ExpireNode {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Its creation, as judged.
+        /// The node's czxid when the leader found it expired.
         czxid: Zxid,
-        /// Its last data change, as judged.
+        /// The node's mzxid when the leader found it expired.
         mzxid: Zxid,
-        /// Its last child change, as judged.
+        /// The node's pzxid when the leader found it expired.
         pzxid: Zxid,
     },
     /// Change a replicated setting.
@@ -160,33 +165,34 @@ pub enum Operation {
         /// The node's new data.
         text: Bytes,
     },
-    /// Nothing but an agreed point in the order (asks every member for its digest).
+    /// A no-op that marks a log position at which every member reports its digest.
     DigestMark,
-    /// Raise the [rules](crate::rules). Its form never changes: a member must be able to say which release it lacks.
+    /// Raise the [cluster version](crate::rules). The encoding of this variant must never change, so that an
+    /// older member can report which release it needs.
     Upgrade {
-        /// The version to follow from now on; nothing happens if the cluster follows it already.
+        /// The new cluster version. The command is a no-op if the cluster is already at this version.
         rules: u32,
-        /// The release that brought it.
+        /// The release that introduced the version.
         release: String,
         /// The cluster's id.
         cluster: u128,
     },
-    /// A member's disk was started. Since rules 2.
+    /// Record that a member has booted. Since cluster version 2.
     Started {
-        /// The member.
+        /// The member id.
         member: MemberId,
-        /// Which start it was.
+        /// The boot counter and the random id of this boot.
         start: Start,
     },
 }
 
 impl Operation {
-    /// The first path that a client's write is about.
+    /// Returns the first path that a client's write modifies.
     pub fn path(&self) -> Option<&str> {
         self.paths().next()
     }
 
-    /// All paths that a client's write names, conditions aside.
+    /// Returns all paths that a client's write modifies. Checks and guards are skipped.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (own, parts): (_, &[MultiOperation]) = match self {
             Operation::Create(Create { path, .. })
@@ -200,7 +206,8 @@ impl Operation {
         own.into_iter().chain(parts.iter().filter_map(MultiOperation::written_path))
     }
 
-    /// Whether it can make the tree larger: what a full disk refuses first.
+    /// Returns whether the operation can make the tree larger. Such operations are rejected first when the
+    /// disk fills up.
     pub fn grows(&self) -> bool {
         match self {
             Operation::Create(_) | Operation::SetData { .. } | Operation::SetAcl { .. } => true,
@@ -215,29 +222,30 @@ impl Operation {
 /// Why a session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CloseReason {
-    /// Its owner asked on its connection ([`Origin::Session`]).
+    /// The client closed the session on its own connection ([`Origin::Session`]).
     ByOwner,
-    /// Whoever holds the password asked ([`Origin::Call`]).
+    /// A caller that knows the session's password closed it ([`Origin::Call`]).
     ByPassword([u8; 16]),
-    /// The leader heard nothing for a whole timeout while the session was at this epoch.
+    /// The leader received no heartbeat for a full session timeout.
     Expired {
-        /// The epoch judged; apply ignores the expiry if it moved.
+        /// The session's epoch when it timed out. Apply ignores the expiry if the session has reconnected
+        /// since.
         epoch: AttachEpoch,
     },
-    /// An operator ended it.
+    /// An operator closed the session.
     ByOperator,
 }
 
 /// A node to create.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Create {
-    /// Where; for a sequential node the prefix.
+    /// The path of the new node, or the path prefix for a sequential node.
     pub path: String,
-    /// Null is not empty.
+    /// The node's data. `None` is null, which differs from empty data.
     pub data: Option<Bytes>,
-    /// Who may do what.
+    /// The ACL of the new node.
     pub acl: Vec<AclEntry>,
-    /// What kind.
+    /// The kind of node: persistent, ephemeral, sequential and so on.
     pub mode: CreateMode,
 }
 
@@ -245,37 +253,37 @@ pub struct Create {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MultiOperation {
     // The order is part of the stored format: append only.
-    /// As [`Operation::Create`].
+    /// Create a node, like [`Operation::Create`].
     Create(Create),
-    /// As [`Operation::Delete`].
+    /// Delete a childless node, like [`Operation::Delete`].
     Delete {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// The expected version; −1 is any.
+        /// The expected version; −1 matches any version.
         version: i32,
     },
-    /// As [`Operation::SetData`].
+    /// Set a node's data, like [`Operation::SetData`].
     SetData {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Null is not empty.
+        /// The node's data. `None` is null, which differs from empty data.
         data: Option<Bytes>,
-        /// The expected version; −1 is any.
+        /// The expected version; −1 matches any version.
         version: i32,
     },
-    /// The node exists with this version (−1: any).
+    /// Check that the node exists and has the expected version.
     Check {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// The expected version; −1 is any.
+        /// The expected version; −1 matches any version.
         version: i32,
     },
-    /// A condition beyond ZooKeeper's check.
+    /// Check a condition that ZooKeeper's `check` cannot express.
     Guard(Guard),
 }
 
 impl MultiOperation {
-    /// The path that it writes to; `None` for a condition.
+    /// Returns the path that the operation modifies, or `None` for a check or guard.
     fn written_path(&self) -> Option<&str> {
         match self {
             MultiOperation::Create(Create { path, .. })
@@ -286,25 +294,25 @@ impl MultiOperation {
     }
 }
 
-/// What contenders' names start with, a number behind it, so that name order is queue order: the same for
-/// everybody who queues for a lock. Where one is queued, other children of the lock's node are no contenders.
+/// The name prefix of lock contender nodes. A sequence number follows it, so name order is queue order. While
+/// a lock has a contender, children with other names are ignored.
 pub const CONTENDER: &str = "lock-";
 
-/// Whether a child of a lock's node, by its name, queues for the lock.
+/// Returns whether a child of a lock node is a contender, based on its name.
 pub fn is_contender(name: &str) -> bool {
     name.strip_prefix(CONTENDER).is_some_and(|number| !number.is_empty())
 }
 
-/// What stands before a contender's number, by whose recipe it was made: ours, Curator's and go-zookeeper's; kazoo's, and
-/// that of its and Curator's locks for readers and writers.
+/// The name parts that precede a contender's sequence number in known lock recipes: `lock-` in ours,
+/// Curator's and go-zookeeper's; the others in kazoo's lock and in the read-write locks of kazoo and Curator.
 const QUEUED_AS: [&str; 5] = ["lock-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 
-/// The place of a lock node's child in the queue for the lock, whichever client's recipe created it; `None` if it is no
-/// contender. All recipes take the number that the member gives to a sequential node, so it orders them all.
+/// Returns a contender's position in the lock queue, or `None` if `name` is not a contender of any known
+/// recipe. All recipes use sequential nodes, so the sequence number orders contenders across recipes.
 pub fn queue_number(name: &str) -> Option<u32> {
     let maker = name.trim_end_matches(|c: char| c.is_ascii_digit());
     let is_known = |maker: &str| QUEUED_AS.iter().any(|known| maker.ends_with(known));
-    // After 2³¹ nodes ZooKeeper's numbers are negative, and go on upwards from there.
+    // After 2³¹ creates the sequence number wraps to negative and keeps increasing, as in ZooKeeper.
     let (maker, sign) = match maker.strip_suffix('-') {
         Some(shorter) if is_known(shorter) => (shorter, -1),
         _ => (maker, 1),
@@ -314,64 +322,65 @@ pub fn queue_number(name: &str) -> Option<u32> {
     is_known(maker).then_some(number.cast_unsigned())
 }
 
-/// A condition on the state that a transaction can be made to depend on.
+/// A precondition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guard {
     // The order is part of the stored format: append only.
-    /// The lock at `path` is held now, and its holder's fencing token is exactly this: the first
-    /// [contender](CONTENDER) in name order, or the first child where none is named so, was created by
-    /// transaction `token`.
+    /// The lock at `path` is currently held with the fencing token `token`. That is, the first
+    /// [contender](CONTENDER), or the first child if there is no contender, was created by transaction
+    /// `token`.
     Lock {
-        /// The lock's own node, parent of its contenders.
+        /// The path of the lock node, which is the parent of the contenders.
         path: String,
-        /// The fencing token: the zxid that queued the holder.
+        /// The fencing token: the zxid that created the holder's contender node.
         token: Zxid,
     },
     /// The node exists and its data was last set by exactly this transaction.
     Modified {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Its mzxid.
+        /// The expected mzxid.
         zxid: Zxid,
     },
     /// The node exists and was created by exactly this transaction.
     Created {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Its czxid.
+        /// The expected czxid.
         zxid: Zxid,
     },
     /// The node does not exist.
     Absent {
-        /// The node.
+        /// The path of the node.
         path: String,
     },
 }
 
 impl Command {
-    /// Appends the stored form.
+    /// Appends the encoded command to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let encoded = postcard::to_extend(self, std::mem::take(out));
-        *out = encoded.expect("a command has no unencodable part");
+        *out = encoded.expect("a command is always serializable");
     }
 
-    /// Returns the stored form. It is measured first, because a growing buffer would copy a large value twice.
+    /// Returns the encoded command. The size is computed first, because a growing buffer would copy a large
+    /// value twice.
     pub fn encoded(&self) -> Bytes {
         let length = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
-        let mut bytes = Vec::with_capacity(length.expect("a command has no unencodable part"));
+        let mut bytes = Vec::with_capacity(length.expect("a command is always serializable"));
         self.encode(&mut bytes);
         bytes.into()
     }
 
-    /// Reads only the origin of a stored form, without copying the command's values.
+    /// Decodes only the origin of an encoded command, without copying the command's values.
     ///
     /// # Errors
-    /// [`DecodeError`] if the bytes do not begin as a command does.
+    /// [`DecodeError`] if the bytes do not start with a valid origin.
     pub fn decode_origin(bytes: &[u8]) -> Result<Origin, DecodeError> {
         postcard::from_bytes(bytes).map_err(|_| DecodeError::new("command"))
     }
 
-    /// Reads a stored form; bytes behind it are an error.
+    /// Decodes a command. Trailing bytes are an error.
     ///
     /// # Errors
     /// [`DecodeError`] if the bytes are not one command.
@@ -407,7 +416,7 @@ mod tests {
         }
     }
 
-    /// The example of docs/formats.md.
+    /// Checks the example in docs/formats.md.
     #[test]
     fn the_documented_bytes_are_the_encoding() {
         let operation = Operation::Delete { path: "/a".into(), version: -1 };
@@ -422,11 +431,11 @@ mod tests {
 
     #[test]
     fn lengths_beyond_the_input_are_refused_before_anything_is_allocated_for_them() {
-        // House, no identities, a multi of 2^32 - 1 operations, of which none follows.
+        // Internal origin, no identities, and a multi that claims 2^32 - 1 operations but has none.
         assert!(Command::decode(&[2, 0, 5, 0xff, 0xff, 0xff, 0xff, 0x0f]).is_err());
-        // House, no identities, a delete whose path claims 2^32 - 1 bytes.
+        // Internal origin, no identities, and a delete whose path claims 2^32 - 1 bytes.
         assert!(Command::decode(&[2, 0, 1, 0xff, 0xff, 0xff, 0xff, 0x0f, b'/']).is_err());
-        // House, 2^60 identities.
+        // Internal origin, and a list that claims 2^60 identities.
         assert!(Command::decode(&[2, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x80, 0x10]).is_err());
     }
 }

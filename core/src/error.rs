@@ -1,13 +1,16 @@
-//! Refusals: why a request has no result.
+//! Errors that reject a request.
 //!
-//! A refusal is a reply, and the same on all members. Local failures, such as a broken disk or socket, are in
-//! the server: they stop a member or end a connection.
+//! A rejection is a reply, and is the same on all members. Local failures, such as a broken disk or socket,
+//! are handled in the server: they stop a member or close a connection.
+//!
+//! Replies to writes, including [`Error::detail`], are cached in the replicated state and covered by its
+//! digest. Rewording an error that apply can return therefore requires a new [cluster version](crate::rules).
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Why a request was refused. The kind says what the caller can do next.
+/// Why a request was rejected. The kind determines what the caller can do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ErrorKind {
     // The order is part of the stored format: append only.
@@ -25,11 +28,11 @@ pub enum ErrorKind {
     BadArguments,
     /// The caller's identities do not carry the needed permission.
     NoAuth,
-    /// The ACL is empty, of an unknown scheme, or "auth" without an identity.
+    /// The ACL is empty, has an unknown scheme, or uses "auth" although the caller is not authenticated.
     InvalidAcl,
     /// Authentication failed.
     AuthFailed,
-    /// The session does not exist (any more).
+    /// The session has expired, was closed, or never existed.
     SessionExpired,
     /// The session is attached elsewhere; this connection no longer owns it.
     SessionMoved,
@@ -37,7 +40,7 @@ pub enum ErrorKind {
     QuotaExceeded,
     /// A watch to remove does not exist.
     NoWatcher,
-    /// An operation behind the failing one of a multi.
+    /// The operation was skipped because an earlier operation of the same multi failed.
     RuntimeInconsistency,
     /// A message could not be decoded.
     MarshallingError,
@@ -51,28 +54,28 @@ pub enum ErrorKind {
     ReconfigInProgress,
     /// The new configuration has no quorum.
     NewConfigNoQuorum,
-    /// Rate-limited; retry later.
+    /// The request was rate-limited. Retry later.
     Throttled,
-    /// A guard of the transaction does not hold.
+    /// A guard (precondition) of the transaction failed.
     GuardFailed,
     /// The request or transaction is larger than a limit; the detail names it.
     TooLarge,
-    /// A queue is full; nothing happened; retry with backoff.
+    /// A queue is full and the request had no effect. Retry with backoff.
     Overloaded,
     /// The request may or may not have taken effect.
     OutcomeUnknown,
-    /// The change log no longer reaches back to the asked position: read again, then watch.
+    /// The change log no longer contains the requested position. Read the current state, then watch again.
     WatchGap,
     /// This member has not applied what the client has seen; retry, or try another member.
     MemberBehind,
-    /// No leader, or no quorum; nothing happened; retry.
+    /// There is no leader or no quorum, and the request had no effect. Retry later.
     Unavailable,
-    /// Anything that should not happen; the detail says what did.
+    /// An unexpected internal error; the detail describes it.
     Internal,
 }
 
 impl ErrorKind {
-    /// ZooKeeper's code for this kind (KeeperException.Code).
+    /// Returns ZooKeeper's error code (`KeeperException.Code`) for this kind.
     pub fn zookeeper_code(self) -> i32 {
         use ErrorKind::*;
         match self {
@@ -104,31 +107,31 @@ impl ErrorKind {
         }
     }
 
-    /// Whether the same request, sent again, may succeed without anything else changing.
+    /// Returns whether the error is transient, so that the same request may succeed when retried.
     pub fn is_retryable(self) -> bool {
         use ErrorKind::*;
         matches!(self, Throttled | Overloaded | MemberBehind | Unavailable)
     }
 }
 
-/// A refusal: its kind, a sentence for people, and where in a multi it arose.
+/// A rejected request: the kind of error, a human-readable detail, and the failing operation of a multi.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Error {
-    /// What kind of refusal.
+    /// The kind of error.
     pub kind: ErrorKind,
-    /// For people: names the field and the limit, or the path. May be empty.
+    /// A human-readable description that names the path, or the field and its limit. May be empty.
     pub detail: String,
     /// The failing operation's index, if the request was a multi.
     pub operation: Option<u32>,
 }
 
 impl Error {
-    /// A refusal with a detail.
+    /// Creates an error with a human-readable detail.
     pub fn new(kind: ErrorKind, detail: impl Into<String>) -> Error {
         Error { kind, detail: detail.into(), operation: None }
     }
 
-    /// The same refusal, placed at an operation of a multi.
+    /// Sets the index of the multi operation that failed.
     pub fn at_operation(mut self, index: u32) -> Error {
         self.operation = Some(index);
         self

@@ -1,6 +1,6 @@
-//! Sizes and durations as people read them.
+//! Formats sizes and durations for display.
 
-/// "512 B", "1.5 KiB", "3.0 MiB".
+/// Formats a size in binary units, such as "512 B", "1.5 KiB" or "3.0 MiB".
 pub fn size(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes} B");
@@ -17,7 +17,7 @@ pub fn size(bytes: u64) -> String {
     format!("{value:.1} {unit}")
 }
 
-/// "250 ms", "4.0 s", "3m 20s", "5h 3m", "12d 4h".
+/// Formats a duration given in milliseconds, such as "250 ms", "4.0 s", "3m 20s", "5h 3m" or "12d 4h".
 pub fn duration(ms: u64) -> String {
     let seconds = ms / 1000;
     match seconds {

@@ -1,4 +1,4 @@
-//! Ids and times as types of their own, so that a zxid is never passed for a session id.
+//! Newtypes for ids and times, so that a zxid cannot be passed as a session id.
 //!
 //! Nothing here reads a clock or random numbers. Time and randomness enter the state through
 //! [`crate::command::Stamp`].
@@ -7,42 +7,43 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// A write transaction's place in the one order that all members share.
+/// A transaction id: the position of a write in the total order that all members share.
 ///
-/// One per successful or failed write transaction, growing by one, never reused; independent of
-/// how commands were grouped into log entries.
+/// Each write transaction, successful or failed, takes the next zxid. Zxids are never reused, and do not
+/// depend on how commands are batched into log entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Zxid(pub u64);
 
-/// A session's identifier: never reused. The session's password is what protects it.
+/// A session id. Ids are never reused, and are not secret: the session's password protects it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u64);
 
-/// A member of the cluster: chosen by the operator, never reused after a removal.
+/// A member id. The operator chooses it, and it is never reused after the member is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberId(pub u64);
 
-/// Counts the attachments of a session to a connection. Commands of an older epoch are refused.
+/// Counts how often a session has been attached to a connection. Commands from an older epoch are rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttachEpoch(pub u64);
 
-/// A session's write number: dense, from 1, apart from the wire's xid.
+/// The sequence number of a write within its session. Numbers start at 1, have no gaps, and are independent
+/// of the wire protocol's xid.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WriteNumber(pub u64);
 
 impl WriteNumber {
-    /// The number after this one.
+    /// Returns the next write number.
     pub fn next(self) -> WriteNumber {
         WriteNumber(self.0 + 1)
     }
 }
 
-/// Milliseconds since the Unix epoch, as the leader stamped them; never decreases in the state.
+/// Milliseconds since the Unix epoch, from the leader's clock. The state's time never decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// "2026-11-21 08:46:54", in UTC.
+    /// Formats the time in UTC, such as "2026-11-21 08:46:54".
     pub fn in_utc(self) -> String {
         let seconds = self.0.div_euclid(1000);
         let (days, within) = (seconds.div_euclid(86400), seconds.rem_euclid(86400));
@@ -56,8 +57,8 @@ impl Timestamp {
     }
 }
 
-/// The Gregorian date so many days after 1970-01-01. Counts in 400-year cycles of years that begin
-/// in March, so that the leap day is a year's last.
+/// Converts days since 1970-01-01 to a Gregorian (year, month, day). The calculation uses 400-year cycles of
+/// years that start in March, so that the leap day is the last day of a year.
 fn date(days: i64) -> (i64, i64, i64) {
     let days = days + 719_468;
     let cycle = days.div_euclid(146_097);
@@ -75,9 +76,9 @@ fn date(days: i64) -> (i64, i64, i64) {
 /// The position of an event. A transaction can have many events, each with its own ordinal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
-    /// The transaction.
+    /// The zxid of the transaction.
     pub zxid: Zxid,
-    /// The event's number within it, from 0. `u32::MAX` means "all of this transaction".
+    /// The index of the event within the transaction, from 0. `u32::MAX` is after all of its events.
     pub ordinal: u32,
 }
 

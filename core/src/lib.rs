@@ -1,10 +1,9 @@
-//! The rules of Quorate: what each command does to the tree, the sessions and the watches.
+//! The state machine of Quorate: what each command does to the tree, the sessions and the watches.
 //!
 //! This crate has no clock, randomness, sockets, disk or async code. Time, random bytes and identities are
 //! arguments, and effects are return values. Members that apply the same commands in the same order have
 //! byte-identical states.
 
-// Words first, then the rules, then how the state is kept.
 mod access;
 pub mod acl;
 mod acl_table;

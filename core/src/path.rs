@@ -1,23 +1,23 @@
-//! Checks paths and splits them.
+//! Validates, splits and joins node paths.
 //!
-//! The rules are ZooKeeper's (docs/semantics.md, "Paths"). ZooKeeper checks UTF-16 units. A character above
-//! U+FFFF is a pair of surrogates there, which it refuses, so it is refused here too.
+//! The path rules are ZooKeeper's (docs/semantics.md, "Paths"). ZooKeeper validates UTF-16 code units and
+//! rejects surrogates, so characters above U+FFFF are rejected here too.
 
 use crate::error::{Error, ErrorKind};
 
-/// The longest path. Beyond it a path is refused as [`ErrorKind::BadArguments`]: every event and
-/// every ephemeral's listing carries whole paths, so their length bounds what a command can cost.
+/// The maximum length of a path in bytes; a longer one is rejected with [`ErrorKind::BadArguments`]. Events
+/// and listings of ephemeral nodes carry full paths, so this limit bounds the cost of a command.
 pub const PATH_BYTES_MAX: usize = 8 * 1024;
 
 /// The nodes that can be neither created nor deleted.
 pub const RESERVED: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", "/zookeeper/config"];
 
-/// Whether this is one of the nodes that can be neither created nor deleted.
+/// Returns whether `path` is a reserved node, which can be neither created nor deleted.
 pub fn is_reserved(path: &str) -> bool {
     path.len() <= "/zookeeper/config".len() && RESERVED.contains(&path)
 }
 
-/// Whether a node can have this path.
+/// Checks that `path` is a valid node path.
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`], which names the problem.
@@ -61,7 +61,7 @@ pub fn validate(path: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The same for a path that is not plain ASCII.
+/// Validates a path that contains non-ASCII characters.
 fn validate_unicode(path: &str) -> Result<(), Error> {
     for character in path.chars() {
         if is_forbidden(character) {
@@ -82,7 +82,8 @@ fn is_forbidden(character: char) -> bool {
     matches!(character, '\0'..='\u{1f}' | '\u{7f}'..='\u{9f}' | '\u{e000}'..='\u{f8ff}' | '\u{fff0}'..)
 }
 
-/// A path's parent and last name, by its last slash. The parent of a top node is "", which names the root.
+/// Splits a path at its last slash into parent and name. The parent of a top-level node is "", which denotes
+/// the root.
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`] without a slash or with a NUL character.
@@ -99,12 +100,12 @@ pub fn last_name(path: &str) -> &str {
     &path[last_slash(path).map_or(0, |slash| slash + 1)..]
 }
 
-/// Names are short: a plain walk from the end beats a search made for long texts.
+/// Returns the index of the last slash. Names are short, so a plain reverse scan is faster than `str::rfind`.
 fn last_slash(path: &str) -> Option<usize> {
     path.as_bytes().iter().rposition(|byte| *byte == b'/')
 }
 
-/// A parent's path and a child's name, put together.
+/// Joins a parent's path and a child's name.
 pub fn join(parent: &str, name: &str) -> String {
     let parent = if parent == "/" { "" } else { parent };
     let mut path = String::with_capacity(parent.len() + 1 + name.len());
@@ -118,7 +119,7 @@ fn bad(path: &str, what: &str) -> Error {
     Error::new(ErrorKind::BadArguments, format!("path {:?} {what}", excerpt(path)))
 }
 
-/// The beginning of a path that may be too long to repeat to people.
+/// Truncates a path to at most 200 bytes, for use in error messages.
 pub(crate) fn excerpt(path: &str) -> &str {
     let mut end = path.len().min(200);
     while !path.is_char_boundary(end) {

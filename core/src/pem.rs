@@ -1,11 +1,12 @@
-//! Says what a file is that should hold certificates or a key as PEM, and does not.
+//! Diagnoses a file that should contain a PEM certificate or private key but does not.
 
-/// What stands in front of a certificate.
+/// The PEM label of a certificate.
 pub const CERTIFICATE: &str = "CERTIFICATE";
-/// What a private key's first line ends with, whatever its kind.
+/// The suffix shared by the PEM labels of all private key types.
 pub const PRIVATE_KEY: &str = "PRIVATE KEY";
 
-/// Why nothing `wanted` was found in the file called `name`, and what helps.
+/// Explains why the file `name` has no PEM section with the `wanted` label, and how to fix it. The result is
+/// meant to follow the file name in a message.
 pub fn why_not(name: &str, contents: &[u8], wanted: &str) -> String {
     let text = String::from_utf8_lossy(contents);
     let kind = if wanted == CERTIFICATE { "x509" } else { "pkey" };
@@ -14,29 +15,29 @@ pub fn why_not(name: &str, contents: &[u8], wanted: &str) -> String {
     match contents {
         [] => "is empty: write the PEM text into it".into(),
         [0x30, 0x82, _, _, 2, 1, 3, ..] => {
-            format!("is PKCS12, and PEM is needed: openssl pkcs12 -nodes -in {name} -out {name}.pem")
+            format!("is PKCS12, but PEM is required; convert it with openssl pkcs12 -nodes -in {name} -out {name}.pem")
         }
         [0x30, ..] => {
-            format!("is DER, and PEM is needed: openssl {kind} -inform der -in {name} -out {name}.pem")
+            format!("is DER, but PEM is required; convert it with openssl {kind} -inform der -in {name} -out {name}.pem")
         }
         [0xfe, 0xed, ..] => {
-            "is a Java keystore, and PEM is needed: keytool -importkeystore to PKCS12, then openssl pkcs12 -nodes"
+            "is a Java keystore, but PEM is required; convert it to PKCS12 with keytool -importkeystore, then run openssl pkcs12 -nodes"
                 .into()
         }
         _ if text.contains("ENCRYPTED") => {
             format!(
-                "is encrypted, and nobody is there to type its password: openssl pkey -in {name} -out {name}.pem"
+                "is encrypted, which is not supported; decrypt it with openssl pkey -in {name} -out {name}.pem"
             )
         }
         _ if text.starts_with("PuTTY-User-Key-File") || kinds.contains(&"OPENSSH PRIVATE KEY") => {
-            "is a key for SSH; make one for TLS: quorate tls create-cert, or openssl genpkey".into()
+            "is an SSH key; create a TLS key with quorate tls create-cert or openssl genpkey".into()
         }
         _ => match kinds.first() {
             Some(first) if !first.ends_with(wanted) => {
-                format!("holds no {}, but a {}", wanted.to_lowercase(), first.to_lowercase())
+                format!("contains no {}, but a {}", wanted.to_lowercase(), first.to_lowercase())
             }
             Some(_) => "is a damaged PEM file: copy it again".into(),
-            None => format!("is no PEM file: no -----BEGIN {wanted}-----"),
+            None => format!("is not a PEM file: it has no -----BEGIN {wanted}----- line"),
         },
     }
 }
@@ -57,7 +58,7 @@ mod tests {
             (b"-----BEGIN OPENSSH PRIVATE KEY-----\n", PRIVATE_KEY, "SSH"),
             (b"-----BEGIN CERTIFICATE-----\n", PRIVATE_KEY, "but a certificate"),
             (b"-----BEGIN CERTIFICATE-----\n", CERTIFICATE, "damaged"),
-            (b"hello", CERTIFICATE, "is no PEM file"),
+            (b"hello", CERTIFICATE, "is not a PEM file"),
         ] {
             let reason = why_not("f", contents, wanted);
             assert!(reason.contains(said), "{said}: {reason}");

@@ -1,7 +1,7 @@
 //! The kinds of durable records and their keys (docs/formats.md, "Records").
 //!
-//! A record is a node, a session with its replies, a block of changes, and so on. A value above 32 KiB is cut
-//! into parts, each under a key of its own, so that no stored value is large.
+//! A record is a node, a session with its cached replies, a block of changes, and so on. A value above 32 KiB
+//! is split into parts, each with its own key, so that no stored value is large.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -12,31 +12,31 @@ use crate::command::RequestId;
 use crate::id::{SessionId, Timestamp};
 use crate::tree::node::Slot;
 
-/// A stored value is cut into parts of this size.
+/// Stored values are split into parts of this many bytes.
 pub(crate) const PART_BYTES: usize = 32 * 1024;
 
-/// The longest key: tag, time, nonce, part.
+/// The maximum key length in bytes: tag, time, nonce and part number.
 const KEY_BYTES_MAX: usize = 1 + 8 + 16 + 2;
 
 /// One stored record, or a part of one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Record {
-    /// Sorted keys are the canonical order.
+    /// The record's key. Key order is the canonical order of records.
     pub key: Bytes,
-    /// At most 32 KiB.
+    /// The record's value, at most 32 KiB.
     pub value: Bytes,
 }
 
-/// What a checkpoint does with one key.
+/// A put or delete that a checkpoint must apply to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordWrite {
     /// The key.
     pub key: Bytes,
-    /// The value to store; `None`: the record is gone.
+    /// The value to store, or `None` to delete the key.
     pub value: Option<Bytes>,
 }
 
-/// Names a whole record, all its parts.
+/// Identifies a record, including all of its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RecordId {
     Meta,
@@ -50,9 +50,9 @@ pub(crate) enum RecordId {
     Cluster,
 }
 
-/// Marks what an element of the digest is, where that is not a whole record.
+/// The type tag of a cached reply in the digest. Replies are hashed individually, not as whole records.
 pub(crate) const ELEMENT_REPLY: u8 = 0x41;
-/// See [`ELEMENT_REPLY`].
+/// The type tag of a change in the digest. Changes are hashed individually, not as whole blocks.
 pub(crate) const ELEMENT_CHANGE: u8 = 0x42;
 
 impl RecordId {
@@ -70,7 +70,7 @@ impl RecordId {
         }
     }
 
-    /// The key without the part number.
+    /// Appends the record's key, without the part number.
     pub fn put_prefix(&self, out: &mut Vec<u8>) {
         out.push(self.tag());
         match self {
@@ -82,14 +82,14 @@ impl RecordId {
                 out.extend_from_slice(&number.to_be_bytes());
             }
             RecordId::Request(RequestId { issued, nonce }) => {
-                // The sign bit is flipped so that bytes sort like times.
+                // Flip the sign bit so that byte order matches time order.
                 out.extend_from_slice(&(issued.0 ^ i64::MIN).to_be_bytes());
                 out.extend_from_slice(nonce);
             }
         }
     }
 
-    /// The key of a part.
+    /// Returns the key of one part of the record.
     pub fn key(&self, part: u16) -> Bytes {
         let mut key = Vec::with_capacity(KEY_BYTES_MAX);
         self.put_prefix(&mut key);
@@ -97,7 +97,7 @@ impl RecordId {
         key.into()
     }
 
-    /// Takes a key apart.
+    /// Parses a key into a record id and a part number.
     pub fn parse(key: &[u8]) -> Result<(RecordId, u16), DecodeError> {
         let mut reader = Reader::new(key, "record key");
         let tag = reader.u8()?;
@@ -121,7 +121,7 @@ impl RecordId {
         Ok((id, part))
     }
 
-    /// The parts of a value, in order. An empty value has one empty part.
+    /// Splits `value` into parts, in order. An empty value has one empty part.
     pub fn parts(&self, value: Bytes) -> impl Iterator<Item = Record> + use<> {
         let count = part_count(value.len());
         let keys: Vec<Bytes> = (0..count).map(|part| self.key(part)).collect();
@@ -133,14 +133,14 @@ impl RecordId {
     }
 }
 
-/// How many parts a value of this length has.
+/// Returns the number of parts for a value of `length` bytes.
 pub(crate) fn part_count(length: usize) -> u16 {
-    length.div_ceil(PART_BYTES).max(1).try_into().expect("limits at admission keep values far below 3.7 GiB")
+    length.div_ceil(PART_BYTES).max(1).try_into().expect("request size limits keep values far below 3.7 GiB")
 }
 
-/// An element's hash: elements with different bytes have independent hashes, so sums tell them apart.
+/// Hashes one element of the state. The digest is the wrapping sum of these hashes.
 pub(crate) fn element_hash(bytes: &[u8]) -> u128 {
-    // The key is fixed: it separates this sum from other uses of the hash, it is no secret.
+    // The fixed seed separates the digest from other uses of the hash. It is not a secret.
     xxh3_128_with_seed(bytes, 0x5155_4f52_4154_4531)
 }
 

@@ -6,36 +6,36 @@
 //! ```text
 //! header   magic (8) | version (4) | kind (1) | zeros (3) | length (4) | crc (4) | meta
 //! chunk    length (4) | crc (4) | number (8) | record | record | ...
-//! record   key length (1) | value length (4), u32::MAX = "gone" | key | value
+//! record   key length (1) | value length (4), u32::MAX = deleted | key | value
 //! footer   0 (4) | crc (4) | chunks (8) | records (8) | chain (4)
 //! ```
 //!
-//! Integers are little-endian. Each chunk's checksum covers the chunk's number, so chunks cannot be swapped.
-//! The footer's `chain` covers all checksums, so no chunk can be exchanged. Header, chunks and footer are
-//! called *pieces*; each can be verified on its own.
+//! Integers are little-endian. Each chunk's checksum covers the chunk's number, so chunks cannot be
+//! reordered. The footer's `chain` covers all checksums, so no chunk can be substituted. The header, each
+//! chunk and the footer are called *pieces*; each can be verified independently.
 
 use bytes::Bytes;
 
-/// Bytes before a header's meta.
+/// The size in bytes of the file header, excluding its metadata.
 pub const HEADER: usize = 24;
-/// Bytes before a chunk's records.
+/// The size in bytes of a chunk's header.
 pub const CHUNK_HEADER: usize = 16;
-/// Bytes of the footer.
+/// The size in bytes of the footer.
 pub const FOOTER: usize = 28;
-/// A chunk is closed at this size; one record more fits.
+/// The maximum size of a chunk in bytes: the largest target size, plus headroom for one more record.
 pub const CHUNK_LIMIT: usize = (1 << 20) + (128 << 10);
-/// The format of these files.
+/// The version of the file format.
 pub const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"QUORRECS";
 const GONE: u32 = u32::MAX;
-/// No meta is longer.
+/// The maximum size in bytes of the header's metadata.
 const META_LIMIT: usize = 1 << 20;
 
-/// What a file of records is.
+/// The kind of content in a record file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A whole state.
+    /// A complete state.
     Snapshot = 1,
     /// Sorted changes of a checkpoint that is being written.
     Run = 2,
@@ -43,12 +43,12 @@ pub enum Kind {
     Entries = 3,
 }
 
-/// Why a piece is not what was written.
+/// Why a header, chunk or footer failed verification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PieceError {
-    /// Not what was written.
+    /// The data is corrupt or truncated.
     Damaged(String),
-    /// Of another format.
+    /// The file has an unsupported format version.
     Version(u32),
 }
 
@@ -56,7 +56,7 @@ fn damaged<T>(what: impl Into<String>) -> Result<T, PieceError> {
     Err(PieceError::Damaged(what.into()))
 }
 
-/// The header's bytes.
+/// Encodes the file header, followed by `meta`.
 pub fn encode_header(kind: Kind, meta: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER + meta.len());
     bytes.extend_from_slice(&MAGIC);
@@ -71,10 +71,10 @@ pub fn encode_header(kind: Kind, meta: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// How long the meta behind these first [`HEADER`] bytes is.
+/// Returns the length of the header's metadata, given the first [`HEADER`] bytes of the file.
 pub fn meta_length(bytes: &[u8]) -> Result<usize, PieceError> {
     if bytes.len() < HEADER || bytes[..8] != MAGIC {
-        return damaged("the header is not one of a file of records");
+        return damaged("not a record file: the header is missing or has the wrong magic number");
     }
     let length = u32_at(bytes, 16) as usize;
     if length > META_LIMIT {
@@ -83,11 +83,11 @@ pub fn meta_length(bytes: &[u8]) -> Result<usize, PieceError> {
     Ok(length)
 }
 
-/// The meta in a whole header piece.
+/// Verifies a complete file header and returns its metadata.
 pub fn decode_header(bytes: &[u8], kind: Kind) -> Result<&[u8], PieceError> {
     let length = meta_length(bytes)?;
     if bytes.len() != HEADER + length {
-        return damaged("the header is cut short");
+        return damaged("the header is truncated");
     }
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..20]);
@@ -105,7 +105,7 @@ pub fn decode_header(bytes: &[u8], kind: Kind) -> Result<&[u8], PieceError> {
     Ok(&bytes[HEADER..])
 }
 
-/// Puts records into chunks.
+/// Packs records into checksummed chunks.
 pub struct ChunkWriter {
     target: usize,
     chunk: Vec<u8>,
@@ -115,7 +115,7 @@ pub struct ChunkWriter {
 }
 
 impl ChunkWriter {
-    /// Chunks are closed once they have `target` bytes.
+    /// Creates a writer that completes a chunk once it has `target` bytes.
     pub fn new(target: usize) -> ChunkWriter {
         ChunkWriter {
             target: target.min(1 << 20),
@@ -126,14 +126,14 @@ impl ChunkWriter {
         }
     }
 
-    /// Adds a record, `None` for one that is gone; gives a chunk piece when one is complete.
+    /// Adds a record, or a tombstone if `value` is `None`. Returns the encoded chunk if this completes one.
     pub fn push(&mut self, key: &[u8], value: Option<&[u8]>) -> Option<Vec<u8>> {
         put_record(&mut self.chunk, key, value);
         self.records += 1;
         (self.chunk.len() >= self.target).then(|| self.close())
     }
 
-    /// The last chunk piece, if there is one, and the footer piece.
+    /// Returns the last encoded chunk, if any, and the encoded footer.
     pub fn finish(mut self) -> (Option<Vec<u8>>, Vec<u8>) {
         let last = (self.chunk.len() > CHUNK_HEADER).then(|| self.close());
         let mut footer = vec![0; FOOTER];
@@ -160,16 +160,16 @@ impl ChunkWriter {
     }
 }
 
-/// A piece behind the header, verified.
+/// A verified chunk or footer.
 #[derive(Debug)]
 pub enum Piece {
-    /// Records; read them with [`records`].
+    /// The body of a chunk. Decode it with [`records`].
     Chunk(Bytes),
-    /// The end.
+    /// The footer, which ends the file.
     Footer,
 }
 
-/// Verifies pieces in their order.
+/// Verifies the chunks and the footer of a file, in order.
 #[derive(Default)]
 pub struct PieceReader {
     chunks: u64,
@@ -180,7 +180,7 @@ pub struct PieceReader {
 }
 
 impl PieceReader {
-    /// How long the piece is that starts with these [`CHUNK_HEADER`] bytes.
+    /// Returns the total length of a chunk or footer, given its first [`CHUNK_HEADER`] bytes.
     pub fn piece_length(start: &[u8]) -> Result<usize, PieceError> {
         if start.len() < 4 {
             return damaged("the file ends without its footer");
@@ -192,13 +192,13 @@ impl PieceReader {
         }
     }
 
-    /// Verifies the next piece: checksum, number, order of its keys; at the footer, the totals.
+    /// Verifies the next piece: a chunk's checksum, number and key order, or the footer's totals.
     pub fn accept(&mut self, piece: Bytes) -> Result<Piece, PieceError> {
         if self.done {
-            return damaged("bytes follow the footer");
+            return damaged("unexpected data after the footer");
         }
         if piece.len() < CHUNK_HEADER || piece.len() != PieceReader::piece_length(&piece)? {
-            return damaged("it is cut short");
+            return damaged("the chunk or footer is truncated");
         }
         if u32_at(&piece, 0) == 0 {
             return self.footer(&piece);
@@ -208,7 +208,7 @@ impl PieceReader {
             return damaged("the chunk's checksum does not match");
         }
         if u64_at(&piece, 8) != self.chunks {
-            return damaged(format!("chunk {} is where chunk {} must be", u64_at(&piece, 8), self.chunks));
+            return damaged(format!("found chunk {}, expected chunk {}", u64_at(&piece, 8), self.chunks));
         }
         self.chain.update(&crc.to_le_bytes());
         self.chunks += 1;
@@ -216,7 +216,7 @@ impl PieceReader {
         for record in records(&body) {
             let (key, _) = record?;
             if self.records > 0 && key <= self.last_key.as_slice() {
-                return damaged("its keys are not in order");
+                return damaged("the chunk's keys are not in order");
             }
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
@@ -225,7 +225,7 @@ impl PieceReader {
         Ok(Piece::Chunk(body))
     }
 
-    /// Whether the footer was accepted.
+    /// Returns whether the footer has been verified.
     pub fn is_done(&self) -> bool {
         self.done
     }
@@ -236,17 +236,17 @@ impl PieceReader {
         }
         let totals = (u64_at(piece, 8), u64_at(piece, 16), u32_at(piece, 24));
         if totals != (self.chunks, self.records, self.chain.clone().finalize()) {
-            return damaged("the footer's totals are not those of the chunks before it");
+            return damaged("the footer's totals do not match the preceding chunks");
         }
         self.done = true;
         Ok(Piece::Footer)
     }
 }
 
-/// A key and its value; `None`: the record is gone.
+/// A key and its value. A value of `None` is a tombstone.
 pub type RecordSlices<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// The records in a chunk's body.
+/// Returns an iterator over the records in a chunk's body.
 pub fn records(body: &[u8]) -> impl Iterator<Item = Result<RecordSlices<'_>, PieceError>> {
     let mut rest = body;
     std::iter::from_fn(move || {
@@ -272,13 +272,13 @@ pub fn put_record(bytes: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
 
 fn take_record<'a>(rest: &mut &'a [u8]) -> Result<RecordSlices<'a>, PieceError> {
     if rest.len() < 5 {
-        return damaged("a record is cut short");
+        return damaged("a record is truncated");
     }
     let key_end = 5 + rest[0] as usize;
     let length = u32_at(rest, 1);
     let value_end = key_end + if length == GONE { 0 } else { length as usize };
     if rest.len() < value_end {
-        return damaged("a record is cut short");
+        return damaged("a record is truncated");
     }
     let (record, behind) = rest.split_at(value_end);
     *rest = behind;

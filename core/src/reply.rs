@@ -9,17 +9,17 @@ use crate::error::Error;
 use crate::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use crate::znode::Stat;
 
-/// The answer to a write: kept in the state until the client has acknowledged it.
+/// The reply to a write. The state caches it for retries until the client acknowledges it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteReply {
-    /// The transaction; a retry gets the first one's.
+    /// The zxid of the transaction. A retry returns the zxid of the original attempt.
     pub zxid: Zxid,
-    /// What it did, or why it did nothing.
+    /// The result of the write, or the error that rejected it.
     pub result: Result<WriteResult, Error>,
 }
 
 impl WriteReply {
-    /// How many results there are: a transaction has many.
+    /// Returns the number of results: one per operation for a successful multi, otherwise 1.
     pub(crate) fn results(&self) -> u32 {
         match &self.result {
             Ok(WriteResult::Multi(results)) => u32::try_from(results.len()).unwrap_or(u32::MAX),
@@ -27,12 +27,13 @@ impl WriteReply {
         }
     }
 
-    /// The same, of a stored form; one if it is none, which is found elsewhere.
+    /// Returns the number of results in an encoded reply. Returns 1 for a malformed reply, which the loader
+    /// rejects separately.
     pub(crate) fn results_in(bytes: &[u8]) -> u32 {
         postcard::from_bytes(bytes).map_or(1, |reply: WriteReply| reply.results())
     }
 
-    /// Appends the stored form: postcard's, with the frequent kinds written by hand.
+    /// Appends the reply in postcard encoding. The common variants are encoded by hand for speed.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         put_u64(out, self.zxid.0);
         match &self.result {
@@ -47,37 +48,37 @@ impl WriteReply {
             }
             result => {
                 let encoded = postcard::to_extend(result, std::mem::take(out));
-                *out = encoded.expect("a reply has no unencodable part");
+                *out = encoded.expect("a reply is always serializable");
             }
         }
     }
 }
 
-/// What a write did.
+/// The result of a successful write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteResult {
     // The order is part of the stored format: append only.
-    /// A node was created; a sequential one's path carries its number.
+    /// A node was created.
     Created {
-        /// The whole path.
+        /// The full path, including the sequence number of a sequential node.
         path: String,
-        /// The new node's.
+        /// The Stat of the new node.
         stat: Stat,
     },
     /// A node was deleted.
     Deleted,
-    /// Nodes were deleted.
+    /// A subtree was deleted.
     DeletedRecursive {
-        /// How many, the top included.
+        /// The number of deleted nodes, including the subtree's root.
         count: u32,
     },
     /// Data was set.
     DataSet(Stat),
     /// The ACL was set.
     AclSet(Stat),
-    /// A check or guard held.
+    /// A check or guard passed.
     Checked,
-    /// One result an operation.
+    /// The results of a multi, one per operation.
     Multi(Vec<WriteResult>),
     /// A session was opened.
     SessionOpened(Attachment),
@@ -85,71 +86,71 @@ pub enum WriteResult {
     Attached(Attachment),
     /// A session ended.
     SessionClosed,
-    /// Done, nothing to tell.
+    /// The operation succeeded and has no result.
     Done,
 }
 
-/// What a connection learns when its session is opened or resumed.
+/// The session parameters returned when a session is opened or resumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attachment {
-    /// The session.
+    /// The session id.
     pub session: SessionId,
     /// The password. A client that knows it owns the session.
     pub password: [u8; 16],
     /// The negotiated timeout.
     pub timeout_ms: u32,
-    /// This attachment.
+    /// The session's epoch for this connection.
     pub epoch: AttachEpoch,
-    /// The session's last applied write; its unanswered replies up to here follow.
+    /// The session's last applied write. The unacknowledged replies up to this number are sent next.
     pub last_applied: WriteNumber,
 }
 
-/// The answer to a read.
+/// The reply to a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadReply {
     /// The last transaction this member had applied when it read.
     pub zxid: Zxid,
-    /// What was read, or why nothing was.
+    /// The result of the read, or the error that rejected it.
     pub result: Result<ReadResult, Error>,
 }
 
-/// What was read.
+/// The result of a successful read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadResult {
-    /// Data and Stat.
+    /// A node's data and Stat.
     Data {
-        /// Null is not empty.
+        /// The node's data. `None` is null, which differs from empty data.
         data: Option<Bytes>,
-        /// The node's.
+        /// The node's Stat.
         stat: Stat,
     },
     /// The node exists.
     Exists(Stat),
-    /// The node's ACL; digests masked for those without ADMIN.
+    /// The node's ACL. Password hashes are masked for callers without ADMIN.
     Acl {
-        /// The list.
+        /// The ACL entries.
         acl: Vec<AclEntry>,
-        /// The node's.
+        /// The node's Stat.
         stat: Stat,
     },
-    /// Children in name order, one page.
+    /// One page of a node's children, in name order.
     Children {
-        /// Of this page.
+        /// The children on this page.
         children: Vec<Child>,
-        /// The parent's.
+        /// The parent's Stat.
         stat: Stat,
-        /// Whether more follow; ask again after the last name.
+        /// Whether more children follow. To get them, list again with `after` set to the last name.
         more: bool,
     },
     /// Paths of ephemeral nodes.
     Ephemerals(Vec<String>),
-    /// A count.
+    /// The number of descendants of a node.
     Count(u64),
-    /// One result a read.
+    /// The results of a multi-read, one per read.
     Multi(Vec<Result<ReadResult, Error>>),
     /// The caller's identities.
     Identities(Vec<Identity>),
-    /// A sync's path.
+    /// A sync completed. Echoes the path of the request.
     Synced(String),
     /// A watch was added, removed or checked.
     Watch,
@@ -157,29 +158,29 @@ pub enum ReadResult {
     Sessions(Vec<SessionInfo>),
 }
 
-/// One child of a list.
+/// One child in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Child {
-    /// Its name, not its path.
+    /// The child's name, without the parent's path.
     pub name: String,
-    /// If asked for.
+    /// The child's Stat, if requested.
     pub stat: Option<Stat>,
-    /// If asked for; null otherwise or if the data is null.
+    /// The child's data. `None` if it was not requested or is null.
     pub data: Option<Bytes>,
 }
 
-/// One session, for operators: no password.
+/// A session as shown to operators, without its password.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionInfo {
-    /// The session.
+    /// The session id.
     pub session: SessionId,
-    /// Where it is attached.
+    /// The member that the session is attached to.
     pub member: crate::id::MemberId,
-    /// Its attachments so far.
+    /// How many times the session has been attached to a connection.
     pub epoch: AttachEpoch,
-    /// Its timeout.
+    /// The session timeout in milliseconds.
     pub timeout_ms: u32,
-    /// How many ephemerals it has.
+    /// The number of ephemeral nodes that the session owns.
     pub ephemerals: u32,
 }
 

@@ -8,116 +8,117 @@ pub enum Consistency {
     /// Sees every write acknowledged anywhere before it was sent.
     #[default]
     Linearizable,
-    /// Sees the session's own writes and never an older view than it saw.
+    /// Sees the session's own writes, and never an older state than the session has already seen.
     Session,
     /// Sees at least this transaction.
     AtLeast(Zxid),
 }
 
-/// A read.
+/// A read or watch request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadRequest {
-    /// Data and Stat; may leave a data watch on success.
+    /// Reads a node's data and Stat. Can register a data watch if the node exists.
     Get {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Leave a one-shot data watch.
+        /// If set, registers a one-shot data watch with this id.
         watch: Option<WatchId>,
     },
     /// Reads the Stat. Can register a watch on a missing node too.
     Exists {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Leave a one-shot exists watch.
+        /// If set, registers a one-shot exists watch with this id.
         watch: Option<WatchId>,
     },
-    /// The ACL.
+    /// Reads a node's ACL.
     GetAcl {
-        /// The node.
+        /// The path of the node.
         path: String,
     },
-    /// Children in name order; may leave a child watch on success.
+    /// Lists a node's children in name order. Can register a child watch if the node exists.
     List {
-        /// The parent.
+        /// The path of the parent.
         path: String,
-        /// Names after this one only.
+        /// If set, lists only the names that sort after this one.
         after: Option<String>,
-        /// The most children to list; 0 is all.
+        /// The maximum number of children to list; 0 means no limit.
         limit: u32,
-        /// With each child's Stat.
+        /// Whether to include each child's Stat.
         with_stat: bool,
-        /// With each child's data (those that the caller may READ).
+        /// Whether to include the data of each child that the caller may READ.
         with_data: bool,
-        /// Leave a one-shot child watch.
+        /// If set, registers a one-shot child watch with this id.
         watch: Option<WatchId>,
     },
-    /// The session's own ephemerals whose path starts with a prefix.
+    /// Lists the session's own ephemeral nodes whose path starts with a prefix.
     Ephemerals {
-        /// "/" or blank is all.
+        /// The path prefix. "/" or a blank string matches all paths.
         prefix: String,
     },
-    /// How many nodes are below this one.
+    /// Counts the descendants of a node.
     CountDescendants {
-        /// The top.
+        /// The root of the subtree.
         path: String,
     },
-    /// Gets and lists, with an error per operation.
+    /// Runs several gets and lists. Each succeeds or fails independently.
     Multi(Vec<ReadRequest>),
-    /// Who am I.
+    /// Returns the caller's identities.
     WhoAmI,
     /// Later reads of this connection see everything committed before this.
     Sync {
-        /// Echoed, even if missing.
+        /// A path that the reply echoes. The node need not exist.
         path: String,
     },
-    /// Leave a watch.
+    /// Registers a watch.
     AddWatch {
-        /// The id of the watch, which its events name.
+        /// The id of the watch, which is included in its events.
         id: WatchId,
-        /// The node (or the top of the subtree).
+        /// The path of the node to watch, or of the subtree's root for a recursive watch.
         path: String,
-        /// Which events.
+        /// The kind of watch.
         kind: WatchKind,
-        /// Replay what happened after this position first.
+        /// If set, first replays the events after this position.
         since: Option<Position>,
-        /// Events carry the value, where it was kept.
+        /// Whether events include the node's data, if the change log retained it.
         with_value: bool,
     },
-    /// Remove watches of this connection.
+    /// Removes watches of this connection.
     RemoveWatch {
-        /// Only this one, or all that match.
+        /// The watch to remove; `None` removes all that match the path and kind.
         id: Option<WatchId>,
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Which; `None` is any.
+        /// The kind of watch to remove; `None` matches any kind.
         kind: Option<WatchKind>,
     },
-    /// Whether such a watch exists.
+    /// Checks whether this connection has a matching watch.
     CheckWatch {
-        /// The node.
+        /// The path of the node.
         path: String,
-        /// Which; `None` is any.
+        /// The kind of watch to look for; `None` matches any kind.
         kind: Option<WatchKind>,
     },
-    /// All sessions (operators).
+    /// Lists all sessions. For operators.
     Sessions,
 }
 
-/// A connection's own name for a watch. Doors that know no names use 0 for all.
+/// A watch id, scoped to one connection. Frontends whose protocol has no watch ids always use 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatchId(pub u64);
 
-/// Which events a watch gets.
+/// The kind of a watch, which determines the events that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
-    /// Once: data changed or node deleted. Shares one list with `Exists`.
+    /// Fires once, when the node's data changes or the node is deleted. Stored together with `Exists`
+    /// watches.
     Data,
-    /// Once: created, data changed or deleted.
+    /// Fires once, when the node is created, changed or deleted.
     Exists,
-    /// Once: children changed or node deleted.
+    /// Fires once, when a child is created or deleted, or the node is deleted.
     Child,
-    /// Always: all four types, this node.
+    /// Fires on every event of this node, of all four types.
     Persistent,
-    /// Always: created, deleted, data changed, this node and all below.
+    /// Fires on every creation, deletion and data change of this node and its descendants.
     Recursive,
 }

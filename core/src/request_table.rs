@@ -1,8 +1,9 @@
-//! The ids of writes without a session, each with its first answer, so that retries take effect once.
+//! Deduplicates writes without a session: maps each request id to its reply, so that retries take effect
+//! once.
 //!
-//! The table has two limits. Ids older than a window of state time are answered "outcome unknown". When the
-//! table is full, new ids are refused. `floor` only grows, so a forgotten id is never taken for a new one,
-//! even if the window becomes longer.
+//! The table has two limits. Ids older than a window of state time are rejected with `OutcomeUnknown`. When
+//! the table is full, new ids are rejected. `floor` only increases, so an evicted id is never mistaken for a
+//! new one, even if the window is extended.
 
 use std::collections::BTreeMap;
 
@@ -11,60 +12,60 @@ use crate::id::Timestamp;
 use crate::record::{RecordId, element_hash};
 use crate::tree::node::Mark;
 
-/// What an entry costs besides its answer.
+/// The bytes charged for an entry in addition to its reply.
 const ENTRY_BYTES: u64 = 64;
 
-/// One remembered write.
+/// The cached reply to one write.
 #[derive(Debug)]
 pub(crate) struct Remembered {
-    /// The encoded answer.
+    /// The encoded reply.
     pub reply: Box<[u8]>,
     /// Whether a checkpoint has to write the entry.
     pub mark: Mark,
 }
 
-/// All remembered writes, oldest first.
+/// The cached replies by request id, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RequestTable {
     entries: BTreeMap<RequestId, Remembered>,
     bytes: u64,
-    /// Ids issued before this are forgotten.
+    /// Ids issued before this time are outside the window, and may have been evicted.
     pub floor: Timestamp,
 }
 
 impl RequestTable {
-    /// An empty table that has forgotten everything before `floor`.
+    /// Creates an empty table whose window starts at `floor`.
     pub fn with_floor(floor: Timestamp) -> RequestTable {
         RequestTable { floor, ..RequestTable::default() }
     }
 
-    /// Bytes of all entries, as the limit counts them.
+    /// Returns the size of all entries in bytes, as counted towards the limit.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub fn count(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// The first answer of a remembered write.
+    /// Returns the cached reply for a request id.
     pub fn get(&self, id: &RequestId) -> Option<&Remembered> {
         self.entries.get(id)
     }
 
-    /// The same, to change its mark.
+    /// Returns the entry for a request id, so that the caller can update its dirty mark.
     pub fn get_mut(&mut self, id: &RequestId) -> Option<&mut Remembered> {
         self.entries.get_mut(id)
     }
 
-    /// Remembers a new id.
+    /// Inserts the reply for a new request id.
     pub fn insert(&mut self, id: RequestId, reply: Box<[u8]>, mark: Mark) {
         self.bytes += ENTRY_BYTES + reply.len() as u64;
         self.entries.insert(id, Remembered { reply, mark });
     }
 
-    /// Takes out the oldest entry if it was issued before the floor.
+    /// Removes and returns the oldest entry if it was issued before the floor.
     pub fn evict(&mut self) -> Option<(RequestId, Remembered)> {
         let (oldest, _) = self.entries.first_key_value()?;
         if oldest.issued >= self.floor {
@@ -75,13 +76,13 @@ impl RequestTable {
         Some((id, entry))
     }
 
-    /// All entries, oldest first.
+    /// Returns all entries, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &Remembered)> {
         self.entries.iter()
     }
 }
 
-/// What an entry adds to the digest.
+/// Returns an entry's contribution to the digest.
 pub(crate) fn request_element(id: &RequestId, reply: &[u8], scratch: &mut Vec<u8>) -> u128 {
     scratch.clear();
     RecordId::Request(id.clone()).put_prefix(scratch);

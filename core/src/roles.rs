@@ -1,13 +1,14 @@
-//! Roles: who may look after the cluster, and who may do what below which path.
+//! Role-based access control for cluster administration and for subtrees.
 //!
-//! A role is a node below [`ROOT`]. Its lines say who has it, as ACLs do, and what it allows where:
+//! A role is a child of [`ROOT`]. Each line of its data either names an identity that holds the role, in ACL
+//! syntax, or grants permissions on a path:
 //!
 //! ```text
 //! x509:CN=ann
 //! cdrw /apps/web
 //! ```
-//! Only who has the role `admin`, or is the superuser, may write there, whatever the ACLs say: otherwise anybody could
-//! make himself one. [`crate::state`] judges what roles allow.
+//! Regardless of ACLs, only the role `admin` and the superuser may write roles; otherwise any client could
+//! make itself an admin. [`crate::state`] enforces the permissions.
 
 use std::fmt;
 use std::str::FromStr;
@@ -22,19 +23,19 @@ use crate::rules::NEWEST;
 /// The parent of all roles.
 pub const ROOT: &str = "/quorate/roles";
 
-/// The most lines of a role.
+/// The maximum number of lines in a role.
 pub const LINES_MAX: usize = 10_000;
 
 /// A line of a role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
-    /// Who has the role.
+    /// An identity that holds the role.
     Holder(Identity),
-    /// What it allows on a node and all below it. `*` stands for any name.
+    /// Grants permissions on a node and its subtree.
     Allows {
-        /// What is allowed.
+        /// The permissions granted.
         permissions: Permissions,
-        /// Where.
+        /// The root of the subtree. A `*` segment matches any name.
         path: String,
     },
 }
@@ -62,7 +63,7 @@ impl fmt::Display for Line {
     }
 }
 
-/// The lines of a role's node. Empty ones and comments (`#`) say nothing.
+/// Parses the lines of a role's data, skipping empty lines and `#` comments.
 pub fn lines(data: &[u8]) -> impl Iterator<Item = Result<Line, Error>> + '_ {
     let text = data.strip_prefix("\u{feff}".as_bytes()).unwrap_or(data);
     let lines = text.split(|byte| matches!(byte, b'\n' | b'\r')).map(<[u8]>::trim_ascii);
@@ -74,11 +75,11 @@ pub fn lines(data: &[u8]) -> impl Iterator<Item = Result<Line, Error>> + '_ {
     })
 }
 
-/// Checks what is to stand at a path, if that is a role's.
+/// Validates `data` as a role definition if `path` is a role's node.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] about the first line that would say nothing: a path that somebody meant to close must not
-/// stay open.
+/// [`ErrorKind::BadArguments`] for the first invalid line. Ignoring such a line could leave a path open that
+/// the operator meant to restrict.
 pub fn check(path: &str, data: &[u8]) -> Result<(), Error> {
     let name = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/'));
     if name.is_none_or(|name| name.contains('/')) {
@@ -93,22 +94,22 @@ pub fn check(path: &str, data: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// A role that the cluster itself goes by. Each may do what those before it may.
+/// A built-in role for cluster administration. Each role includes the permissions of the preceding ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Sees the members and their state.
+    /// May view the members and their status.
     Reader,
-    /// Sees the sessions, too, and takes backups: all data, whatever the ACLs say.
+    /// May also list sessions and take backups, which contain all data regardless of ACLs.
     Operator,
-    /// Changes the members, ends sessions, and gives roles.
+    /// May also change the membership, close sessions, and grant roles.
     Admin,
 }
 
 impl Role {
-    /// All of them.
+    /// All built-in roles, least privileged first.
     pub const ALL: [Role; 3] = [Role::Reader, Role::Operator, Role::Admin];
 
-    /// Its name, and that of its node.
+    /// Returns the role's name, which is also the name of its node.
     pub fn name(self) -> &'static str {
         match self {
             Role::Reader => "reader",
@@ -117,31 +118,32 @@ impl Role {
         }
     }
 
-    /// Where its identities stand.
+    /// Returns the path of the node that lists the role's holders.
     pub fn path(self) -> String {
         format!("{ROOT}/{}", self.name())
     }
 }
 
-/// What only the role `admin` may write: roles, and to which machines the members connect.
+/// The subtrees that only the role `admin` may write: roles, and links, which determine the hosts that
+/// members connect to.
 const GUARDED: [&str; 2] = [ROOT, LINKS];
 
-/// Whether only the role `admin` may write this node.
+/// Returns whether only the role `admin` may write this node.
 pub fn guards(path: &str) -> bool {
     GUARDED.iter().any(|root| is_within(path, root))
 }
 
-/// Whether this node is the parent of all roles, or below it.
+/// Returns whether `path` is [`ROOT`] or one of its descendants.
 pub fn holds(path: &str) -> bool {
     is_within(path, ROOT)
 }
 
-/// The guarded nodes that go when all below a path does.
+/// Returns the admin-only subtrees below `path`, which a recursive delete of `path` would remove.
 pub fn guarded_below(path: &str) -> impl Iterator<Item = &'static str> {
     GUARDED.into_iter().filter(move |root| *root != path && is_within(root, path))
 }
 
-/// Whether a write may change what [`guards`] names.
+/// Returns whether a write may change an admin-only node (see [`guards`]).
 pub fn touches_guarded(operation: &Operation) -> bool {
     match operation {
         Operation::DeleteRecursive { path, .. } => guards(path) || guarded_below(path).next().is_some(),
@@ -149,7 +151,7 @@ pub fn touches_guarded(operation: &Operation) -> bool {
     }
 }
 
-/// Whether a write may change a quota.
+/// Returns whether a write may change a quota.
 pub fn touches_quotas(operation: &Operation) -> bool {
     operation.paths().any(|path| is_within(path, crate::tenants::ROOM))
 }
@@ -161,7 +163,7 @@ fn is_within(path: &str, root: &str) -> bool {
 /// Parses `SCHEME:ID`.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] for what no ACL could name either.
+/// [`ErrorKind::BadArguments`] if the text is not an identity that is valid in an ACL.
 pub fn parse(line: &str) -> Result<Identity, Error> {
     let bad =
         || Error::new(ErrorKind::BadArguments, format!("{line:?} is not SCHEME:ID, such as x509:CN=ann"));
@@ -173,12 +175,12 @@ pub fn parse(line: &str) -> Result<Identity, Error> {
     }
 }
 
-/// Whether a role's node names one of these identities. What is no identity names nobody.
+/// Returns whether a role's data lists one of these identities as a holder. Invalid lines are ignored.
 pub fn names(data: &[u8], identities: &[Identity]) -> bool {
     lines(data).any(|line| matches!(line, Ok(Line::Holder(named)) if is(&named, identities)))
 }
 
-/// Whether a name means one of these identities, as it would in an ACL.
+/// Returns whether `named` matches one of these identities, using the matching rules of ACLs.
 pub fn is(named: &Identity, identities: &[Identity]) -> bool {
     let Identity { scheme, id } = named.clone();
     acl::permits(&[AclEntry { permissions: Permissions::READ, scheme, id }], Permissions::READ, identities)
@@ -215,7 +217,7 @@ mod tests {
             (b"rw apps", "rw apps"),
             (b"x509:CN=J\xf6rg", "UTF-8"),
         ] {
-            let refused = check(data).expect_err("it says nothing");
+            let refused = check(data).expect_err("the line is invalid");
             assert!(refused.contains(expected), "{refused}");
         }
         assert!(check("ip:10.0.0.1\n".repeat(LINES_MAX + 1).as_bytes()).is_err());

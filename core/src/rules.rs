@@ -1,66 +1,70 @@
-//! Versions of the rules: what each one changed in what apply does, to the byte.
+//! Cluster versions, and the changes in behaviour that each one enables.
 //!
-//! Members of a cluster may run different releases for a while, so apply follows the version that the cluster
-//! has agreed on, not the newest that this build knows. A change of an answer, a record, a default or a command
-//! is a new version here, with a question of its own on [`Rules`] that apply asks. A correction is no exception:
-//! members that disagree by one byte have different digests, and the minority is stopped.
+//! Members may run different releases during a rolling upgrade, so apply follows the version that the cluster
+//! has agreed on, not the newest that this build supports. Any change to a reply, a record, a default or a
+//! command needs a new version, gated by its own method on [`Rules`]. Bug fixes are no exception: members
+//! that differ by one byte have different digests, and the minority is stopped.
 //!
-//! [`Operation::Upgrade`] raises the version. Nothing lowers it.
+//! [`Operation::Upgrade`] raises the version. It can never be lowered.
 
 use std::fmt;
 
 use crate::command::{Command, Operation};
 
-/// The newest version that this build follows. It follows all older ones, too.
+/// The newest cluster version that this build supports. All older versions are supported too.
 pub const NEWEST: Rules = Rules(2);
 
-/// For each version, from 1 on, the release that brought it.
+/// The release that introduced each cluster version, starting with version 1.
 const RELEASES: [&str; NEWEST.0 as usize] = ["0.1.0", "0.2.0"];
 
-/// A version of the rules.
+/// A cluster version, which determines the exact behaviour of apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rules(pub u32);
 
 impl Rules {
-    /// What every cluster begins with, and what a release follows that says nothing of versions.
+    /// The initial version of every cluster, and the version assumed for a release that reports none.
     pub const FIRST: Rules = Rules(1);
 
-    /// Since 2: the state keeps a [record of the cluster](crate::cluster::ClusterRecord).
+    /// Returns whether the state stores a [cluster record](crate::cluster::ClusterRecord). Since version 2.
     pub fn keeps_cluster_record(self) -> bool {
         self.0 >= 2
     }
 
-    /// Since 2: the change log's limit counts the ACLs that it refers to.
+    /// Returns whether ACLs count towards the change log's size limit. Since version 2.
     pub fn weighs_acls_of_changes(self) -> bool {
         self.0 >= 2
     }
 
-    /// Since 2: only who has the role `admin` writes what [`crate::roles::guards`], and what roles say of paths counts.
+    /// Returns whether roles are enforced, both for admin-only nodes ([`crate::roles::guards`]) and for the
+    /// paths that roles name. Since version 2.
     pub fn knows_roles(self) -> bool {
         self.0 >= 2
     }
 
-    /// Since 2: a refusal names its quota, and [`crate::tenants`] limit sessions.
+    /// Returns whether session quotas ([`crate::tenants`]) are enforced and errors name the exceeded quota.
+    /// Since version 2.
     pub fn knows_tenants(self) -> bool {
         self.0 >= 2
     }
 
-    /// Since 2: a lock's holder is found after 2³¹ contenders, too, when numbers are negative.
+    /// Returns whether lock guards handle sequence numbers that have wrapped to negative after 2³¹
+    /// contenders. Since version 2.
     pub fn counts_contenders_on(self) -> bool {
         self.0 >= 2
     }
 
-    /// Since 2: ACLs name SPIFFE ids.
+    /// Returns whether ACLs may contain SPIFFE ids. Since version 2.
     pub fn knows_spiffe(self) -> bool {
         self.0 >= 2
     }
 
-    /// Since 2: all members show what came by links. Nothing of apply: members that did not would name other owners of keys.
+    /// Returns whether members serve instances imported from linked clusters. Since version 2. This does not
+    /// affect apply, but members that disagreed would compute different owners for keys.
     pub fn knows_links(self) -> bool {
         self.0 >= 2
     }
 
-    /// The release that brought this version, if this build knows it.
+    /// Returns the release that introduced this version, if this build knows it.
     pub fn release(self) -> Option<&'static str> {
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()
     }
@@ -72,21 +76,21 @@ impl fmt::Display for Rules {
     }
 }
 
-/// The cluster follows rules that this build does not know.
+/// The cluster version is newer than this build supports.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the cluster follows rules {rules}, which release {release} brought; this build follows rules up to {newest}: install \
-     release {release} or a later one here", newest = NEWEST
+    "cluster version {rules} requires release {release}, but this build supports versions up to {newest}: install \
+     release {release} or later on this host", newest = NEWEST
 )]
 pub struct UnknownRules {
-    /// The version.
+    /// The unsupported cluster version.
     pub rules: Rules,
-    /// The release that brought it.
+    /// The release that introduced the version.
     pub release: String,
 }
 
-/// Writes by which rules a stored state was made, ahead of what else is told of it. Rules 1 say only `1`; all later
-/// ones name themselves and their release, so that a build that does not know them can tell what it lacks.
+/// Appends the version prefix of a stored state's metadata. Cluster version 1 is written as just `1`. Later
+/// versions also include their number and release, so that an older build can report which release it needs.
 pub fn encode_stamp(rules: Rules, out: &mut Vec<u8>) {
     if rules == Rules::FIRST {
         out.extend(1_u32.to_le_bytes());
@@ -99,10 +103,10 @@ pub fn encode_stamp(rules: Rules, out: &mut Vec<u8>) {
     out.extend(release.as_bytes());
 }
 
-/// Reads what [`encode_stamp`] wrote; gives the rules and the bytes behind.
+/// Decodes the output of [`encode_stamp`]. Returns the cluster version and the remaining bytes.
 ///
 /// # Errors
-/// [`StampError`]: the state behind it cannot be read.
+/// [`StampError`] if the prefix is truncated, or this build cannot read the state that follows it.
 pub fn decode_stamp(bytes: &[u8]) -> Result<(Rules, &[u8]), StampError> {
     let (format, rest) = bytes.split_first_chunk::<4>().ok_or(StampError::Short)?;
     match u32::from_le_bytes(*format) {
@@ -124,23 +128,24 @@ pub fn decode_stamp(bytes: &[u8]) -> Result<(Rules, &[u8]), StampError> {
 /// Why a stored state cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StampError {
-    /// It ends too early.
-    #[error("too short")]
+    /// The version prefix is truncated.
+    #[error("the version prefix is truncated")]
     Short,
-    /// What is told of it has another form.
+    /// The metadata has an unsupported format.
     #[error(
-        "it has format {0}, and this release reads formats 1 and 2: start the release that wrote it, or a later one"
+        "it has format {0}, and this release reads formats 1 and 2: use the release that wrote it, or a later one"
     )]
     Format(u32),
-    /// It was made by unknown rules.
+    /// The state was written at an unsupported cluster version.
     #[error(transparent)]
     Rules(UnknownRules),
 }
 
-/// Checks that this build can apply commands; a member stops before an entry that it cannot follow.
+/// Checks that this build can apply `commands`. A member stops rather than apply an entry that it does not
+/// support.
 ///
 /// # Errors
-/// [`UnknownRules`] if one of them raises the rules above [`NEWEST`].
+/// [`UnknownRules`] if a command raises the cluster version above [`NEWEST`].
 pub(crate) fn check(commands: &[Command]) -> Result<(), UnknownRules> {
     let unknown = commands.iter().find_map(|command| match &command.operation {
         Operation::Upgrade { rules, release, .. } if Rules(*rules) > NEWEST => {
@@ -165,8 +170,8 @@ mod tests {
             assert_eq!(decode_stamp(&bytes), Ok((Rules(rules), &[7][..])));
         }
         let newer = [&2_u32.to_le_bytes()[..], &99_u32.to_le_bytes(), b"\x059.1.0"].concat();
-        let refused = decode_stamp(&newer).expect_err("it is unknown").to_string();
-        assert!(refused.contains("rules 99") && refused.contains("release 9.1.0"), "{refused}");
+        let refused = decode_stamp(&newer).expect_err("the version is unsupported").to_string();
+        assert!(refused.contains("cluster version 99") && refused.contains("release 9.1.0"), "{refused}");
         assert_eq!(decode_stamp(&newer[..11]), Err(StampError::Short));
         assert_eq!(decode_stamp(&3_u32.to_le_bytes()), Err(StampError::Format(3)));
     }
@@ -179,7 +184,7 @@ mod tests {
             operation: Operation::Upgrade { rules, release: "9.1.0".into(), cluster: 7 },
         };
         assert_eq!(check(&[raise(1), raise(NEWEST.0)]), Ok(()));
-        let refused = check(&[raise(NEWEST.0 + 1)]).expect_err("it is unknown").to_string();
+        let refused = check(&[raise(NEWEST.0 + 1)]).expect_err("the version is unsupported").to_string();
         assert!(refused.contains("release 9.1.0"), "{refused}");
     }
 }

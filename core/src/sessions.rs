@@ -1,8 +1,7 @@
-//! The replicated sessions: owner, last applied write, and the replies that are kept for retries.
+//! Replicated session state: the attached member, the last applied write, and the replies cached for retries.
 //!
-//! The rules for write numbers, attaching and ending are in state/session_rules.rs. Invariants:
-//! - the kept replies are those of the last write numbers, without gaps; the newest belongs to
-//!   `last_applied`;
+//! state/session_ops.rs implements write numbering, attaching and closing. Invariants:
+//! - the cached replies belong to consecutive write numbers, and the newest belongs to `last_applied`;
 //! - `ephemerals` holds exactly the slots of the nodes that the session owns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,21 +13,22 @@ use crate::record::{ELEMENT_REPLY, RecordId, element_hash};
 use crate::reply::WriteReply;
 use crate::tree::node::{Mark, Slot};
 
-/// A session's kept replies above this, whatever its client acknowledges, are forgotten: the oldest first. No member
-/// lets one come so far ([`Session::is_crowded`]).
+/// The maximum number of cached replies per session. Beyond it the oldest are dropped, even if
+/// unacknowledged. Members apply backpressure before a session reaches this limit ([`Session::is_crowded`]).
 const REPLIES_MAX: usize = 64 << 10;
-/// The same limit by weight. A connection's queue must hold all of them when the session is resumed.
+/// The maximum estimated size in bytes of a session's cached replies. A connection's queue must be able to
+/// hold all of them when the session resumes.
 const REPLY_WEIGHT_MAX: usize = 32 << 20;
-/// What each result of a reply weighs beside its bytes: decoded, it is larger than encoded.
+/// The bytes charged for each result in a reply, because a decoded result is larger than its encoding.
 const RESULT_WEIGHT: usize = 128;
 
-/// The fixed part of a session's record.
+/// The size in bytes of the fixed part of a session's record.
 const HEAD_BYTES: usize = 16 + 3 * 8 + 4;
 
 /// All sessions by id.
 pub(crate) type Sessions = BTreeMap<SessionId, Session>;
 
-/// One session.
+/// The replicated state of one session.
 #[derive(Debug)]
 pub(crate) struct Session {
     pub password: [u8; 16],
@@ -40,21 +40,21 @@ pub(crate) struct Session {
     replies: VecDeque<Kept>,
     reply_bytes: usize,
     reply_weight: usize,
-    /// Sum of the kept replies' hashes.
+    /// The sum of the cached replies' hashes.
     reply_hash: u128,
-    /// Hash of all else, as the digest has it.
+    /// The digest contribution of the fixed fields.
     head_hash: u128,
-    /// Nodes that go with the session.
+    /// The ephemeral nodes that the session owns.
     pub ephemerals: BTreeSet<Slot>,
     /// Whether a checkpoint has to write the session.
     pub mark: Mark,
 }
 
-/// A kept reply.
+/// A cached reply.
 #[derive(Debug, PartialEq, Eq)]
 struct Kept {
     bytes: Box<[u8]>,
-    /// A multi has many.
+    /// The number of results in the reply: one per operation for a multi.
     results: u32,
 }
 
@@ -65,7 +65,7 @@ impl Kept {
 }
 
 impl Session {
-    /// A session just opened, attached for the first time.
+    /// Creates a newly opened session at epoch 1.
     pub fn new(password: [u8; 16], member: MemberId, timeout_ms: u32) -> Session {
         Session {
             password,
@@ -83,12 +83,12 @@ impl Session {
         }
     }
 
-    /// What the session adds to the digest.
+    /// Returns the session's contribution to the digest.
     pub fn hash(&self) -> u128 {
         self.head_hash.wrapping_add(self.reply_hash)
     }
 
-    /// Notes a change of anything but replies and ephemerals.
+    /// Updates the cached hash after a change to any field other than replies and ephemerals.
     pub fn rehash(&mut self, id: SessionId, scratch: &mut Vec<u8>) {
         scratch.clear();
         RecordId::Session(id).put_prefix(scratch);
@@ -96,7 +96,7 @@ impl Session {
         self.head_hash = element_hash(scratch);
     }
 
-    /// The same, from nothing.
+    /// Computes the session's contribution to the digest from scratch.
     pub fn recompute_hash(&self, id: SessionId) -> u128 {
         let mut scratch = Vec::new();
         RecordId::Session(id).put_prefix(&mut scratch);
@@ -108,13 +108,13 @@ impl Session {
         hash
     }
 
-    /// The kept reply of a number, if it is kept.
+    /// Returns the cached reply for a write number, if it is still cached.
     pub fn reply(&self, number: WriteNumber) -> Option<&[u8]> {
         let place = number.0.checked_sub(self.reply_first())?;
         self.replies.get(usize::try_from(place).ok()?).map(|reply| &*reply.bytes)
     }
 
-    /// Kept replies with their numbers, behind `after`.
+    /// Returns the cached replies with write numbers greater than `after`.
     pub fn replies_after(&self, after: WriteNumber) -> impl Iterator<Item = (WriteNumber, &[u8])> {
         let first = self.reply_first();
         let numbered = self.replies.iter().zip(first..);
@@ -123,7 +123,8 @@ impl Session {
             .filter(move |(number, _)| *number > after)
     }
 
-    /// Whether the client has to acknowledge replies before its next write. What is under way by then still fits.
+    /// Returns whether the client must acknowledge replies before its next write. The threshold leaves
+    /// headroom for writes that are already in flight.
     pub fn is_crowded(&self, acknowledged: WriteNumber) -> bool {
         let is_crowded =
             |count, weight| count > REPLIES_MAX - REPLIES_MAX / 8 || weight > REPLY_WEIGHT_MAX / 2;
@@ -137,7 +138,7 @@ impl Session {
         is_crowded(count, weight)
     }
 
-    /// Forgets the replies that the client holds.
+    /// Drops the cached replies up to and including `through`, which the client has received.
     pub fn acknowledge(&mut self, id: SessionId, through: WriteNumber, scratch: &mut Vec<u8>) {
         while self.reply_first() <= through.0 && self.forget_oldest_reply(id, scratch) {}
         if self.replies.is_empty() && self.replies.capacity() > 64 {
@@ -145,7 +146,7 @@ impl Session {
         }
     }
 
-    /// Forgets the oldest kept reply; false if none is kept.
+    /// Drops the oldest cached reply. Returns false if there is none.
     fn forget_oldest_reply(&mut self, id: SessionId, scratch: &mut Vec<u8>) -> bool {
         let number = WriteNumber(self.reply_first());
         let Some(reply) = self.replies.pop_front() else { return false };
@@ -155,8 +156,8 @@ impl Session {
         true
     }
 
-    /// Notes the next write as applied, with its reply of so many results. What a client does not
-    /// acknowledge is not kept without bound; the newest reply is kept whatever its size.
+    /// Advances `last_applied` and caches the write's reply, which has `results` results. Evicts the oldest
+    /// replies if the cache exceeds its limits, but always keeps the newest.
     pub fn applied(
         &mut self,
         id: SessionId,
@@ -179,12 +180,12 @@ impl Session {
         }
     }
 
-    /// At least the length of the encoding.
+    /// Returns an upper bound on the encoded size in bytes.
     pub fn encoded_length_max(&self) -> usize {
         HEAD_BYTES + 10 + self.reply_bytes + self.replies.len() * 5
     }
 
-    /// Appends the record's value.
+    /// Appends the value of the session's record.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_head(out);
         if is_broken(Break::RepliesNotStored) {
@@ -196,7 +197,7 @@ impl Session {
         }
     }
 
-    /// Reads a record's value.
+    /// Decodes the value of a session's record.
     pub fn decode(id: SessionId, value: &[u8]) -> Result<Session, DecodeError> {
         let mut reader = Reader::new(value, "session record");
         let password = reader.array()?;
@@ -239,7 +240,7 @@ fn reply_element(id: SessionId, number: WriteNumber, reply: &[u8], scratch: &mut
     element_hash(scratch)
 }
 
-/// Puts what stands before a reply in its digest element into `scratch`; returns its length.
+/// Writes the prefix of a reply's digest element to `scratch`, and returns the prefix's length.
 fn start_element(id: SessionId, number: WriteNumber, scratch: &mut Vec<u8>) -> usize {
     let mut head = [0; 17];
     head[0] = ELEMENT_REPLY;
@@ -279,7 +280,7 @@ mod tests {
         assert_eq!(session.reply(WriteNumber(4)), Some(&b"four"[..]));
         assert!(Session::decode(id, &value[..value.len() - 1]).is_err());
         value[32..40].copy_from_slice(&u64::MAX.to_le_bytes());
-        assert!(Session::decode(id, &value).is_err(), "no write can follow its last one");
+        assert!(Session::decode(id, &value).is_err(), "the next write number would overflow");
     }
 
     #[test]
@@ -293,11 +294,11 @@ mod tests {
         assert_eq!(session.replies_after(WriteNumber(0)).count(), REPLIES_MAX);
         assert!(session.is_crowded(WriteNumber(0)) && !session.is_crowded(WriteNumber(writes / 2)));
         assert_eq!((session.reply(WriteNumber(10)), session.reply(WriteNumber(11))), (None, Some(&[1][..])));
-        // The newest is kept whatever its size, and nothing beside it.
+        // An oversized reply is cached, and evicts all others.
         session.applied(id, 1, |out| out.resize(out.len() + REPLY_WEIGHT_MAX + 1, 2), &mut scratch);
         assert_eq!(session.replies_after(WriteNumber(0)).count(), 1);
         assert!(session.reply(WriteNumber(writes + 1)).is_some());
-        // Short answers to large transactions weigh as what they are in a queue.
+        // Replies to large multis count at their decoded size, even if their encoding is short.
         for _ in 0..1_000 {
             session.applied(id, 10_000, |out| out.resize(out.len() + 10_000, 3), &mut scratch);
         }

@@ -2,19 +2,20 @@
 
 use serde::{Deserialize, Serialize};
 
-/// All replicated settings, part of the state and its digest. The stored form cannot get another field: add a
-/// new setting as a kind of fact to the [cluster's record](crate::cluster).
+/// The replicated settings, which are part of the state and its digest. The stored format cannot take another
+/// field: add new settings to the [cluster record](crate::cluster) instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Unused. [`State::rules`](crate::state::State::rules) has the version in force.
     pub rules_version: u32,
-    /// Bytes of changes kept for resuming watches. A watch that needs older ones gets a gap.
+    /// The size limit of the change log in bytes. A watch that resumes from an evicted position gets
+    /// `WatchGap`.
     pub change_log_bytes: u64,
-    /// Most bytes of a value that is kept with its change. A larger one is reported as "not kept".
+    /// The maximum size in bytes of a value in the change log. Events for larger values carry no data.
     pub change_value_bytes: u32,
-    /// Bytes of request ids with their answers; a full table refuses new ids.
+    /// The size limit in bytes of the table of request ids and their replies. A full table rejects new ids.
     pub request_table_bytes: u64,
-    /// How long (state time) a request id is remembered.
+    /// How long a request id is retained for deduplication, in milliseconds of state time.
     pub request_window_ms: i64,
     /// Whether hard quotas are enforced.
     pub enforce_quota: bool,
@@ -39,14 +40,14 @@ pub enum Setting {
     // The order is part of the stored format: append only.
     /// Sets the unused [`Settings::rules_version`], if it is higher.
     RulesVersion(u32),
-    /// See [`Settings::change_log_bytes`].
+    /// Sets [`Settings::change_log_bytes`].
     ChangeLogBytes(u64),
-    /// See [`Settings::change_value_bytes`].
+    /// Sets [`Settings::change_value_bytes`].
     ChangeValueBytes(u32),
-    /// See [`Settings::request_table_bytes`].
+    /// Sets [`Settings::request_table_bytes`].
     RequestTableBytes(u64),
-    /// See [`Settings::request_window_ms`].
+    /// Sets [`Settings::request_window_ms`].
     RequestWindowMs(i64),
-    /// See [`Settings::enforce_quota`].
+    /// Sets [`Settings::enforce_quota`].
     EnforceQuota(bool),
 }

@@ -1,7 +1,7 @@
-//! Quotas beyond ZooKeeper's: what is below a path may have so many sessions, watches and writes a second.
+//! Quotas that extend ZooKeeper's: limits on the sessions, watches and writes per second in a subtree.
 //!
-//! They stand in `/zookeeper/quota/PATH/quorate_limits`, beside ZooKeeper's for nodes and bytes
-//! ([`crate::state`]). For each kind, the deepest path that limits it counts.
+//! They are stored in `/zookeeper/quota/PATH/quorate_limits`, next to ZooKeeper's quotas for nodes and bytes
+//! ([`crate::state`]). For each resource, the deepest path that limits it applies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,27 +12,27 @@ use crate::watches::ancestors;
 
 /// The parent of all quotas.
 pub const ROOM: &str = "/zookeeper/quota";
-/// The node with a path's [`Limits`].
+/// The name of the node that stores a path's [`Limits`].
 pub const LIMITS: &str = "quorate_limits";
 
-/// Paths with quotas of any kind.
+/// The paths that have a quota of any kind, with their limits.
 pub type Tenants = BTreeMap<String, Limits>;
 
-/// What is allowed below a path.
+/// The limits for a subtree. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Sessions with ephemeral nodes there.
+    /// The maximum number of sessions with ephemeral nodes in the subtree.
     pub sessions: Option<u64>,
-    /// Watches on each member.
+    /// The maximum number of watches on each member.
     pub watches: Option<u64>,
-    /// Writes a second.
+    /// The maximum number of writes per second.
     pub writes: Option<u64>,
 }
 
 impl FromStr for Limits {
     type Err = Error;
 
-    /// Reads `sessions=10,watches=1000,writes=50`.
+    /// Parses text such as `sessions=10,watches=1000,writes=50`.
     fn from_str(text: &str) -> Result<Limits, Error> {
         let mut limits = Limits::default();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
@@ -62,7 +62,8 @@ impl fmt::Display for Limits {
     }
 }
 
-/// What the deepest path at or above this one has that has any.
+/// Finds the deepest tenant at or above `path` for which `has` returns a value. Returns the tenant's path and
+/// that value.
 pub fn deepest<'a, V, T>(
     tenants: &'a BTreeMap<String, V>,
     path: &str,
@@ -78,7 +79,7 @@ pub fn deepest<'a, V, T>(
     })
 }
 
-/// The refusal of what a quota does not allow.
+/// Returns the `QuotaExceeded` error for a tenant's limit on the resource `what`.
 pub fn exceeded(path: &str, most: u64, what: &str) -> Error {
     let path = crate::path::excerpt(path);
     Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {most} {what}"))

@@ -1,36 +1,36 @@
-//! Text files as people save them: with a byte-order mark, in UTF-16, with the line ends of any system.
+//! Decodes text files that may have a byte-order mark, UTF-16 encoding, or any style of line ending.
 
 use thiserror::Error;
 
-/// Why a file is no text.
+/// Why a file cannot be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum TextError {
-    /// Most often Latin-1, or no text at all.
+    /// The file is not valid UTF-8. Usually it is Latin-1 or binary.
     #[error("line {line} is not UTF-8 (byte 0x{byte:02x}): save the file as UTF-8")]
     NotUtf8 {
-        /// Counted from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// The first byte that cannot be.
+        /// The first invalid byte.
         byte: u8,
     },
-    /// UTF-16 by its first bytes, and broken.
-    #[error("this is damaged UTF-16: save the file as UTF-8")]
+    /// The file starts like UTF-16, but is not valid UTF-16.
+    #[error("invalid UTF-16: save the file as UTF-8")]
     BrokenUtf16,
-    /// UTF-32 by its first bytes.
-    #[error("this is UTF-32: save the file as UTF-8")]
+    /// The file starts with a UTF-32 byte-order mark.
+    #[error("UTF-32 is not supported: save the file as UTF-8")]
     Utf32,
 }
 
-/// The text of a file without its byte-order mark, each line ended by `\n`.
+/// Decodes a text file, removes its byte-order mark, and normalises line endings to `\n`.
 ///
 /// # Errors
-/// Says what it is instead.
+/// [`TextError`] if the file is neither valid UTF-8 nor valid UTF-16.
 pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(TextError::Utf32),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        // No text begins with a NUL, nor has one behind its first letter.
+        // A NUL in one of the first two bytes indicates UTF-16 without a byte-order mark.
         [first, 0, ..] if *first != 0 => utf16(bytes, u16::from_le_bytes)?,
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes))?.to_owned(),
@@ -38,10 +38,11 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     Ok(with_plain_ends(text))
 }
 
-/// The same, of a file whose format is Latin-1 by its own rules, though people save it as UTF-8 too.
+/// Decodes like [`decode`], but falls back to Latin-1. For file formats that specify Latin-1 but are often
+/// saved as UTF-8.
 ///
 /// # Errors
-/// As [`decode`]; never because of the bytes of a letter.
+/// The same as [`decode`], except that invalid UTF-8 is not an error.
 pub fn decode_latin1(bytes: &[u8]) -> Result<String, TextError> {
     match decode(bytes) {
         Err(TextError::NotUtf8 { .. }) => {

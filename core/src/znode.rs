@@ -5,44 +5,44 @@ use serde::{Deserialize, Serialize};
 use crate::codec::Integers;
 use crate::id::{SessionId, Timestamp, Zxid};
 
-/// What kind of node to create, and whether its name gets the parent's counter.
+/// The kind of node to create, and whether its name gets a sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum CreateMode {
-    /// Stays until it is deleted.
+    /// The node exists until it is deleted.
     Persistent,
-    /// Stays; its name ends in the parent's create counter, ten digits.
+    /// A persistent node whose name ends in a ten-digit sequence number from the parent's counter.
     PersistentSequential,
-    /// Goes with its session.
+    /// The node is deleted when its session ends.
     Ephemeral,
-    /// Goes with its session; numbered.
+    /// An ephemeral node whose name ends in a sequence number.
     EphemeralSequential,
-    /// Goes some time after its last child.
+    /// The node is deleted automatically some time after its last child is deleted.
     Container,
-    /// Goes when it has no children and was not changed for this long.
+    /// The node is deleted automatically once it has no children and has not changed for its TTL.
     Ttl {
-        /// In milliseconds: 0 < ttl < 2^40.
+        /// The time to live in milliseconds: 0 < ttl < 2^40.
         ttl_ms: i64,
     },
-    /// The same, numbered.
+    /// A TTL node whose name ends in a sequence number.
     TtlSequential {
-        /// In milliseconds: 0 < ttl < 2^40.
+        /// The time to live in milliseconds: 0 < ttl < 2^40.
         ttl_ms: i64,
     },
 }
 
 impl CreateMode {
-    /// Whether the name gets the parent's counter.
+    /// Returns whether the node's name gets a sequence number.
     pub fn is_sequential(self) -> bool {
         use CreateMode::*;
         matches!(self, PersistentSequential | EphemeralSequential | TtlSequential { .. })
     }
 
-    /// Whether the node goes with its session.
+    /// Returns whether the node is deleted when its session ends.
     pub fn is_ephemeral(self) -> bool {
         matches!(self, CreateMode::Ephemeral | CreateMode::EphemeralSequential)
     }
 
-    /// The time to live, if the node has one.
+    /// Returns the time to live in milliseconds, if the node has one.
     pub fn ttl_ms(self) -> Option<i64> {
         match self {
             CreateMode::Ttl { ttl_ms } | CreateMode::TtlSequential { ttl_ms } => Some(ttl_ms),
@@ -58,28 +58,28 @@ pub struct Stat {
     pub czxid: Zxid,
     /// The transaction that last set its data.
     pub mzxid: Zxid,
-    /// The transaction that last created or deleted a child (its own creation before that).
+    /// The transaction that last created or deleted a child. Initially equal to `czxid`.
     pub pzxid: Zxid,
     /// When it was created.
     pub ctime: Timestamp,
     /// When its data was last set.
     pub mtime: Timestamp,
-    /// How often its data was set; −1 is skipped on wrap.
+    /// The data version: how many times the data was set. It skips −1 when it wraps around.
     pub version: i32,
-    /// 2·creates − children: as ZooKeeper shows it.
+    /// The number of child creations and deletions (2 × creations − current children), as in ZooKeeper.
     pub cversion: i32,
-    /// How often its ACL was set.
+    /// The ACL version: how many times the ACL was set.
     pub aversion: i32,
-    /// The owning session of a true ephemeral; 0 otherwise.
+    /// The session that owns an ephemeral node; 0 for all other nodes, including container and TTL nodes.
     pub ephemeral_owner: SessionId,
-    /// Bytes of data; 0 if null.
+    /// The length of the data in bytes; 0 if the data is null.
     pub data_length: i32,
-    /// Children now.
+    /// The current number of children.
     pub num_children: i32,
 }
 
 impl Stat {
-    /// Appends postcard's form of it.
+    /// Appends the Stat in postcard encoding.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         let mut integers = Integers::<90>::new();
         for zxid in [self.czxid, self.mzxid, self.pzxid] {

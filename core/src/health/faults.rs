@@ -1,4 +1,4 @@
-//! Finds the members that the cluster cannot count on, and one cause for each.
+//! Finds the faulty members of a cluster, and one root cause for each.
 //!
 //! One fault has many symptoms: a hung disk also stalls replication, and makes the member stale. The checks run from
 //! causes to symptoms, and the first that applies is reported.
@@ -14,9 +14,9 @@ use crate::human::duration;
 pub const DISK_STALL_MS: u64 = 2_000;
 /// Commits, replication or a member's writes that make no progress for this long are a fault.
 pub const STALL_MS: u64 = 3_000;
-/// A member that lacks older entries than this is too far behind.
+/// A member is lagging if the oldest entry that it lacks is at least this old.
 const LAG_MS_MAX: u64 = 5_000;
-/// So is one that lacks more entries than this.
+/// If the lag in time is not measured, a member is lagging if it lacks more entries than this.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 
 /// Returns the fault of each member that has one. `leader` is set only if it has a quorum.
@@ -52,12 +52,12 @@ fn unreachable(view: &ClusterView, member: &MemberView) -> Option<Finding> {
         true => "it is frozen, powered off or cut off",
         false => "it is down or cut off",
     };
-    let mut what = format!("member {id} does not answer at {} or {}: {why}", member.client, member.peer);
+    let mut what = format!("member {id} does not respond at {} or {}: {why}", member.client, member.peer);
     if !member.last_problems.is_empty() {
         what.push_str(&format!(" (its last report: {})", member.last_problems.join("; ")));
     }
     let remedy = format!(
-        "check its machine, network and log, and start it; if its disk is lost: quorate cluster replace {id} NEW_ID …"
+        "check the member's host, network and log, and start it; if its disk is lost, run quorate cluster replace {id} NEW_ID …"
     );
     Some(Finding::new(Severity::Warning, Cause::Unreachable, what, remedy))
 }
@@ -66,7 +66,8 @@ fn disk(member: &MemberView) -> Option<Finding> {
     let stalled = Some(member.diagnostics()?.disk_stalled_ms).filter(|stalled| *stalled >= DISK_STALL_MS)?;
     let what =
         format!("the disk of member {} has not completed a write for {}", member.id, duration(stalled));
-    let remedy = "check its disk and kernel log; if the disk has failed: quorate cluster replace";
+    let remedy =
+        "check the member's disk and kernel log; if the disk has failed, run quorate cluster replace";
     Some(Finding::new(Severity::Warning, Cause::DiskStalled, what, remedy))
 }
 
@@ -81,7 +82,8 @@ fn replication(member: &MemberView, leader: &MemberView) -> Option<Finding> {
     let stalled =
         Some(leader.peer(member.id).replication_stalled_ms).filter(|stalled| *stalled >= STALL_MS)?;
     let what = format!("replication to member {} has made no progress for {}", member.id, duration(stalled));
-    let remedy = format!("check its disk and its log, and the network from the leader to {}", member.peer);
+    let remedy =
+        format!("check the member's disk and log, and the network from the leader to {}", member.peer);
     Some(Finding::new(Severity::Warning, Cause::ReplicationStalled, what, remedy))
 }
 
@@ -92,10 +94,13 @@ fn stale(member: &MemberView, has_quorum: bool, leader: Option<&MemberView>) -> 
     }
     let reason = member.diagnostics().map(|own| &own.stale_reason).filter(|reason| !reason.is_empty());
     let reason = reason.map_or(String::new(), |reason| format!(" ({reason})"));
-    let what = format!("member {} does not follow the leader: it serves old data or none{reason}", member.id);
+    let what =
+        format!("member {} does not follow the leader: it serves stale data or none{reason}", member.id);
     let at = leader.map_or(String::new(), |leader| format!(" at {}", leader.peer));
-    let remedy =
-        format!("check its log, and that it reaches the leader{at} and is reached at {}", member.peer);
+    let remedy = format!(
+        "check the member's log, and that it can reach the leader{at} and is reachable at {}",
+        member.peer
+    );
     Some(Finding::new(Severity::Critical, Cause::Stale, what, remedy))
 }
 
@@ -110,7 +115,7 @@ fn writes(member: &MemberView, leader: &MemberView) -> Option<Finding> {
     }
     let verb = if member.id == leader.id { "complete writes" } else { "forward writes to the leader" };
     let what = format!("member {} cannot {verb}: none has completed for {}", member.id, duration(stalled));
-    let remedy = format!("check its log, and the network from it to the leader at {}", leader.peer);
+    let remedy = format!("check the member's log, and its network path to the leader at {}", leader.peer);
     Some(Finding::new(Severity::Critical, Cause::WritesStalled, what, remedy))
 }
 
@@ -126,6 +131,6 @@ fn lag(view: &ClusterView, member: &MemberView, leader: Option<&MemberView>) -> 
     };
     let what = format!("member {} is {behind} behind", member.id);
     let remedy =
-        "check whether its disk, machine or network is too slow; a new member needs time to catch up";
+        "check whether the member's disk, host or network is too slow; a new member needs time to catch up";
     Some(Finding::new(Severity::Warning, Cause::ReplicationLag, what, remedy))
 }

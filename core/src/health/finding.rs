@@ -1,8 +1,8 @@
-//! One thing that is wrong with a cluster: how bad it is, its cause, and what to do.
+//! A finding of a health check: its severity, its cause, and the remedy.
 
 use serde::{Serialize, Serializer};
 
-/// How bad a finding is, most severe first.
+/// The severity of a finding, most severe first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
     /// Clients are affected, or will be at the next failure.
@@ -26,7 +26,7 @@ pub enum Cause {
     Unreachable,
     /// A member runs, but requests between it and other members fail.
     Partitioned,
-    /// Only small messages pass between members.
+    /// Large packets between members are dropped, while small ones arrive.
     LargePacketsDropped,
     /// Transfers between members take too long.
     LowBandwidth,
@@ -42,7 +42,7 @@ pub enum Cause {
     Stale,
     /// A removed member still runs.
     Removed,
-    /// Something could not be checked.
+    /// Some aspect of a member's health could not be checked.
     Unknown,
     /// A member reports a problem of its own, such as a full disk.
     MemberProblem,
@@ -64,25 +64,25 @@ pub enum Cause {
     Backup,
     /// A link to another cluster does not work.
     Link,
-    /// Every client may change the cluster.
+    /// Every client has administrative access to the cluster.
     OpenAdministration,
     /// One of a client's endpoints does not lead to this cluster.
     Endpoint,
 }
 
-/// One thing that is wrong, or could not be checked.
+/// A problem that a health check found, or a check that could not be completed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
-    /// How bad it is.
+    /// The severity of the problem.
     pub severity: Severity,
-    /// Its kind.
+    /// The kind of problem.
     pub cause: Cause,
-    /// The member that it concerns, if there is one.
+    /// The affected member, if the finding is about one member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<u64>,
-    /// What is wrong.
+    /// A description of the problem.
     pub what: String,
-    /// What to do.
+    /// The action that the operator should take.
     pub remedy: String,
 }
 

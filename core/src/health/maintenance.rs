@@ -1,4 +1,4 @@
-//! Findings that do not change how many voters work: resources, clocks, releases, backups, links and data.
+//! Findings that do not affect the quorum: resources, clocks, releases, backups, links and data consistency.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,16 +7,16 @@ use super::view::{ClusterView, MemberView, Report};
 use crate::human::{duration, size};
 use crate::id::Timestamp;
 
-/// A clock that is off by less is not reported.
+/// The smallest clock skew that is reported, in milliseconds.
 pub const CLOCK_WRONG_MS: u64 = 2_000;
 /// Renewal of a certificate is overdue this close to its expiry.
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 /// A backup that has not advanced for this long has stalled.
 const BACKUP_MS: i64 = 3_600_000;
-/// The share of its file limit that a member may use.
+/// A member that uses more than this percentage of its open file limit is reported.
 const FILES_PERCENT: u64 = 85;
 
-/// Adds the findings about one member, beside its `fault`.
+/// Adds the findings about one member, other than its `fault`.
 pub(super) fn of_member(
     view: &ClusterView,
     member: &MemberView,
@@ -25,14 +25,14 @@ pub(super) fn of_member(
 ) {
     let id = member.id;
     if let Some(report) = &member.report {
-        // The member's own text would repeat that its disk has stalled.
+        // With a stalled disk, the member's self-reported problems would duplicate the fault.
         if fault.is_none_or(|fault| fault.cause != Cause::DiskStalled) {
             findings.extend(report.problems.iter().map(|problem| {
                 Finding::new(
                     Severity::Critical,
                     Cause::MemberProblem,
                     problem,
-                    "docs/operations.md has the steps",
+                    "see docs/operations.md for the recovery steps",
                 )
             }));
         }
@@ -48,11 +48,12 @@ pub(super) fn of_member(
             Severity::Warning,
             Cause::Clock,
             what,
-            "let NTP set the clock of its machine",
+            "synchronise the clock of the member's host with NTP",
         ));
     }
     if !member.is_voter {
-        let remedy = format!("an observer needs none; to give it one: quorate cluster promote {id}");
+        let remedy =
+            format!("this is expected for an observer; to make it a voter, run quorate cluster promote {id}");
         findings.push(Finding::new(
             Severity::Note,
             Cause::Observer,
@@ -71,7 +72,7 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
         let name = &link.name;
         let what = match link.is_stale {
             true => format!(
-                "the linked cluster {name} is silent: its instances serve only if there are no others"
+                "the linked cluster {name} is unreachable: its instances are used only if no others are available"
             ),
             false => format!("the link {name} has a problem"),
         };
@@ -82,7 +83,7 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     let contacting =
         view.members.iter().filter_map(MemberView::diagnostics).flat_map(|own| &own.removed_running);
     for id in contacting.copied().filter(|id| view.member(*id).is_none()).collect::<BTreeSet<u64>>() {
-        let what = format!("member {id} was removed from the cluster, but still runs");
+        let what = format!("member {id} was removed from the cluster, but is still running");
         let removed =
             Finding::new(Severity::Note, Cause::Removed, what, "stop it, and delete its data directory");
         findings.push(Finding { member: Some(id), ..removed });
@@ -90,8 +91,8 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     if let Some(open) =
         view.members.iter().find(|member| member.report.as_ref().is_some_and(|own| own.is_open))
     {
-        let what = format!("every client of member {} may change the cluster", open.id);
-        let remedy = "admin_access = \"roles\" ends that: docs/security.md";
+        let what = format!("every client of member {} has administrative access to the cluster", open.id);
+        let remedy = "set admin_access = \"roles\" to restrict access; see docs/security.md";
         findings.push(Finding::new(Severity::Note, Cause::OpenAdministration, what, remedy));
     }
 }
@@ -99,8 +100,10 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
 /// Reports what could not be checked on a member that has no known fault.
 fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
     let id = member.id;
-    let directly =
-        format!("run quorate cluster check with the role reader where it can reach {}", member.client);
+    let directly = format!(
+        "run quorate cluster check with the reader role from a host that can reach {}",
+        member.client
+    );
     let (severity, what, remedy) = match &member.report {
         None if member.responds.is_none() => (
             Severity::Warning,
@@ -109,7 +112,7 @@ fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
         ),
         None => (
             Severity::Warning,
-            format!("the state of member {id} is unknown: it runs, but sent no report"),
+            format!("the state of member {id} is unknown: it is running, but sent no report"),
             directly,
         ),
         Some(Report { is_partial: true, release, .. }) => (
@@ -124,12 +127,12 @@ fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
             format!(
                 "whether the disk or network of member {id} stalls is unknown: release {release} does not measure it"
             ),
-            "upgrade it: docs/upgrade.md".into(),
+            "upgrade the member; see docs/upgrade.md".into(),
         ),
         Some(_) if view.digests.get(&id) == Some(&None) => (
             Severity::Note,
             format!("whether member {id} holds the same data is unknown: it sent no digest in time"),
-            "quorate cluster digest waits longer".into(),
+            "run quorate cluster digest, which has a longer timeout".into(),
         ),
         Some(_) => return None,
     };
@@ -141,8 +144,8 @@ fn resources(report: &Report, now: Timestamp, findings: &mut Vec<Finding>) {
         report.certificate_expiry.filter(|expiry| expiry.0.saturating_sub(now.0) < CERTIFICATE_MS)
     {
         let (severity, word) =
-            if expiry <= now { (Severity::Critical, "ended") } else { (Severity::Warning, "ends") };
-        let what = format!("its certificate {word} {}", expiry.in_utc());
+            if expiry <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
+        let what = format!("its certificate {word} at {}", expiry.in_utc());
         let remedy = "replace the certificate's files; the member reloads them";
         findings.push(Finding::new(severity, Cause::Certificate, what, remedy));
     }
@@ -150,15 +153,19 @@ fn resources(report: &Report, now: Timestamp, findings: &mut Vec<Finding>) {
         && free < reserve.saturating_mul(2)
         && report.problems.is_empty()
     {
-        let what = format!("its disk has {} left; below {} nothing may grow", size(free), size(reserve));
+        let what = format!(
+            "its disk has {} left; below {}, writes that add data are rejected",
+            size(free),
+            size(reserve)
+        );
         let remedy = "free space on the disk of data_dir, or enlarge it";
         findings.push(Finding::new(Severity::Warning, Cause::DiskSpace, what, remedy));
     }
     if let Some([open, limit]) = report.files
         && open.saturating_mul(100) > limit.saturating_mul(FILES_PERCENT)
     {
-        let what = format!("it has {open} of {limit} files open, and each client is one");
-        let remedy = "raise LimitNOFILE in its unit, or ulimit -n";
+        let what = format!("it has {open} of {limit} files open, and each client connection needs one");
+        let remedy = "raise LimitNOFILE in the systemd unit, or ulimit -n";
         findings.push(Finding::new(Severity::Warning, Cause::OpenFiles, what, remedy));
     }
 }
@@ -175,11 +182,10 @@ fn different_data(view: &ClusterView) -> Option<Finding> {
         by_digest.into_values().filter(|members| members.len() < largest).flatten().collect();
     let what = match minority[..] {
         [] => "the members hold different data".to_owned(),
-        [only] => format!("member {only} holds other data than the majority"),
-        _ => format!("{} hold other data than the majority", name_members(minority)),
+        [only] => format!("member {only} holds data that differs from the majority"),
+        _ => format!("{} hold data that differs from the majority", name_members(minority)),
     };
-    let remedy =
-        "its memory or disk is damaged: stop it, keep its directory, and replace it: quorate cluster replace";
+    let remedy = "the member's memory or disk is corrupt: stop it, keep its data directory, and run quorate cluster replace";
     Some(Finding::new(Severity::Critical, Cause::DataDiffers, what, remedy))
 }
 
@@ -197,7 +203,7 @@ fn releases(view: &ClusterView) -> Option<Finding> {
             Severity::Note,
             Cause::Upgrade,
             what,
-            "finish the upgrade: docs/upgrade.md",
+            "finish the upgrade; see docs/upgrade.md",
         ));
     }
     let supported = view.members.iter().map(|member| Some(member.report.as_ref()?.cluster_version_max));
@@ -208,7 +214,7 @@ fn releases(view: &ClusterView) -> Option<Finding> {
         Severity::Note,
         Cause::Upgrade,
         what,
-        "if you do not want to go back: quorate cluster upgrade",
+        "once you no longer need to roll back, run quorate cluster upgrade",
     ))
 }
 
@@ -216,15 +222,16 @@ fn backups(view: &ClusterView, findings: &mut Vec<Finding>) {
     for backup in view.backups.iter().filter(|backup| view.now.0.saturating_sub(backup.time.0) >= BACKUP_MS) {
         let name = &backup.name;
         let what =
-            format!("the backup {name} in {} reaches only to {}", backup.location, backup.time.in_utc());
+            format!("the backup {name} in {} has no data after {}", backup.location, backup.time.in_utc());
         let remedy = format!(
-            "find out why `quorate backup run` has stopped; if that was intended, `quorate delete /quorate/backups/{name}` \
-             forgets it"
+            "find out why `quorate backup run` has stopped; if that was intended, unregister the backup with \
+             `quorate delete /quorate/backups/{name}`"
         );
         findings.push(Finding::new(Severity::Warning, Cause::Backup, what, remedy));
     }
     if view.backups.is_empty() {
-        let remedy = "quorate backup run --to DIRECTORY keeps one that any moment can be restored from";
-        findings.push(Finding::new(Severity::Note, Cause::Backup, "no backup is known", remedy));
+        let remedy =
+            "run quorate backup run --to DIRECTORY for a continuous backup with point-in-time recovery";
+        findings.push(Finding::new(Severity::Note, Cause::Backup, "no backup is registered", remedy));
     }
 }

@@ -30,11 +30,11 @@ use self::view::MemberView;
 /// The result of [`evaluate`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Evaluation {
-    /// Most severe first.
+    /// The findings, most severe first.
     pub findings: Vec<Finding>,
     /// The leader, if one has a quorum.
     pub leader: Option<u64>,
-    /// How many more voters can fail before writes stop. Negative if too few work.
+    /// How many more voters can fail before writes stop. Negative if fewer than a quorum are healthy.
     pub spare_voters: i32,
     /// The state of each member that has been contacted.
     pub states: BTreeMap<u64, MemberState>,
@@ -44,15 +44,15 @@ pub struct Evaluation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
-    /// It responds, and no fault of its disk, network or replication is known.
+    /// The member responds, and has no known disk, network or replication fault.
     Up,
-    /// It responds, but has such a fault.
+    /// The member responds, but has a disk, network or replication fault.
     Impaired,
-    /// It responds, but does not serve current data.
+    /// The member responds, but does not serve current data.
     Stale,
-    /// It does not respond.
+    /// The member does not respond.
     Unreachable,
-    /// It was removed from the cluster, but still runs.
+    /// The member was removed from the cluster, but is still running.
     Removed,
 }
 
@@ -101,7 +101,7 @@ fn escalate(mut fault: Finding, member: &MemberView, quorum: &Quorum, spare_vote
     if member.is_voter && (spare_voters <= 0 || !has_quorum) {
         fault.severity = Severity::Critical;
         if has_quorum && spare_voters == 0 && fault.cause != Cause::CommitStalled {
-            fault.what.push_str("; one more that fails, and nothing can be written");
+            fault.what.push_str("; if one more voter fails, writes stop");
         }
     }
     fault
@@ -117,11 +117,11 @@ fn state(member: &MemberView, fault: Option<&Finding>) -> Option<MemberState> {
     })
 }
 
-/// A removed member's membership is out of date, so it cannot evaluate the cluster.
+/// Returns the evaluation for a removed reporter, whose membership is too outdated to evaluate the cluster.
 fn at_removed_member(view: &ClusterView) -> Evaluation {
     let id = view.reporter;
     let what = format!(
-        "member {id} was removed from the cluster, but still runs; the cluster's state is unknown to it"
+        "member {id} was removed from the cluster, but is still running; it cannot report the cluster's state"
     );
     let remedy = "stop it, delete its data directory, and check the cluster at another member";
     let finding =

@@ -92,7 +92,9 @@ fn describe(member: &MemberView, faulty: &[Faulty], leader: Option<u64>) -> Find
             format!("is cut off from {all}")
         };
         let what = match member.is_stale() && leader.is_some() {
-            true => format!("member {id} does not follow the leader: it {cut}, and serves old data or none"),
+            true => {
+                format!("member {id} does not follow the leader: it {cut}, and serves stale data or none")
+            }
             false => format!("member {id} {cut}"),
         };
         let remedy = format!(

@@ -3,7 +3,7 @@
 use super::finding::{Cause, Finding, Severity};
 use super::view::{ClusterView, MemberView};
 
-/// The voters of a cluster, counted.
+/// The voter counts of a cluster, and its leader.
 #[derive(Debug)]
 pub(super) struct Quorum {
     /// The leader, if it has a quorum.
@@ -19,7 +19,7 @@ impl Quorum {
         let voters = view.voters().count();
         let needed = voters / 2 + 1;
         let up = view.voters().filter(|member| view.is_up(member)).count();
-        // A stale member, such as a former leader that is cut off, does not know who leads now.
+        // Ignore stale members, such as a partitioned former leader: they do not know the current leader.
         let current = view.reports().filter(|report| report.reaches_leader != Some(false));
         let newest = current.filter_map(|report| Some((report.term, report.leader?))).max();
         let is_stale = |leader: &u64| view.member(*leader).is_some_and(MemberView::is_stale);
@@ -34,7 +34,7 @@ impl Quorum {
         let mut findings = Vec::new();
         if up < needed {
             findings.push(critical(
-                format!("there is no quorum: {up} of {voters} voters answer, {needed} must; nothing can be written"),
+                format!("there is no quorum: {up} of {voters} voters respond, {needed} are required; writes are unavailable"),
                 "start the members below; if their disks are lost for good: quorated recover",
             ));
             if view.members.iter().all(|member| member.id == view.reporter || !view.is_up(member)) {
@@ -48,12 +48,12 @@ impl Quorum {
             }
         } else if leader.is_none() {
             findings.push(critical(
-                "there is no leader: nothing can be written".into(),
-                "wait some seconds; if it lasts, check that the members reach each other at their peer addresses",
+                "there is no leader: writes are unavailable".into(),
+                "wait a few seconds; if this persists, check that the members can reach each other at their peer addresses",
             ));
         } else if voters == 2 && up == 2 {
-            let what = "there are only 2 voters: if either fails, nothing can be written";
-            let remedy = "add a third: quorate cluster add, then quorate cluster promote";
+            let what = "there are only 2 voters: if either fails, writes stop";
+            let remedy = "add a third voter: quorate cluster add, then quorate cluster promote";
             findings.push(Finding::new(Severity::Warning, Cause::TwoVoters, what, remedy));
         }
         findings

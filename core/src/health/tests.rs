@@ -28,11 +28,11 @@ fn cluster(size: u64) -> ClusterView {
 }
 
 fn report(view: &mut ClusterView, id: u64) -> &mut Report {
-    view.members[id as usize - 1].report.as_mut().expect("it responds")
+    view.members[id as usize - 1].report.as_mut().expect("the member has a report")
 }
 
 fn diagnostics(view: &mut ClusterView, id: u64) -> &mut Diagnostics {
-    report(view, id).diagnostics.as_mut().expect("it measures")
+    report(view, id).diagnostics.as_mut().expect("the report has diagnostics")
 }
 
 fn peer(view: &mut ClusterView, from: u64, to: u64) -> &mut Peer {
@@ -54,7 +54,7 @@ fn kill(view: &mut ClusterView, id: u64) {
     (member.responds, member.report) = (Some(false), None);
 }
 
-/// Returns what is found after a change, without notes.
+/// Applies `change` to a healthy cluster and returns the findings, excluding notes.
 fn found(size: u64, change: impl FnOnce(&mut ClusterView)) -> Vec<(Severity, Cause, Option<u64>)> {
     let mut view = cluster(size);
     change(&mut view);

@@ -25,59 +25,59 @@ pub struct ClusterView {
     pub digests: BTreeMap<u64, Option<Vec<u8>>>,
 }
 
-/// One member.
+/// The reporter's view of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberView {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub is_voter: bool,
-    /// Its peer address.
+    /// The member's peer address.
     pub peer: String,
-    /// Its client address.
+    /// The member's client address.
     pub client: String,
-    /// How far its clock is ahead of the cluster's time.
+    /// How far the member's clock is ahead of the cluster's time, in milliseconds.
     pub clock_ahead_ms: Option<i64>,
-    /// Whether it responded; `None` if it has not been contacted yet.
+    /// Whether the member responded; `None` if it has not been contacted yet.
     pub responds: Option<bool>,
     /// If it did not respond: whether the request timed out, as opposed to failing.
     pub timed_out: bool,
     /// If it did not respond: the problems in its last response.
     pub last_problems: Vec<String>,
-    /// Its response. A member that rejects the request responds, but has no report.
+    /// The member's status report. A member that rejects the request counts as responding, but has no report.
     pub report: Option<Report>,
 }
 
-/// What a member reports of itself.
+/// The status that a member reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Its release.
+    /// The release that the member runs.
     pub release: String,
-    /// Its term.
+    /// The member's current Raft term.
     pub term: u64,
-    /// The leader that it knows.
+    /// The leader, as known to the member.
     pub leader: Option<u64>,
-    /// The last log entry that it has applied.
+    /// The index of the last log entry that the member has applied.
     pub applied_index: u64,
     /// Whether the fields below are missing, because its release does not send them to peers.
     pub is_partial: bool,
-    /// How long it has run.
+    /// The member's uptime in milliseconds.
     pub uptime_ms: u64,
     /// The newest cluster version that it supports.
     pub cluster_version_max: u32,
     /// Whether it reaches a leader with a quorum; `None` if it does not report that.
     pub reaches_leader: Option<bool>,
-    /// Whether it lets every client change the cluster.
+    /// Whether the member grants administrative access to every client.
     pub is_open: bool,
-    /// Its own problems, as text.
+    /// Descriptions of the problems that the member has detected in itself.
     pub problems: Vec<String>,
     /// When its certificate expires.
     pub certificate_expiry: Option<Timestamp>,
-    /// Free bytes on its disk, and the reserve.
+    /// The free bytes on the member's disk, and the configured reserve in bytes.
     pub disk: Option<[u64; 2]>,
-    /// Its open files, and their limit.
+    /// The number of open files, and the limit.
     pub files: Option<[u64; 2]>,
-    /// Its measurements; `None` before release 0.3.0.
+    /// The member's disk and network measurements; `None` before release 0.3.0.
     pub diagnostics: Option<Diagnostics>,
 }
 
@@ -100,10 +100,10 @@ pub struct Diagnostics {
     pub removed_running: Vec<u64>,
 }
 
-/// What a member measures of another one.
+/// A member's measurements of one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// The network path to it and back; `None` if not measured yet.
+    /// The state of the round-trip network path to the peer; `None` if not measured yet.
     pub path: Option<Path>,
     /// On the leader: how long it has lacked entries without acknowledging any data.
     pub replication_stalled_ms: u64,
@@ -114,7 +114,7 @@ pub struct Peer {
 /// The state of the network path between two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
-    /// Works.
+    /// Requests of all sizes succeed.
     Ok,
     /// Small requests fail.
     Unreachable,
@@ -124,14 +124,14 @@ pub enum Path {
     Slow,
 }
 
-/// A backup.
+/// A registered backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backup {
-    /// Its name.
+    /// The name of the backup.
     pub name: String,
-    /// Where it is stored.
+    /// Where the backup is stored.
     pub location: String,
-    /// It contains everything up to this time.
+    /// The backup contains all changes up to this time.
     pub time: Timestamp,
 }
 
@@ -140,9 +140,9 @@ pub struct Backup {
 pub struct Link {
     /// The other cluster's name.
     pub name: String,
-    /// Why it does not work; empty if it does.
+    /// Why the link does not work; empty if it does.
     pub problem: String,
-    /// Whether its instances are stale.
+    /// Whether the instances imported over the link are stale.
     pub is_stale: bool,
 }
 
@@ -171,7 +171,7 @@ impl MemberView {
         self.report.as_ref()?.diagnostics.as_ref()
     }
 
-    /// Returns what this member measures of another one.
+    /// Returns this member's measurements of the peer `id`.
     pub(super) fn peer(&self, id: u64) -> Peer {
         self.diagnostics().and_then(|diagnostics| diagnostics.peers.get(&id)).copied().unwrap_or_default()
     }

@@ -1,13 +1,14 @@
-//! All services in the tree, kept up to date with its changes.
+//! An in-memory index of the services in the tree, updated incrementally.
 //!
-//! A member keeps one catalog for all its clients, and the SDK one for each service that it follows. The
-//! owner feeds nodes and changes in order, then settles, which makes a new [`Service`] for each one that
-//! changed.
+//! A member keeps one catalog for all its clients, and the SDK keeps one for each service that it watches.
+//! The owner feeds in nodes and changes in order, then calls [`Catalog::settle`], which builds a new
+//! [`Service`] for each service that changed.
 //!
 //! Invariants:
-//! - a service's version is the last transaction that touched it, and follows from the tree alone: max(pzxid
-//!   of its node, pzxid of the nodes above its instances, imports and exports, mzxid of each record, pzxid of each
-//!   import). So all members name the same version, whether they followed all along or have just loaded the tree;
+//! - a service's version is the last transaction that modified it, and is derived from the tree alone:
+//!   max(pzxid of its node, pzxid of the parents of its instances, imports and exports, mzxid of each record,
+//!   pzxid of each import). So all members report the same version, whether they applied each change or just
+//!   loaded the tree;
 //! - a request for an older version never gets another version's instances.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -20,10 +21,10 @@ use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
 use crate::znode::Stat;
 
-/// Earlier versions kept of each service.
+/// The number of earlier versions retained for each service.
 const HISTORY: usize = 16;
 
-/// All services.
+/// An index of all services by name.
 #[derive(Debug, Default)]
 pub struct Catalog {
     services: BTreeMap<ServiceName, Tracked>,
@@ -34,39 +35,39 @@ pub struct Catalog {
 #[derive(Debug)]
 struct Tracked {
     current: Arc<Service>,
-    /// Earlier versions, oldest first, each with the first transaction that changed it.
+    /// Earlier versions, oldest first, each with the zxid that superseded it.
     history: VecDeque<(Arc<Service>, Zxid)>,
-    /// Whether the service's node stands.
+    /// Whether the service's node exists.
     stands: bool,
-    /// Ids of instances' nodes that cannot be read, and names of such imports with a dot before.
+    /// The nodes that cannot be decoded: instance ids, and the link names of imports prefixed with a dot.
     unreadable: BTreeMap<String, Zxid>,
-    /// By link.
+    /// The state of each import, by link name.
     imports: BTreeMap<String, ImportState>,
-    /// Who may import the service.
+    /// The names of the clusters that may import the service.
     exports: BTreeSet<String>,
 }
 
-/// What came by a link, without its instances.
+/// A summary of a service imported from a linked cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImportState {
-    /// The cluster that told it.
+    /// The id of the exporting cluster.
     pub cluster: u128,
-    /// The service's version there.
+    /// The service's version in the exporting cluster.
     pub version: u64,
-    /// How many instances it has there.
+    /// The number of imported instances.
     pub instances: usize,
-    /// Since when the other cluster is silent.
+    /// When the import was marked stale because the exporting cluster was unreachable.
     pub stale_since: Option<Timestamp>,
 }
 
-/// Changes that are not settled yet.
+/// The changes to one service since the last [`Catalog::settle`].
 #[derive(Debug, Default)]
 struct Pending {
     entries: BTreeMap<String, Option<Arc<Entry>>>,
     unreadable: BTreeMap<String, Option<Zxid>>,
     policy: Option<Option<Arc<PolicyEntry>>>,
     stands: Option<bool>,
-    /// By link, each with whether it stands as stale; `None` if it is gone.
+    /// The changed imports by link name, each with whether it is marked stale; `None` for a deleted import.
     imports: BTreeMap<String, Option<(Import, bool)>>,
     stale: BTreeMap<String, Option<Timestamp>>,
     exports: BTreeMap<String, bool>,
@@ -75,22 +76,22 @@ struct Pending {
 }
 
 impl Catalog {
-    /// Nothing, as of this transaction.
+    /// Creates an empty catalog that is current as of `zxid`.
     pub fn new(zxid: Zxid) -> Catalog {
         Catalog { zxid, ..Catalog::default() }
     }
 
-    /// The last transaction that is in it.
+    /// Returns the last transaction that the catalog reflects.
     pub fn zxid(&self) -> Zxid {
         self.zxid
     }
 
-    /// All up to this transaction is in it, though nothing of it may have concerned services.
+    /// Marks the catalog as current up to `zxid`, even if no service changed.
     pub fn advance(&mut self, zxid: Zxid) {
         self.zxid = self.zxid.max(zxid);
     }
 
-    /// A node that exists: found when loading, created or changed.
+    /// Records a node that was loaded, created or changed.
     pub fn put(&mut self, path: &str, data: Option<&[u8]>, stat: &Stat) {
         match place(path) {
             Place::Service(name) => {
@@ -98,7 +99,7 @@ impl Catalog {
                 pending.stands = Some(true);
             }
             Place::Instances(name) | Place::Links(name) => {
-                // Its own creation changed the service's node.
+                // The creation of this node also changed the pzxid of the service's node.
                 self.pending(name, stat.pzxid.max(stat.czxid));
             }
             Place::Import(name, link) => {
@@ -147,17 +148,17 @@ impl Catalog {
         self.advance(stat.mzxid);
     }
 
-    /// A transaction that wrote a node's data, though what it wrote is not known: what is read of the
-    /// node afterwards may be later, or nothing.
+    /// Records that transaction `zxid` wrote the node's data, when the written value is not available. A
+    /// later read of the node may return a newer value, or find it deleted.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
-        // The data of other nodes is no part of their service.
+        // Only the data of instances, policies and imports is part of a service.
         if let Place::Instance(name, _) | Place::Policy(name) | Place::Import(name, _) = place(path) {
             self.pending(name, zxid);
         }
         self.advance(zxid);
     }
 
-    /// A node that is gone.
+    /// Records that a node was deleted.
     pub fn remove(&mut self, path: &str, zxid: Zxid) {
         match place(path) {
             Place::Service(name) => self.pending(name, zxid).stands = Some(false),
@@ -182,30 +183,29 @@ impl Catalog {
         self.advance(zxid);
     }
 
-    /// Makes new versions of the services that changed, and returns them.
+    /// Builds and returns a new version of each service that has changed.
     pub fn settle(&mut self) -> Vec<Arc<Service>> {
         let dirty = std::mem::take(&mut self.dirty);
         dirty.into_iter().filter_map(|(name, pending)| self.settle_one(name, pending)).collect()
     }
 
-    /// A service, if it has anything or its node stands.
+    /// Returns a service, if it has instances or a policy, or its node exists.
     pub fn service(&self, name: &ServiceName) -> Option<&Arc<Service>> {
         self.services.get(name).map(|tracked| &tracked.current)
     }
 
-    /// A service as it was when `zxid` was the last transaction; `None` only at the beginning of all.
+    /// Returns a service as of transaction `zxid`. Returns `None` only for an unknown service at zxid 0.
     ///
     /// # Errors
-    /// [`ErrorKind::WatchGap`] if that is not remembered (any more): of a service that is not there
-    /// nothing is, as its history went with it.
+    /// [`ErrorKind::WatchGap`] if that version is not retained. The history of a deleted service is dropped
+    /// with it.
     pub fn service_at(&self, name: &ServiceName, zxid: Zxid) -> Result<Option<&Arc<Service>>, Error> {
         let Some(tracked) = self.services.get(name) else {
             return match zxid {
                 Zxid(0) => Ok(None),
-                _ => Err(Error::new(
-                    ErrorKind::WatchGap,
-                    format!("version {zxid} of {name} is not remembered"),
-                )),
+                _ => {
+                    Err(Error::new(ErrorKind::WatchGap, format!("version {zxid} of {name} is not retained")))
+                }
             };
         };
         if tracked.current.version() <= zxid {
@@ -216,30 +216,33 @@ impl Catalog {
             Some((old, _)) => Ok(Some(old)),
             None => Err(Error::new(
                 ErrorKind::WatchGap,
-                format!("version {zxid} of {name} is gone; the current one is {}", tracked.current.version()),
+                format!(
+                    "version {zxid} of {name} is no longer retained; the current version is {}",
+                    tracked.current.version()
+                ),
             )),
         }
     }
 
-    /// All services, by name.
+    /// Returns all services in name order.
     pub fn services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.services.values().map(|tracked| &tracked.current)
     }
 
-    /// What came by links, by service and link.
+    /// Returns all imports, ordered by service and link name.
     pub fn imports(&self) -> impl Iterator<Item = (&ServiceName, &str, &ImportState)> {
         self.services.iter().flat_map(|(name, tracked)| {
             tracked.imports.iter().map(move |(link, state)| (name, link.as_str(), state))
         })
     }
 
-    /// The services that a linked cluster may import, by name.
+    /// Returns the services that the linked cluster `to` may import, in name order.
     pub fn exported<'a>(&'a self, to: &'a str) -> impl Iterator<Item = &'a Arc<Service>> {
         let exported = self.services.values().filter(move |tracked| tracked.exports.contains(to));
         exported.map(|tracked| &tracked.current)
     }
 
-    /// Who may import a service.
+    /// Returns the names of the clusters that may import a service.
     pub fn exports(&self, name: &ServiceName) -> impl Iterator<Item = &str> {
         self.services.get(name).into_iter().flat_map(|tracked| tracked.exports.iter().map(String::as_str))
     }
@@ -265,7 +268,8 @@ impl Catalog {
         let is_idle = pending.entries.is_empty() && pending.policy.is_none() && pending.unreadable.is_empty();
         let is_idle = is_idle && pending.stale.is_empty() && pending.exports.is_empty();
         let version = old.version().max(pending.last);
-        // The data of the service's own node is no part of it, and no reason to forget an earlier version.
+        // A write to the data of the service's own node does not change the service, so it must not push an
+        // earlier version out of the history.
         if is_idle && stands == tracked.stands && version == old.version() {
             return None;
         }
@@ -307,7 +311,7 @@ impl Catalog {
 }
 
 impl Tracked {
-    /// Turns changes of imports into changes of entries.
+    /// Converts the pending changes of imports into pending changes of instance entries.
     fn take_in_imports(&mut self, pending: &mut Pending) {
         let mut imports = std::mem::take(&mut pending.imports);
         let mut stale = std::mem::take(&mut pending.stale);
@@ -318,7 +322,8 @@ impl Tracked {
             let since = known.and_then(|known| known.stale_since);
             let stale_since = match (stale.remove(&link), &import) {
                 (Some(told), _) => told,
-                // Its child is older than what is followed here, and not known by itself.
+                // The import has a `stale` child, but the catalog has not seen its creation, so the time may
+                // be unknown.
                 (None, Some(Some((_, true)))) => since.or(Some(Timestamp(0))),
                 (None, Some(Some((_, false)))) => None,
                 (None, _) => since,
@@ -354,7 +359,7 @@ impl Tracked {
     }
 }
 
-/// Both are sorted by id.
+/// Applies `changes` to `old` and returns the result. Both inputs are sorted by instance id.
 fn merged(old: &[Arc<Entry>], changes: BTreeMap<String, Option<Arc<Entry>>>) -> Arc<[Arc<Entry>]> {
     let mut entries = Vec::with_capacity(old.len() + changes.len());
     let mut old = old.iter().peekable();

@@ -1,12 +1,12 @@
 //! Configuration values: named values in the tree, with their last revisions.
 //!
 //! ```text
-//!   /quorate/config/<name>                  the present value; its version is the revision − 1
+//!   /quorate/config/<name>                  the current value; its version is the revision − 1
 //!   /quorate/config/<name>/<revision>       each of the last revisions, ten digits
 //! ```
 //!
-//! One transaction changes the value, adds the new revision and deletes the oldest one. It names the version
-//! that it is based on, so one of two simultaneous changes is refused and tries again.
+//! One transaction updates the value, adds the new revision and deletes the oldest one. It is conditional on
+//! the value's version, so one of two concurrent updates is rejected and must be retried.
 
 use bytes::Bytes;
 
@@ -16,14 +16,14 @@ use crate::command::{Create, MultiOperation};
 use crate::error::{Error, ErrorKind};
 use crate::znode::CreateMode;
 
-/// What all values are below.
+/// The parent of all configuration values.
 pub const ROOT: &str = "/quorate/config";
-/// Revisions kept of each value.
+/// The number of revisions retained for each value.
 pub const REVISIONS: u32 = 32;
-/// Bytes of a value: its history is kept too.
+/// The maximum size of a value in bytes. It is small because the value's history is stored too.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 
-/// The node of a value. A name is DNS labels with dots between.
+/// Returns the path of a value's node. A name consists of DNS labels separated by dots.
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`] or [`ErrorKind::TooLarge`], naming the field.
@@ -33,19 +33,19 @@ pub fn path(name: &str) -> Result<String, Error> {
     Ok(format!("{ROOT}/{name}"))
 }
 
-/// The node of a revision.
+/// Returns the path of a revision's node.
 ///
 /// # Errors
-/// As [`path()`].
+/// The same as [`path()`].
 pub fn revision_path(name: &str, revision: u32) -> Result<String, Error> {
     Ok(format!("{}/{revision:010}", path(name)?))
 }
 
-/// The transaction that puts a value. `current` is the standing value's node version, `kept` the
-/// revisions beside it, in order. The new revision comes with it.
+/// Builds the transaction that sets a value, and returns it with the new revision number. `current` is the
+/// version of the value's node, if it exists. `kept` lists the stored revisions in ascending order.
 ///
 /// # Errors
-/// As [`path()`]; [`ErrorKind::TooLarge`] for the value.
+/// The same as [`path()`], or [`ErrorKind::TooLarge`] if the value is too large.
 pub fn put(
     name: &str,
     value: Bytes,

@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 
 use super::Instance;
 
-/// All that is given must hold.
+/// Selects the instances that match all of the given criteria.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// Only those to which new work may go.
+    /// Match only instances that may receive new requests.
     pub usable_only: bool,
-    /// Only this zone; empty is any.
+    /// Match only this zone; empty matches any zone.
     pub zone: String,
-    /// Only this version; empty is any.
+    /// Match only this version; empty matches any version.
     pub version: String,
-    /// Only those whose metadata has all of these.
+    /// Match only instances whose metadata contains all of these entries.
     pub metadata: BTreeMap<String, String>,
 }
 
 impl Filter {
-    /// Whether an instance is asked for.
+    /// Returns whether an instance matches the filter.
     pub fn matches(&self, instance: &Instance) -> bool {
         (!self.usable_only || instance.status().is_usable())
             && (self.zone.is_empty() || self.zone == instance.locality.zone)

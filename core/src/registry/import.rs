@@ -1,28 +1,28 @@
-//! Instances that a linked cluster exports. All of one service are one node here:
+//! Instances imported from a linked cluster. One node holds all instances of a service from one link:
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/imports/<link>          an [`Import`]
-//!                                          /imports/<link>/stale    the other cluster is silent since this node was created
-//!                                          /exports/<name>          the cluster that links itself as <name> may import this service
+//!                                          /imports/<link>/stale    created when the other cluster becomes unreachable
+//!                                          /exports/<name>          the cluster linked as <name> may import this service
 //! ```
 //!
-//! An imported instance is an [`Entry`] like the others. Its id ends with the link's name (`orders-1.west`), which no
-//! registered id can do.
+//! An imported instance is an ordinary [`Entry`]. Its id ends with a dot and the link's name
+//! (`orders-1.west`). Locally registered ids cannot contain a dot, so the ids never collide.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Entry, Instance, Mode};
 use crate::id::{SessionId, Zxid};
 
-/// What a linked cluster said last of one of its services.
+/// The latest state of a service, as received from a linked cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
     // The order is part of the stored format; a change of shape is a new format version.
-    /// The other cluster's id. Its transactions mean nothing in another cluster.
+    /// The id of the exporting cluster. Its zxids are not comparable with those of other clusters.
     pub cluster: u128,
-    /// The service's version there.
+    /// The service's version in the exporting cluster.
     pub version: u64,
-    /// Its instances there, by id.
+    /// The service's instances in the exporting cluster, sorted by id.
     pub instances: Vec<Imported>,
 }
 
@@ -30,21 +30,21 @@ pub struct Import {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Imported {
     // The order is part of the stored format.
-    /// As it is registered there.
+    /// The instance as registered in the exporting cluster.
     pub instance: Instance,
-    /// The transaction there that registered it.
+    /// The zxid of the registration in the exporting cluster.
     pub registered: u64,
-    /// The transaction there that last changed it.
+    /// The zxid of the last change in the exporting cluster.
     pub changed: u64,
 }
 
 impl Imported {
-    /// The instance as it stands among those of this cluster.
+    /// Converts the imported instance into an entry of the local service.
     pub fn into_entry(self, link: &str, is_stale: bool) -> Entry {
         let mut instance = self.instance;
         instance.id = format!("{}.{link}", instance.id);
         instance.cluster = link.into();
-        // Its own cluster checks it, and ends its drain.
+        // The exporting cluster runs the health checks and enforces the drain window.
         instance.check = None;
         if let Mode::Draining { window_ms } = &mut instance.mode {
             *window_ms = 0;

@@ -8,162 +8,164 @@ use serde::{Deserialize, Serialize};
 use super::names::{bad, check_address, check_count, check_label, check_range, check_text};
 use crate::error::{Error, ErrorKind};
 
-/// The heaviest instance.
+/// The maximum weight of an instance.
 pub const WEIGHT_MAX: u32 = 65_535;
-/// Named ports of an instance.
+/// The maximum number of named ports of an instance.
 pub const PORTS_MAX: usize = 16;
-/// Entries of its metadata.
+/// The maximum number of metadata entries of an instance.
 pub const METADATA_ENTRIES_MAX: usize = 64;
-/// Bytes of a metadata key.
+/// The maximum length of a metadata key in bytes.
 pub const METADATA_KEY_BYTES_MAX: usize = 128;
-/// Bytes of all metadata, keys and values.
+/// The maximum total size of an instance's metadata keys and values, in bytes.
 pub const METADATA_BYTES_MAX: usize = 16 * 1024;
-/// Bytes of a version, a status' reason, an HTTP path.
+/// The maximum length in bytes of a version, a status reason or an HTTP path.
 pub const TEXT_BYTES_MAX: usize = 256;
-/// The highest reported load, in thousandths of what the instance can take.
+/// The maximum reported load, in thousandths of the instance's capacity.
 pub const LOAD_MAX: u32 = 1_000_000;
-/// The longest drain window: an hour.
+/// The maximum drain window in milliseconds: one hour.
 pub const DRAIN_MS_MAX: u32 = 3_600_000;
-/// The shortest and the longest time between two checks.
+/// The minimum and maximum interval between health checks, in milliseconds.
 pub const INTERVAL_MS: (u32, u32) = (100, 3_600_000);
-/// The most consecutive results that a rise or fall may need.
+/// The maximum value of [`Check::rise`] and [`Check::fall`].
 pub const STREAK_MAX: u32 = 100;
 
-/// Why an instance that the cluster checks is critical at first.
+/// The initial status reason of an instance with a health check. This text is stored in the tree.
 const UNCHECKED: &str = "has not passed a check yet";
 
-/// One instance of a service, as its znode's data keeps it.
+/// One instance of a service, as stored in its znode's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
     // The order is part of the stored format; a change of shape is a new format version.
-    /// Unique within the service; a DNS label.
+    /// The instance id: a DNS label that is unique within the service.
     pub id: String,
     /// An IP address or host name, without a port.
     pub address: String,
     /// Ports by name.
     pub ports: BTreeMap<String, u16>,
-    /// What is spoken there: `grpc`, `http`, `tcp`, …; a DNS label, or empty.
+    /// The application protocol, such as `grpc`, `http` or `tcp`. A DNS label, or empty.
     pub protocol: String,
-    /// Its share relative to others': 1 to 65,535.
+    /// The load-balancing weight relative to other instances, from 1 to 65,535.
     pub weight: u32,
-    /// Where it runs.
+    /// The region and zone in which the instance runs.
     pub locality: Locality,
-    /// For selectors and people.
+    /// Arbitrary key-value pairs, for filtering and display.
     pub metadata: BTreeMap<String, String>,
-    /// Which release it runs; traffic splits name it.
+    /// The version of the instance's software. Traffic splits select instances by it.
     pub version: String,
-    /// A registration with a higher generation replaces one with a lower at once.
+    /// The generation of the registration. A higher generation immediately replaces a lower one.
     pub generation: u64,
-    /// What checks or the instance itself say.
+    /// The health, as determined by health checks or reported by the instance.
     pub health: Health,
-    /// Why, for people.
+    /// A human-readable reason for the current status.
     pub reason: String,
-    /// What its operator wants of it.
+    /// The operating mode, as set by the operator.
     pub mode: Mode,
-    /// Its own report of its load, in thousandths of what it can take.
+    /// The self-reported load, in thousandths of the instance's capacity.
     pub load: Option<u32>,
-    /// The cluster that it belongs to; empty is the one that it is registered with.
+    /// The cluster that the instance belongs to; empty means the cluster in which it is registered.
     pub cluster: String,
-    /// Lower is preferred; higher ones are used when lower ones are not enough.
+    /// The failover priority. Lower values are preferred; higher ones are used when too few of those are
+    /// available.
     pub priority: u32,
-    /// The cluster checks it, if this says how.
+    /// The health check that the cluster runs against the instance, if any.
     pub check: Option<Check>,
 }
 
 /// Where an instance runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Locality {
-    /// Of the provider; a DNS label, or empty.
+    /// The cloud provider's region. A DNS label, or empty.
     pub region: String,
-    /// Within the region; a DNS label, or empty.
+    /// The zone within the region. A DNS label, or empty.
     pub zone: String,
-    /// Within the zone; a DNS label, or empty.
+    /// The sub-zone within the zone. A DNS label, or empty.
     pub sub_zone: String,
 }
 
-/// What checks say.
+/// The health of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Health {
     // The order is part of the stored format.
-    /// In good order.
+    /// The instance is healthy.
     #[default]
     Passing,
-    /// Serving, but not in good order.
+    /// The instance is degraded, but still receives traffic.
     Warning,
-    /// Not to be used.
+    /// The instance is unhealthy and should not receive traffic.
     Critical,
 }
 
-/// What its operator wants of an instance.
+/// The operating mode of an instance, as set by its operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Mode {
     // The order is part of the stored format.
-    /// To be used as its health allows.
+    /// The instance receives traffic if its health allows.
     #[default]
     Serving,
-    /// No new work; it leaves, or is removed by the cluster, within the window.
+    /// The instance receives no new requests. If it does not deregister within the window, the cluster
+    /// removes it.
     Draining {
-        /// In milliseconds from when the leader learns of it; 0 is without an end.
+        /// The drain window in milliseconds, from when the leader sees the drain; 0 means no deadline.
         window_ms: u32,
     },
-    /// Not to be used until its operator says so.
+    /// The instance receives no traffic until the operator changes its mode.
     Maintenance,
 }
 
-/// Health and mode together, as shown to people and clients.
+/// The health and mode of an instance combined, as shown to users and clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Status {
-    /// [`Health::Passing`].
+    /// Serving, with [`Health::Passing`].
     Passing,
-    /// [`Health::Warning`].
+    /// Serving, with [`Health::Warning`].
     Warning,
-    /// [`Health::Critical`].
+    /// Serving, with [`Health::Critical`].
     Critical,
-    /// [`Mode::Draining`].
+    /// In [`Mode::Draining`], regardless of health.
     Draining,
-    /// [`Mode::Maintenance`].
+    /// In [`Mode::Maintenance`], regardless of health.
     Maintenance,
 }
 
-/// How the cluster checks an instance.
+/// A health check that the cluster runs against an instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// What is asked.
+    /// The kind of probe.
     pub kind: CheckKind,
-    /// Which of its ports; empty is the main one.
+    /// The name of the port to probe; empty means the main port.
     pub port: String,
-    /// From one check to the next, give or take a tenth.
+    /// The interval between checks in milliseconds, with 10 % jitter.
     pub interval_ms: u32,
-    /// An answer later than this is none.
+    /// The timeout of one check in milliseconds.
     pub timeout_ms: u32,
-    /// So many good ones in a row make it passing.
+    /// The number of consecutive successes after which the instance is passing.
     pub rise: u32,
-    /// So many bad ones in a row make it critical.
+    /// The number of consecutive failures after which the instance is critical.
     pub fall: u32,
-    /// Critical for so long, it is removed; 0 never.
+    /// Deregisters the instance after it has been critical for this many milliseconds; 0 means never.
     pub remove_after_ms: u32,
 }
 
-/// What a check asks.
+/// The kind of probe that a health check uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckKind {
     // The order is part of the stored format: append only.
-    /// A connection can be opened.
+    /// Passes if a TCP connection can be opened.
     Tcp,
-    /// GET answers 2xx; 429 is a warning.
+    /// Passes if an HTTP GET returns 2xx. Status 429 is a warning.
     Http {
-        /// Begins with a slash.
+        /// The request path, which must start with a slash.
         path: String,
     },
-    /// grpc.health.v1 answers SERVING.
+    /// Passes if the grpc.health.v1 service returns SERVING.
     Grpc {
-        /// Empty is the whole server.
+        /// The gRPC service to check; empty means the whole server.
         service: String,
     },
 }
 
 impl Instance {
-    /// An instance with one port named `main`, of weight 1, in good order.
+    /// Creates a healthy instance with weight 1 and one port named `main`.
     pub fn new(id: impl Into<String>, address: impl Into<String>, port: u16) -> Instance {
         Instance {
             id: id.into(),
@@ -185,8 +187,9 @@ impl Instance {
         }
     }
 
-    /// As it is registered: what the cluster checks is not used before it has passed, unless the
-    /// registration that stands is of the same generation and place, and has.
+    /// Sets the initial health for a registration. An instance with a health check starts as critical. If the
+    /// existing registration is also checked and has the same generation, address and ports, its health is
+    /// inherited instead.
     pub fn begin(&mut self, standing: Option<&Instance>) {
         if self.check.is_none() {
             return;
@@ -201,7 +204,7 @@ impl Instance {
         };
     }
 
-    /// Accepts an instance within all bounds.
+    /// Checks that all fields are valid and within their limits.
     ///
     /// # Errors
     /// [`ErrorKind::BadArguments`] or [`ErrorKind::TooLarge`], naming the field and the limit.
@@ -256,7 +259,7 @@ impl Instance {
         Ok(())
     }
 
-    /// Health and mode in one word.
+    /// Returns the status that combines the instance's health and mode.
     pub fn status(&self) -> Status {
         match (self.mode, self.health) {
             (Mode::Draining { .. }, _) => Status::Draining,
@@ -267,8 +270,8 @@ impl Instance {
         }
     }
 
-    /// A port by name; without a name the main one: that named `main`, else that named as the
-    /// protocol, else the first in name order.
+    /// Returns the port with this name. An empty name selects the main port: the one named `main`, else the
+    /// one named after the protocol, else the first in name order.
     pub fn port(&self, name: &str) -> Option<u16> {
         if !name.is_empty() {
             return self.ports.get(name).copied();
@@ -277,8 +280,9 @@ impl Instance {
         named("main").or_else(|| named(&self.protocol)).or_else(|| self.ports.values().next().copied())
     }
 
-    /// `address:port`, with brackets around IPv6: where to connect, and what the ring hashes. However an IP address was
-    /// written, it is the text that gRPC and Envoy make of it; they give the same keys to the same instances then.
+    /// Returns `address:port`, with brackets around an IPv6 address. Clients connect to it, and the ring
+    /// hashes it. IP addresses are normalised as gRPC and Envoy do, so that they map keys to the same
+    /// instances.
     pub fn endpoint(&self, port: &str) -> String {
         let port = self.port(port).unwrap_or(0);
         match self.address.parse::<IpAddr>() {
@@ -289,7 +293,7 @@ impl Instance {
 }
 
 impl Status {
-    /// As people write it.
+    /// Returns the lowercase name of the status.
     pub fn name(self) -> &'static str {
         match self {
             Status::Passing => "passing",
@@ -300,14 +304,14 @@ impl Status {
         }
     }
 
-    /// Whether new work may go there.
+    /// Returns whether an instance with this status may receive new requests.
     pub fn is_usable(self) -> bool {
         matches!(self, Status::Passing | Status::Warning)
     }
 }
 
 impl Check {
-    /// A check every ten seconds.
+    /// Creates a check with the default settings, which runs every ten seconds.
     pub fn new(kind: CheckKind) -> Check {
         Check {
             kind,
@@ -332,7 +336,7 @@ impl Check {
         check_range("instance.check.rise", self.rise.into(), 1, STREAK_MAX.into())?;
         check_range("instance.check.fall", self.fall.into(), 1, STREAK_MAX.into())?;
         if instance.port(&self.port).is_none() {
-            return Err(bad("instance.check.port", "names no port of the instance"));
+            return Err(bad("instance.check.port", "does not match any port of the instance"));
         }
         match &self.kind {
             CheckKind::Tcp => Ok(()),
@@ -341,7 +345,7 @@ impl Check {
                 match path.starts_with('/') && !path.contains(' ') {
                     true => Ok(()),
                     false => {
-                        Err(bad("instance.check.http.path", "does not begin with a slash, or has blanks"))
+                        Err(bad("instance.check.http.path", "must start with a slash and contain no spaces"))
                     }
                 }
             }
@@ -356,9 +360,9 @@ mod tests {
 
     fn refused(change: impl FnOnce(&mut Instance)) -> Error {
         let mut instance = Instance::new("a-1", "10.0.0.1", 80);
-        instance.validate().expect("a good one");
+        instance.validate().expect("the unmodified instance is valid");
         change(&mut instance);
-        instance.validate().expect_err("a bad one")
+        instance.validate().expect_err("the modified instance is invalid")
     }
 
     #[test]
@@ -415,7 +419,7 @@ mod tests {
         assert_eq!((again.health, again.weight), (Health::Warning, 2));
         let mut newer = Instance { generation: 1, ..again };
         newer.begin(Some(&checked));
-        assert_eq!(newer.health, Health::Critical, "another process");
+        assert_eq!(newer.health, Health::Critical, "a new generation does not inherit health");
     }
 
     #[test]

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use super::names::check_label;
 use crate::error::Error;
 
-/// What all of the registry is below.
+/// The root of the registry's subtree.
 pub const ROOT: &str = "/quorate/registry";
-/// The links to other clusters. Only the role `admin` writes there.
+/// The parent of the links to other clusters. Only the role `admin` may write in this subtree.
 pub const LINKS: &str = "/quorate/links";
-/// The namespace that is meant when none is named.
+/// The default namespace.
 pub const NAMESPACE: &str = "default";
 
 /// A service's name: `namespace/service`, or `service` in the default namespace.
@@ -22,10 +22,10 @@ pub struct ServiceName {
 }
 
 impl ServiceName {
-    /// A valid name. An empty namespace is the default one.
+    /// Validates and creates a service name. An empty namespace means the default namespace.
     ///
     /// # Errors
-    /// [`crate::error::ErrorKind::BadArguments`] or `TooLarge` for what is no DNS label.
+    /// [`crate::error::ErrorKind::BadArguments`] or `TooLarge` if either part is not a DNS label.
     pub fn new(namespace: &str, service: &str) -> Result<ServiceName, Error> {
         let namespace = if namespace.is_empty() { NAMESPACE } else { namespace };
         check_label("namespace", namespace)?;
@@ -33,57 +33,58 @@ impl ServiceName {
         Ok(ServiceName { namespace: namespace.into(), service: service.into() })
     }
 
-    /// The namespace.
+    /// Returns the namespace.
     pub fn namespace(&self) -> &str {
         &self.namespace
     }
 
-    /// The service within it.
+    /// Returns the service's name without the namespace.
     pub fn service(&self) -> &str {
         &self.service
     }
 
-    /// The service's node.
+    /// Returns the path of the service's node.
     pub fn path(&self) -> String {
         format!("{ROOT}/{}/{}", self.namespace, self.service)
     }
 
-    /// The parent of its instances.
+    /// Returns the path of the parent of the service's instances.
     pub fn instances_path(&self) -> String {
         format!("{}/instances", self.path())
     }
 
-    /// An instance's node. The id must be valid.
+    /// Returns the path of an instance's node. `id` must be a valid instance id.
     pub fn instance_path(&self, id: &str) -> String {
         format!("{}/instances/{id}", self.path())
     }
 
-    /// The policy's node.
+    /// Returns the path of the service's policy node.
     pub fn policy_path(&self) -> String {
         format!("{}/policy", self.path())
     }
 
-    /// The node with the instances that came by a link.
+    /// Returns the path of the node that holds the instances imported over `link`.
     pub fn import_path(&self, link: &str) -> String {
         format!("{}/imports/{link}", self.path())
     }
 
-    /// The node that lets a cluster import the service.
+    /// Returns the path of the node that allows the cluster `to` to import the service.
     pub fn export_path(&self, to: &str) -> String {
         format!("{}/exports/{to}", self.path())
     }
 
-    /// The nodes above an instance, from the top, each with whether it goes when it is empty.
+    /// Returns the ancestors of an instance's node, outermost first, each with whether it is a container
+    /// node.
     pub fn parents(&self) -> Vec<(String, bool)> {
         self.parents_of("instances")
     }
 
-    /// The same above an import.
+    /// Returns the ancestors of an import's node, like [`ServiceName::parents`].
     pub fn import_parents(&self) -> Vec<(String, bool)> {
         self.parents_of("imports")
     }
 
-    /// The same above an export.
+    /// Returns the ancestors of an export's node, like [`ServiceName::parents`].
     pub fn export_parents(&self) -> Vec<(String, bool)> {
         self.parents_of("exports")
     }
@@ -120,32 +121,32 @@ impl FromStr for ServiceName {
     }
 }
 
-/// What a path below [`ROOT`] is.
+/// The meaning of a path in the registry's layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place<'a> {
     /// A service's node.
     Service(ServiceName),
     /// The parent of a service's instances.
     Instances(ServiceName),
-    /// An instance, whose id is a valid one.
+    /// An instance with a valid id.
     Instance(ServiceName, &'a str),
     /// A policy.
     Policy(ServiceName),
     /// The parent of a service's imports, or of its exports.
     Links(ServiceName),
-    /// What came by a link.
+    /// The instances imported over the named link.
     Import(ServiceName, &'a str),
-    /// Says that the cluster behind a link is silent.
+    /// The marker that the cluster at the other end of the named link is unreachable.
     Stale(ServiceName, &'a str),
-    /// Lets the cluster with this name import the service.
+    /// The marker that allows the named cluster to import the service.
     Export(ServiceName, &'a str),
-    /// A child of a service's node or of its instances' node that means nothing here.
+    /// An unrecognised child of a service's node or of its `instances` node.
     Stray(ServiceName),
-    /// Anything else.
+    /// A path that does not belong to any service.
     Elsewhere,
 }
 
-/// What this path is to the registry.
+/// Classifies a path according to the registry's layout.
 pub fn place(path: &str) -> Place<'_> {
     let Some(rest) = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/')) else {
         return Place::Elsewhere;

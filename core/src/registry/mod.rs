@@ -2,23 +2,23 @@
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/instances/<id>    an instance: its data is the record
-//!                                          /policy            how to call the service
-//!                                          /imports, /exports what linked clusters share
+//!                                          /policy            the traffic policy
+//!                                          /imports, /exports sharing with linked clusters
 //! ```
 //!
 //! An instance is a znode. It is ephemeral if it belongs to a session or a lease; otherwise it is persistent,
-//! and the cluster can check its health. So a registration is a write, and a dead instance is the end of a
-//! session.
+//! and the cluster can check its health. So registering is an ordinary write, and a dead instance is removed
+//! when its session expires.
 //!
-//! - [`names`]: valid names; [`layout`]: names as paths and back;
-//! - [`instance`], [`policy`]: the records, validated; [`record`]: their bytes;
+//! - [`names`]: name validation; [`layout`]: conversion between names and paths;
+//! - [`instance`], [`policy`]: the records and their validation; [`record`]: their encoding;
 //! - [`registration`]: the write that registers an instance;
 //! - [`service`]: a service at a version, its ring, and the difference to another version;
 //! - [`catalog`]: all services, kept up to date with the tree's changes;
-//! - [`import`]: instances of linked clusters; [`nearness`]: who serves a caller first;
-//! - [`filter`]: which instances a caller asks for; [`configuration`]: named values with a history.
+//! - [`import`]: instances of linked clusters; [`nearness`]: locality-aware failover tiers;
+//! - [`filter`]: instance filters; [`configuration`]: named values with a history.
 //!
-//! The server's coordinator checks health and keeps leases.
+//! The server runs the health checks and manages leases.
 
 pub mod catalog;
 pub mod configuration;

@@ -1,4 +1,4 @@
-//! Checks names: DNS labels, addresses, and texts of limited length.
+//! Validates DNS labels, addresses, and text fields of limited length.
 //!
 //! Names appear in paths, in DNS and in other systems' configuration, so they use only what all of these
 //! accept: `[a-z0-9]` with hyphens inside, at most 63 bytes.
@@ -7,15 +7,15 @@ use std::net::IpAddr;
 
 use crate::error::{Error, ErrorKind};
 
-/// The longest DNS label.
+/// The maximum length of a DNS label in bytes.
 pub const LABEL_BYTES_MAX: usize = 63;
-/// The longest host name or address.
+/// The maximum length of a host name or address in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 253;
 
-/// Accepts a DNS label.
+/// Checks that `text` is a DNS label.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] or, for its length, [`ErrorKind::TooLarge`], naming the field.
+/// [`ErrorKind::BadArguments`], or [`ErrorKind::TooLarge`] if the text is too long. Both name `field`.
 pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
     if text.is_empty() {
         return Err(bad(field, "is empty"));
@@ -28,17 +28,17 @@ pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Accepts an IP address or a host name.
+/// Checks that `text` is an IP address or a host name.
 ///
 /// # Errors
-/// As [`check_label`].
+/// The same as [`check_label`].
 pub fn check_address(field: &str, text: &str) -> Result<(), Error> {
     check_bytes(field, text, ADDRESS_BYTES_MAX)?;
     if text.parse::<IpAddr>().is_ok() {
         return Ok(());
     }
     let is_label = |label: &str| check_label(field, &label.to_ascii_lowercase()).is_ok();
-    // All digits and dots is an address that went wrong, not a name.
+    // Text with only digits and dots is a malformed IP address, not a host name.
     let is_name = text.split('.').all(is_label) && text.bytes().any(|byte| byte.is_ascii_alphabetic());
     match is_name {
         true => Ok(()),
@@ -46,10 +46,10 @@ pub fn check_address(field: &str, text: &str) -> Result<(), Error> {
     }
 }
 
-/// Accepts text without control characters up to a length.
+/// Checks that `text` has no control characters and is at most `bytes_max` bytes long.
 ///
 /// # Errors
-/// As [`check_label`].
+/// The same as [`check_label`].
 pub fn check_text(field: &str, text: &str, bytes_max: usize) -> Result<(), Error> {
     check_bytes(field, text, bytes_max)?;
     match text.chars().any(char::is_control) {
@@ -58,7 +58,7 @@ pub fn check_text(field: &str, text: &str, bytes_max: usize) -> Result<(), Error
     }
 }
 
-/// Accepts a number within bounds.
+/// Checks that `value` is within the inclusive bounds.
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`], naming the field and the bounds.
@@ -69,7 +69,7 @@ pub fn check_range(field: &str, value: u64, least: u64, most: u64) -> Result<(),
     }
 }
 
-/// Accepts so many entries.
+/// Checks that a collection's number of entries does not exceed the limit.
 ///
 /// # Errors
 /// [`ErrorKind::TooLarge`], naming the field and the limit.
@@ -93,7 +93,7 @@ pub(super) fn bad(field: &str, what: &str) -> Error {
     Error::new(ErrorKind::BadArguments, format!("{field} {what}"))
 }
 
-/// The beginning of text that may be too long, or hostile, to repeat.
+/// Truncates untrusted text for use in an error message.
 fn shown(text: &str) -> &str {
     crate::path::excerpt(text)
 }

@@ -1,29 +1,29 @@
-//! Who serves a caller: the nearest instances, as many as are needed.
+//! Locality-aware routing: orders a service's instances into failover tiers, nearest first.
 //!
-//! Instances stand in groups: by cluster, then by priority, then by zone. A group is enough while half of it is
-//! available; otherwise the next one serves, too. Behind all others stand those of linked clusters that are silent.
-//! The SDK and all frontends go by this one rule, so that they name the
-//! same owners of keys.
+//! Instances are grouped by cluster, then by priority, then by zone. A group serves alone while at least half
+//! of it is available; otherwise traffic spills over to the next group. Instances of unreachable linked
+//! clusters come last. The SDK and all frontends share this logic, so that they compute the same owners for
+//! keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Entry, Policy, Service, Status};
 
-/// A group is enough while at least this part of it (in thousandths) is available.
+/// The share of a group, in thousandths, that must be available for it to serve without spilling over.
 const ENOUGH_PERMILLE: usize = 500;
 
-/// Where a caller is.
+/// The location of a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Locale {
-    /// Its zone; empty is unknown.
+    /// The caller's zone; empty if unknown.
     pub zone: String,
-    /// Its cluster; empty is the registry's own.
+    /// The caller's cluster; empty means the registry's own cluster.
     pub cluster: String,
 }
 
-/// The instances that serve together: the first ones now, each of the others when all before it are gone. Who is not
-/// available is in none.
+/// Groups the available instances into failover tiers, nearest first. A tier is used only when all earlier
+/// tiers have failed. Each item of `all` is an instance and whether it is available.
 pub fn tiers<T>(
     policy: &Policy,
     locale: &Locale,
@@ -48,7 +48,8 @@ pub fn tiers<T>(
     tiers
 }
 
-/// The same by what the registry knows of a service, for those of its instances that a caller may see.
+/// Returns the failover tiers of the instances in `seen`, which are those visible to the caller. Availability
+/// is derived from each instance's status in the registry.
 pub fn serving<'a>(
     service: &Service,
     policy: &Policy,
@@ -64,7 +65,7 @@ pub fn serving<'a>(
     tiers(policy, locale, all, |entry| entry)
 }
 
-/// The place of an instance's group: lower is nearer. By cluster, priority and zone.
+/// The sort key of an instance's group: cluster, priority, then zone. Lower is nearer.
 type Rank = ((bool, usize), u32, usize);
 
 fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {
@@ -76,7 +77,7 @@ fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {
     (rank_of_cluster(entry, policy, &locale.cluster), instance.priority, zone)
 }
 
-/// The place of an instance's cluster, for a caller in the cluster `own`.
+/// Returns the sort key of an instance's cluster for a caller in the cluster `own`. Stale clusters sort last.
 pub(super) fn rank_of_cluster(entry: &Entry, policy: &Policy, own: &str) -> (bool, usize) {
     (entry.is_stale, rank_in(&policy.failover_clusters, own, &entry.instance.cluster))
 }
@@ -99,7 +100,8 @@ mod tests {
         Entry { instance, registered, changed, version: 0, owner, is_stale: false }
     }
 
-    /// Instances named for their zone; those with a `!` are not available.
+    /// Returns the tiers for one instance per entry of `zones`, each tier as its concatenated zone names. A
+    /// trailing `!` marks an unavailable instance.
     fn tiers_of(zones: &[&str], policy: &Policy, zone: &str) -> Vec<String> {
         let all = zones.iter().enumerate().map(|(number, zone)| {
             let mut instance = Instance::new(format!("i-{number}"), "10.0.0.1", 80);
@@ -119,7 +121,7 @@ mod tests {
         assert_eq!(tiers_of(&["a", "b", "c", "a!"], &policy, "a"), ["a", "c", "b"]);
         assert_eq!(tiers_of(&["a", "b", "c", "a!", "a!"], &policy, "a"), ["ac", "b"]);
         assert_eq!(tiers_of(&["a!", "b!", "c"], &policy, "a"), ["c"]);
-        assert_eq!(tiers_of(&["a", "b"], &policy, ""), ["ab"], "nobody knows where the caller is");
+        assert_eq!(tiers_of(&["a", "b"], &policy, ""), ["ab"], "the caller's zone is unknown");
         assert_eq!(tiers_of(&["a", "b"], &Policy::default(), "a"), ["ab"]);
         assert_eq!(tiers_of(&[], &policy, "a"), [""; 0]);
     }

@@ -10,125 +10,126 @@ use crate::error::Error;
 use crate::ring::size::{RING_POINTS_DEFAULT, RING_POINTS_MAX};
 use crate::ring::{RingSize, Sizing};
 
-/// Parts of a traffic split.
+/// The maximum number of targets in a traffic split.
 pub const SPLIT_MAX: usize = 32;
-/// Zones and clusters of a failover order.
+/// The maximum number of zones or clusters in a failover list.
 pub const FAILOVER_MAX: usize = 32;
-/// The most that a policy may ask for as the ring's least points. So many are built for a single
-/// instance, too, by each member and between its other work: larger rings are for many instances.
+/// The upper limit for [`Policy::ring_points_min`]. Every member builds a ring of that size even for a single
+/// instance, so larger rings are allowed only for services with many instances.
 pub const RING_POINTS_MIN_MAX: u64 = 1 << 17;
-/// Weights of a split.
+/// The maximum weight of a target in a traffic split.
 pub const SPLIT_WEIGHT_MAX: u32 = 1_000_000;
 
-/// How a service is to be called.
+/// The traffic policy that clients apply when they call a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
     // The order is part of the stored format; a change of shape is a new format version.
-    /// How an instance is picked.
+    /// The load-balancing algorithm.
     pub balancing: Balancing,
-    /// Which port is meant; empty is each instance's main one.
+    /// The name of the port to call; empty means each instance's main port.
     pub port: String,
-    /// The ring's least points, up to [`RING_POINTS_MIN_MAX`]; 0 lets them follow from the members (see
-    /// [`Sizing::Stable`]).
+    /// The minimum number of points in the hash ring, up to [`RING_POINTS_MIN_MAX`]. 0 derives the size from
+    /// the instances (see [`Sizing::Stable`]).
     pub ring_points_min: u64,
-    /// The ring's most points.
+    /// The maximum number of points in the hash ring.
     pub ring_points_max: u64,
-    /// Which releases get which part of the traffic; empty is no split.
+    /// How traffic is split between instance versions; empty means no split.
     pub split: Vec<Split>,
-    /// Requests that one client may send.
+    /// The limit on each client's request rate.
     pub rate_limit: Option<RateLimit>,
-    /// What one client may have under way to one instance.
+    /// The limit on each client's in-flight requests to one instance.
     pub circuit_breaker: Option<CircuitBreaker>,
-    /// How much a client may retry.
+    /// The limits on each client's retries.
     pub retry_budget: RetryBudget,
-    /// A request without an answer for so long is given up; 0 never.
+    /// The request timeout in milliseconds; 0 means no timeout.
     pub timeout_ms: u32,
-    /// Own zone first, others when it is not enough.
+    /// Whether clients prefer their own zone, and use other zones only when it has too few available
+    /// instances.
     pub is_zone_aware: bool,
-    /// Zones in the order of preference, behind a client's own.
+    /// The zones to fail over to after the client's own, in order of preference.
     pub failover_zones: Vec<String>,
-    /// Clusters in the order of preference, behind the instance's own.
+    /// The clusters to fail over to after the local one, in order of preference.
     pub failover_clusters: Vec<String>,
-    /// When clients put an instance aside.
+    /// The settings for ejecting failing instances (outlier detection).
     pub outlier: Outlier,
-    /// With fewer usable than this part of all (in thousandths), all are used: checks that fail
-    /// everywhere at once say more about the checks.
+    /// The panic threshold, in thousandths. If a smaller share of the instances is usable, health is ignored,
+    /// because checks that fail everywhere at once are probably faulty themselves.
     pub panic_permille: u32,
 }
 
-/// How an instance is picked.
+/// A load-balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Balancing {
     // The order is part of the stored format: append only.
-    /// In turn.
+    /// Picks the instances in rotation.
     #[default]
     RoundRobin,
-    /// In turn, by weight, evenly interleaved.
+    /// Picks the instances in rotation, in proportion to their weights and evenly interleaved.
     WeightedRoundRobin,
-    /// By chance.
+    /// Picks an instance uniformly at random.
     Random,
-    /// By chance, by weight.
+    /// Picks an instance at random, in proportion to its weight.
     WeightedRandom,
-    /// Of two chosen by chance, the one with fewer requests under way.
+    /// Of two random instances, picks the one with fewer requests in flight.
     LeastRequest,
-    /// Of two chosen by chance, the one with the lower peak-sensitive average latency.
+    /// Of two random instances, picks the one with the lower peak-EWMA latency.
     PeakEwma,
-    /// Of two chosen by chance, the one that reports less load.
+    /// Of two random instances, picks the one that reports the lower load.
     LeastLoad,
-    /// By key on the ring, with bounded loads.
+    /// Picks by the request's key on a consistent hash ring, with bounded loads.
     RingHash,
-    /// By key in a Maglev table.
+    /// Picks by the request's key in a Maglev table.
     Maglev,
 }
 
-/// One part of a traffic split.
+/// One target of a traffic split.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Split {
-    /// The instances' version.
+    /// The version of the instances that receive this share of the traffic.
     pub version: String,
-    /// Relative to the other parts'.
+    /// The share of the traffic, relative to the other targets' weights.
     pub weight: u32,
 }
 
 /// A token bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RateLimit {
-    /// Tokens a second.
+    /// The refill rate in tokens per second.
     pub per_second: u32,
-    /// Tokens at most.
+    /// The capacity of the bucket in tokens.
     pub burst: u32,
 }
 
-/// Bounds of what may be under way.
+/// Limits on a client's concurrent requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CircuitBreaker {
-    /// Requests to one instance.
+    /// The maximum number of in-flight requests to one instance.
     pub requests: u32,
-    /// Requests that wait for a place.
+    /// The maximum number of requests that wait for capacity.
     pub pending: u32,
 }
 
-/// How much a client may retry.
+/// Limits on a client's retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryBudget {
-    /// Retries for each thousand requests.
+    /// The retries allowed per thousand requests.
     pub permille: u32,
-    /// Retries a second that are always allowed.
+    /// The retries per second that are always allowed.
     pub per_second_min: u32,
-    /// Attempts of one request in all.
+    /// The maximum number of attempts per request, including the first.
     pub attempts_max: u32,
 }
 
-/// When clients put an instance aside.
+/// Outlier detection: when clients temporarily eject a failing instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outlier {
-    /// After so many failures in a row; 0 never.
+    /// The number of consecutive failures that ejects an instance; 0 disables ejection.
     pub failures: u32,
-    /// For so long the first time, then twice, thrice, … as long.
+    /// The base ejection time in milliseconds. The nth ejection lasts n times as long.
     pub ejection_ms: u32,
-    /// At most this part of all (in thousandths) at once.
+    /// The maximum share of instances that may be ejected at once, in thousandths.
     pub ejected_permille_max: u32,
-    /// Back at full weight only after so long.
+    /// The time in milliseconds over which a returning instance ramps up to its full weight.
     pub slow_start_ms: u32,
 }
 
@@ -159,7 +160,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Accepts a policy within all bounds.
+    /// Checks that all fields are valid and within their limits.
     ///
     /// # Errors
     /// [`crate::error::ErrorKind::BadArguments`] or `TooLarge`, naming the field and the limit.
@@ -178,7 +179,7 @@ impl Policy {
         let most = u64::from(u32::MAX);
         if !self.split.is_empty() {
             let total = self.split.iter().map(|part| u64::from(part.weight)).sum();
-            check_range("policy.split weights in all", total, 1, most)?;
+            check_range("the sum of policy.split weights", total, 1, most)?;
         }
         if let Some(limit) = self.rate_limit {
             check_range("policy.rate_limit.per_second", limit.per_second.into(), 1, most)?;
@@ -206,7 +207,7 @@ impl Policy {
         check_range("policy.panic_permille", self.panic_permille.into(), 0, 1000)
     }
 
-    /// How the service's ring is sized.
+    /// Returns the sizing of the service's hash ring.
     pub fn sizing(&self) -> Sizing {
         match self.ring_points_min {
             0 => Sizing::Stable { max: self.ring_points_max },
@@ -216,7 +217,7 @@ impl Policy {
 }
 
 impl Balancing {
-    /// All of them.
+    /// All load-balancing algorithms.
     pub const ALL: [Balancing; 9] = [
         Balancing::RoundRobin,
         Balancing::WeightedRoundRobin,
@@ -229,7 +230,7 @@ impl Balancing {
         Balancing::Maglev,
     ];
 
-    /// As people write it.
+    /// Returns the algorithm's name, such as `round-robin`.
     pub fn name(self) -> &'static str {
         match self {
             Balancing::RoundRobin => "round-robin",
@@ -253,16 +254,16 @@ mod tests {
     #[test]
     fn a_policy_asks_for_no_ring_that_is_large_whatever_the_instances_are() {
         let policy = |min, max| Policy { ring_points_min: min, ring_points_max: max, ..Policy::default() };
-        // Envoy's own, gRPC's cap, and as much as may be.
+        // Envoy's default, gRPC's cap, and the largest allowed sizes.
         for (min, max) in [(1024, RING_POINTS_MAX), (4096, 4096), (RING_POINTS_MIN_MAX, RING_POINTS_MAX)] {
-            policy(min, max).validate().expect("a good one");
+            policy(min, max).validate().expect("the sizes are valid");
         }
         for (min, max) in [(RING_POINTS_MIN_MAX + 1, RING_POINTS_MAX), (RING_POINTS_MAX, RING_POINTS_MAX)] {
-            let error = policy(min, max).validate().expect_err("refused");
+            let error = policy(min, max).validate().expect_err("the minimum is too large");
             assert_eq!(error.kind, ErrorKind::BadArguments);
             let said = error.to_string();
             assert!(said.contains("policy.ring_points_min") && said.contains("131072"), "{said}");
         }
-        assert!(policy(5000, 4096).validate().expect_err("refused").to_string().contains("4096"));
+        assert!(policy(5000, 4096).validate().expect_err("min exceeds max").to_string().contains("4096"));
     }
 }

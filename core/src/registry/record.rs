@@ -1,7 +1,7 @@
 //! Encodes instances and policies: a format version, then postcard (docs/formats.md).
 //!
-//! Equal records have equal bytes, because maps are sorted. Anyone with WRITE permission can put other bytes
-//! into the node, so decoding validates the record.
+//! Equal records have equal bytes, because maps are sorted. Any client with WRITE permission can store
+//! arbitrary bytes in the node, so decoding validates the record.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -10,15 +10,16 @@ use serde::de::DeserializeOwned;
 use super::{Import, Instance, Policy};
 use crate::error::{Error, ErrorKind};
 
-/// The version that is written.
+/// The format version that this code writes.
 const FORMAT: u8 = 1;
-/// The largest record that is read; any valid one is smaller.
+/// The maximum size in bytes of an instance or policy record. Every valid record is smaller.
 const BYTES_MAX: usize = 64 * 1024;
-/// The same for an import, which has many instances. Nodes have a limit of their own.
+/// The maximum size in bytes of an import record, which holds many instances. The limit on node size also
+/// applies.
 const IMPORT_BYTES_MAX: usize = 64 << 20;
 
 impl Instance {
-    /// The znode's data.
+    /// Encodes the instance as znode data.
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
@@ -26,8 +27,8 @@ impl Instance {
     /// Reads and validates a znode's data.
     ///
     /// # Errors
-    /// [`ErrorKind::MarshallingError`] for bytes that are no record of a known version; those of
-    /// [`Instance::validate`].
+    /// [`ErrorKind::MarshallingError`] if the bytes are malformed or have an unknown format version, or any
+    /// error of [`Instance::validate`].
     pub fn decode(bytes: &[u8]) -> Result<Instance, Error> {
         let instance: Instance = decode(bytes, "instance", BYTES_MAX)?;
         instance.validate()?;
@@ -36,7 +37,7 @@ impl Instance {
 }
 
 impl Policy {
-    /// The znode's data.
+    /// Encodes the policy as znode data.
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
@@ -44,7 +45,7 @@ impl Policy {
     /// Reads and validates a znode's data.
     ///
     /// # Errors
-    /// As [`Instance::decode`].
+    /// The same as [`Instance::decode`].
     pub fn decode(bytes: &[u8]) -> Result<Policy, Error> {
         let policy: Policy = decode(bytes, "policy", BYTES_MAX)?;
         policy.validate()?;
@@ -53,7 +54,7 @@ impl Policy {
 }
 
 impl Import {
-    /// The znode's data.
+    /// Encodes the import as znode data.
     pub fn encode(&self) -> Bytes {
         encode(self)
     }
@@ -61,7 +62,7 @@ impl Import {
     /// Reads and validates a znode's data.
     ///
     /// # Errors
-    /// As [`Instance::decode`].
+    /// The same as [`Instance::decode`].
     pub fn decode(bytes: &[u8]) -> Result<Import, Error> {
         let import: Import = decode(bytes, "import", IMPORT_BYTES_MAX)?;
         import.instances.iter().try_for_each(|imported| imported.instance.validate())?;
@@ -70,7 +71,7 @@ impl Import {
 }
 
 fn encode(record: &impl Serialize) -> Bytes {
-    postcard::to_extend(record, vec![FORMAT]).expect("a record has no unencodable part").into()
+    postcard::to_extend(record, vec![FORMAT]).expect("a record is always serializable").into()
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &str, bytes_max: usize) -> Result<T, Error> {
@@ -80,7 +81,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], what: &str, bytes_max: usize) -> Re
         bytes if bytes.len() > bytes_max => refused("is too large"),
         [FORMAT, rest @ ..] => match postcard::take_from_bytes(rest) {
             Ok((record, [])) => Ok(record),
-            _ => refused("is not decodable"),
+            _ => refused("cannot be decoded"),
         },
         [format, ..] => refused(&format!("has the unknown format {format}")),
     }
@@ -107,7 +108,7 @@ mod tests {
         assert_eq!(Import::decode(&import.encode()), Ok(import));
     }
 
-    /// The example of docs/formats.md.
+    /// Checks the example in docs/formats.md.
     #[test]
     fn the_documented_bytes_are_the_encoding() {
         let encoded = Instance::new("a", "::1", 80).encode();
@@ -137,7 +138,7 @@ mod tests {
         let mut longer = good.to_vec();
         longer.push(0);
         assert!(Instance::decode(&longer).is_err());
-        // Well encoded, but not valid.
+        // The encoding is well formed, but the instance id is invalid.
         assert!(Instance::decode(&Instance::new("../x", "::1", 80).encode()).is_err());
     }
 }

@@ -1,9 +1,9 @@
 //! Builds the write that registers an instance.
 //!
 //! A registration creates the instance's node. If the node exists, a higher generation replaces it, its owner
-//! updates it, and anyone else is refused. Each write names the registration and the version that it is based
-//! on, so the loser of a race gets `GuardFailed` or `BadVersion` and tries again. The version alone is not
-//! enough: a registration that replaces another starts at version 0 again.
+//! updates it, and any other caller is rejected. Each write is conditional on the existing node's czxid and
+//! version, so the loser of a race gets `GuardFailed` or `BadVersion` and retries. The version alone is not
+//! enough, because a replacing registration starts at version 0 again.
 
 use super::service::Entry;
 use super::{Instance, ServiceName};
@@ -13,12 +13,12 @@ use crate::error::{Error, ErrorKind};
 use crate::id::SessionId;
 use crate::znode::CreateMode;
 
-/// The write that registers `instance`, given what stands there now. `session`: whose life the
-/// instance shares; without one it lasts until it is removed.
+/// Builds the write that registers `instance`, given the `existing` registration, if any. With a `session`
+/// the instance is ephemeral; without one it is persistent.
 ///
 /// # Errors
-/// [`ErrorKind::NodeExists`] if another owner's registration of the same or a higher generation
-/// stands there; those of [`Instance::validate`].
+/// [`ErrorKind::NodeExists`] if the existing registration has a higher generation, or the same generation and
+/// another owner. Also any error of [`Instance::validate`].
 pub fn register(
     service: &ServiceName,
     instance: &Instance,
@@ -41,16 +41,17 @@ pub fn register(
         ErrorKind::NodeExists,
         format!(
             "instance {} of {service} is registered with generation {theirs}; \
-             a higher generation than that replaces it",
+             use a higher generation to replace it",
             instance.id
         ),
     ))
 }
 
-/// The write that puts an instance in the place of one as it was seen, whosever that is.
+/// Builds the write that replaces the `existing` registration, regardless of its owner. The write fails if
+/// the registration has changed in the meantime.
 ///
 /// # Errors
-/// Those of [`Instance::validate`].
+/// Any error of [`Instance::validate`].
 pub fn replace(
     service: &ServiceName,
     instance: &Instance,
@@ -73,10 +74,10 @@ fn creation(service: &ServiceName, instance: &Instance, session: Option<SessionI
     }
 }
 
-/// The write that changes a registered instance's record and nothing of its life.
+/// Builds the write that updates a registered instance's record, keeping its node and owner.
 ///
 /// # Errors
-/// Those of [`Instance::validate`].
+/// Any error of [`Instance::validate`].
 pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> Result<Operation, Error> {
     instance.validate()?;
     let path = service.instance_path(&instance.id);
@@ -85,14 +86,16 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
     Ok(judged(path, existing, [set]))
 }
 
-/// The write that removes an instance as it was seen.
+/// Builds the write that removes the `existing` registration. The write fails if the registration has changed
+/// in the meantime.
 pub fn deregister(service: &ServiceName, existing: &Entry) -> Operation {
     let path = service.instance_path(&existing.instance.id);
     let delete = MultiOperation::Delete { path: path.clone(), version: existing.version };
     judged(path, existing, [delete])
 }
 
-/// These operations on an instance's node, as long as it is still that of the registration judged.
+/// Wraps `operations` in a multi that fails if the instance's node has been deleted or recreated since
+/// `existing` was read.
 fn judged(path: String, existing: &Entry, operations: impl IntoIterator<Item = MultiOperation>) -> Operation {
     let guard = MultiOperation::Guard(Guard::Created { path, zxid: existing.registered });
     Operation::Multi(std::iter::once(guard).chain(operations).collect())

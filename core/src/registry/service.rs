@@ -1,6 +1,6 @@
-//! A service at one version: its instances, its policy and its ring. It never changes, so it can be shared.
+//! An immutable, shareable view of a service at one version: its instances, its policy and its hash ring.
 //!
-//! Everyone who has the same version of a service has the same instances and the same ring.
+//! All members and clients that have the same version of a service have the same instances and the same ring.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -13,7 +13,7 @@ use crate::ring::{Member, Placement, Ring};
 /// A registered instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// The record.
+    /// The instance's record.
     pub instance: Instance,
     /// The transaction that registered it.
     pub registered: Zxid,
@@ -21,19 +21,20 @@ pub struct Entry {
     pub changed: Zxid,
     /// The record's version, for conditional writes.
     pub version: i32,
-    /// The session that the instance lives with; 0 is none.
+    /// The session that owns the instance; 0 for a persistent instance.
     pub owner: SessionId,
-    /// It is a linked cluster's, which has been silent for a while.
+    /// Whether the instance was imported from a linked cluster that has become unreachable.
     pub is_stale: bool,
 }
 
 impl Entry {
-    /// Whether it came by a link.
+    /// Returns whether the instance was imported from a linked cluster.
     pub fn is_imported(&self) -> bool {
         self.instance.id.contains('.')
     }
 
-    /// The node that it is read from: whoever may read that may see the instance.
+    /// Returns the path of the node that stores the instance. READ on that node is required to see the
+    /// instance.
     pub fn path(&self, service: &ServiceName) -> String {
         match self.is_imported() {
             true => service.import_path(&self.instance.cluster),
@@ -45,55 +46,56 @@ impl Entry {
 /// A service's policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PolicyEntry {
-    /// The record.
+    /// The policy's record.
     pub policy: Policy,
-    /// The transaction that last changed it.
+    /// The transaction that last changed the policy.
     pub changed: Zxid,
-    /// Its version, for conditional writes.
+    /// The version of the policy's node, for conditional writes.
     pub version: i32,
 }
 
-/// A service at a version.
+/// An immutable view of a service at one version.
 #[derive(Debug)]
 pub struct Service {
     name: ServiceName,
     version: Zxid,
-    /// Sorted by id.
+    /// The instances, sorted by id.
     entries: Arc<[Arc<Entry>]>,
     policy: Option<Arc<PolicyEntry>>,
-    /// Nodes that should be instances and cannot be read as such.
+    /// The number of instance or import nodes whose data cannot be decoded.
     unreadable: u32,
     ring: OnceLock<Arc<ServiceRing>>,
-    /// The ring with those that drain, if there are any.
+    /// The ring that also includes draining instances; `None` if no instance is draining.
     owning: OnceLock<Option<Arc<Ring>>>,
-    /// An earlier version's, to make this one's from.
+    /// The ring of an earlier version, from which this version's ring is built incrementally.
     base: Option<Arc<ServiceRing>>,
 }
 
-/// A service's ring: the instances that may get new work.
+/// A service's hash ring, which contains the instances that may receive new requests.
 #[derive(Debug)]
 pub struct ServiceRing {
-    /// The ring; its members' ids are the instances'.
+    /// The hash ring. Its member ids are instance ids.
     pub ring: Arc<Ring>,
     /// The instances, in the order of the ring's members.
     pub entries: Vec<Arc<Entry>>,
-    /// Too few instances are usable, so all that are neither draining nor in maintenance take part.
+    /// Whether too few instances are usable, so that the ring includes all that are neither draining nor in
+    /// maintenance.
     pub is_panicking: bool,
 }
 
-/// What differs between two versions of a service.
+/// The difference between two versions of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delta {
-    /// New or changed.
+    /// The instances that were added or changed.
     pub put: Vec<Arc<Entry>>,
-    /// Ids of those that are gone.
+    /// The ids of the instances that were removed.
     pub removed: Vec<String>,
-    /// The policy, if it differs: `Some(None)` if it is gone.
+    /// The new policy if it changed, or `Some(None)` if it was deleted.
     pub policy: Option<Option<Arc<PolicyEntry>>>,
 }
 
 impl Service {
-    /// A service without anything.
+    /// Creates a service with no instances and no policy.
     pub fn empty(name: ServiceName, version: Zxid) -> Service {
         Service::new(name, version, Arc::default(), None, 0, None)
     }
@@ -111,56 +113,58 @@ impl Service {
         Service { name, version, entries, policy, unreadable, ring, owning, base }
     }
 
-    /// Its name.
+    /// Returns the service's name.
     pub fn name(&self) -> &ServiceName {
         &self.name
     }
 
-    /// The last transaction that changed anything of it: the ring's version.
+    /// Returns the last transaction that changed the service. This is also the version of its ring.
     pub fn version(&self) -> Zxid {
         self.version
     }
 
-    /// All instances, by id.
+    /// Returns all instances, sorted by id.
     pub fn entries(&self) -> &[Arc<Entry>] {
         &self.entries
     }
 
-    /// One instance.
+    /// Returns the instance with this id.
     pub fn entry(&self, id: &str) -> Option<&Arc<Entry>> {
         let found = self.entries.binary_search_by(|entry| entry.instance.id.as_str().cmp(id));
         found.ok().map(|index| &self.entries[index])
     }
 
-    /// The instances asked for.
+    /// Returns the instances that match `filter`.
     pub fn filtered(&self, filter: &Filter) -> impl Iterator<Item = &Arc<Entry>> {
         self.entries.iter().filter(|entry| filter.matches(&entry.instance))
     }
 
-    /// The policy's entry, if one was set.
+    /// Returns the stored policy, if one was set.
     pub fn policy_entry(&self) -> Option<&Arc<PolicyEntry>> {
         self.policy.as_ref()
     }
 
-    /// The policy in force.
+    /// Returns the effective policy: the stored one, or the default.
     pub fn policy(&self) -> Policy {
         self.policy.as_ref().map_or_else(Policy::default, |entry| entry.policy.clone())
     }
 
-    /// Nodes that should be instances and cannot be read as such.
+    /// Returns the number of instance or import nodes whose data cannot be decoded.
     pub fn unreadable(&self) -> u32 {
         self.unreadable
     }
 
-    /// The ring that was built for this version already, or the one that it would be made from.
+    /// Returns this version's ring if it has been built, or else the earlier ring that it would be built
+    /// from.
     pub(super) fn known_ring(&self) -> Option<Arc<ServiceRing>> {
         self.ring.get().or(self.base.as_ref()).cloned()
     }
 
-    /// The instances that may get new work, and whether too few are usable. In that case these are all
-    /// instances that are neither draining nor in maintenance.
+    /// Returns the instances that may receive new requests, and whether the service is in panic mode. In
+    /// panic mode too few instances are usable, so all that are neither draining nor in maintenance are
+    /// returned.
     ///
-    /// Those of linked clusters serve only while there are not enough nearer ones.
+    /// Instances of linked clusters are included only while too few nearer ones are usable.
     pub fn serving(&self) -> (Vec<Arc<Entry>>, bool) {
         let policy = self.policy();
         let (farthest, is_panicking) = self.reach(&policy);
@@ -171,17 +175,19 @@ impl Service {
         (self.entries.iter().filter(serves).cloned().collect(), is_panicking)
     }
 
-    /// Those that may get work of a caller that cannot reach nearer ones.
+    /// Returns the instances in all clusters that may receive requests, for a caller that cannot reach the
+    /// nearer ones.
     pub fn candidates(&self) -> Vec<Arc<Entry>> {
         let is_panicking = self.reach(&self.policy()).1;
         self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
     }
 
-    /// How far away clusters serve, unless all do, and whether too few instances are usable.
+    /// Returns the rank of the farthest cluster that serves (`None` if all do), and whether the service is in
+    /// panic mode.
     fn reach(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
-        // How many are usable, and how many could be. Instances that drain or are in maintenance are not unhealthy: they
-        // do not count.
+        // Count the usable and the eligible instances of each cluster. Instances that are draining or in
+        // maintenance are not unhealthy, so they count as neither.
         let mut clusters: BTreeMap<ClusterRank, (u64, u64)> = BTreeMap::new();
         for entry in self.entries.iter() {
             let status = entry.instance.status();
@@ -199,7 +205,7 @@ impl Service {
         (enough.map(|(rank, _)| *rank), enough.is_none() && !have_others && !clusters.is_empty())
     }
 
-    /// The ring for a caller that can reach only these instances.
+    /// Returns the ring for a caller that can reach only `entries`.
     pub fn ring_among<'a>(&self, entries: impl IntoIterator<Item = &'a Arc<Entry>> + Clone) -> Arc<Ring> {
         let ring = self.ring();
         let is_member = |entry: &Arc<Entry>| {
@@ -213,7 +219,8 @@ impl Service {
         Arc::new(Ring::new(members, policy.sizing()))
     }
 
-    /// The ring of this version; built when first asked for, from an earlier version's if there is one.
+    /// Returns this version's ring. It is built on first use, incrementally from an earlier version's ring if
+    /// possible.
     pub fn ring(&self) -> Arc<ServiceRing> {
         self.ring.get_or_init(|| Arc::new(self.build_ring())).clone()
     }
@@ -232,8 +239,8 @@ impl Service {
         ServiceRing { ring, entries, is_panicking }
     }
 
-    /// Who must have let go of a hash before its owner may start: the draining instance that owned
-    /// it, until it is gone. `None`: the owner may start.
+    /// Returns the draining instance that still owns `hash`. The new owner must wait until that instance is
+    /// gone. `None` means that the new owner may start.
     pub fn handing_over(&self, hash: u64) -> Option<&Arc<Entry>> {
         let owning = self.owning.get_or_init(|| self.build_owning()).as_ref()?;
         let owner = owning.owner(hash)?;
@@ -253,7 +260,7 @@ impl Service {
         Some(Arc::new(ring.ring.update(all)))
     }
 
-    /// What changed from `old` (of the same service) to this.
+    /// Returns the changes from `old`, an earlier version of the same service, to this version.
     pub fn since(&self, old: &Service) -> Delta {
         let mut delta = Delta::default();
         let mut before = old.entries.iter().peekable();
@@ -275,17 +282,17 @@ impl Service {
 }
 
 impl ServiceRing {
-    /// The instance that owns a key and those that stand in for it: `count` different ones, or all.
+    /// Returns up to `count` distinct instances for a key: its owner, followed by the fallbacks in order.
     pub fn locate(&self, key: &[u8], count: usize) -> Vec<&Arc<Entry>> {
         let owners = self.ring.replicas(crate::ring::hash_key(key), count);
         owners.into_iter().map(|owner| &self.entries[owner]).collect()
     }
 }
 
-/// Where an instance's cluster stands among the others.
+/// The sort key of an instance's cluster: whether it is stale, then its failover position. Lower is nearer.
 type ClusterRank = (bool, usize);
 
-/// This cluster's.
+/// The rank of the local cluster.
 const OWN: ClusterRank = (false, 0);
 
 fn cluster(entry: &Entry, policy: &Policy) -> ClusterRank {

@@ -5,33 +5,36 @@
 
 use super::Placement;
 
-/// c, in thousandths: how far above the mean a member may go. At least 1000.
+/// The load factor c in thousandths: a member's maximum load relative to the mean. At least 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slack(u32);
 
 impl Default for Slack {
-    /// A quarter above the mean.
+    /// Allows 25 % above the mean.
     fn default() -> Slack {
         Slack(1250)
     }
 }
 
 impl Slack {
-    /// From thousandths; below 1000, where not everything would find a place, it is 1000.
+    /// Creates a load factor from thousandths. Values below 1000 are raised to 1000, because not all keys
+    /// would fit otherwise.
     pub fn permille(permille: u32) -> Slack {
         Slack(permille.max(1000))
     }
 
-    /// The most that a member may hold when `placed` are placed in all, itself counted.
+    /// Returns the maximum load of a member with this weight. `placed` is the total load, including the key
+    /// being placed.
     pub fn capacity(self, placed: u64, weight: u32, total_weight: u64) -> u64 {
         let wanted = u128::from(self.0) * u128::from(placed) * u128::from(weight);
         wanted.div_ceil(1000 * u128::from(total_weight.max(1))) as u64
     }
 }
 
-/// The member for one more at this hash, given what each holds now and what all hold together.
+/// Picks the member for one more key at `hash`. `held` returns a member's current load, and `held_by_all` is
+/// the total load.
 ///
-/// `total_weight` is the sum of the members' weights. `None` only without members.
+/// `total_weight` is the sum of the members' weights. Returns `None` only if there are no members.
 pub fn pick(
     placement: &dyn Placement,
     hash: u64,
@@ -47,11 +50,11 @@ pub fn pick(
     if has_room(owner) {
         return Some(owner);
     }
-    // Figures that change while they are read may leave nobody with room: then the owner it is.
+    // Loads can change concurrently, so every member may appear full. Fall back to the owner in that case.
     Some(placement.walk(hash).find(|member| has_room(*member)).unwrap_or(owner))
 }
 
-/// The sum of a placement's weights.
+/// Returns the sum of the members' weights.
 pub fn total_weight(placement: &dyn Placement) -> u64 {
     placement.members().iter().map(|member| u64::from(member.weight)).sum()
 }

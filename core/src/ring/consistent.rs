@@ -4,7 +4,7 @@
 //! ```text
 //!   hashes   h0 ≤ h1 ≤ h2 ≤ … ≤ hn      one array, so that a search touches few cache lines
 //!   owners   m0   m1   m2   …   mn      the member of each point
-//!   buckets  where each equal slice of the hash space begins in `hashes`: a look-up goes straight
+//!   buckets  where each equal slice of the hash space begins in `hashes`: a lookup goes straight
 //!            to a slice with about two points instead of searching among all
 //! ```
 //!
@@ -29,11 +29,11 @@ pub struct Ring {
     hashes: Vec<u64>,
     owners: Vec<u32>,
     buckets: Vec<u32>,
-    /// A hash's bucket is what is left of it when shifted so far.
+    /// The right shift that maps a hash to its bucket.
     shift: u32,
 }
 
-/// A point: its place and its member.
+/// A point on the ring: its hash and the index of its member.
 type Point = (u64, u32);
 
 impl Ring {
@@ -52,14 +52,14 @@ impl Ring {
         Ring::of_points(members, sizing, size, counts, hashes, owners)
     }
 
-    /// The ring of other members, made from this one by merging only what differs: for one change
-    /// among many it is many times faster than [`Ring::new`], with the same result.
+    /// Returns the ring for a new member set by merging only the differences into this one. The result equals
+    /// that of [`Ring::new`], but is much faster to compute when few members change.
     pub fn update(&self, members: impl IntoIterator<Item = Member>) -> Ring {
         let members = sorted(members);
         let weights = weights(&members);
         let size = self.sizing.resolve(&weights);
         let counts = size.points(&weights);
-        // Where each old member stands now; what goes and what comes.
+        // Map each old member index to its new index, and collect the points to remove and to add.
         let mut moved = vec![u32::MAX; self.members.len()];
         let (mut gone, mut come): (Vec<Point>, Vec<Point>) = (Vec::new(), Vec::new());
         let mut old = 0;
@@ -90,40 +90,40 @@ impl Ring {
         Ring::of_points(members, self.sizing, size, counts, hashes, owners)
     }
 
-    /// The parameters that others need to build the same ring.
+    /// Returns the size parameters that gRPC or Envoy need to build the same ring.
     pub fn size(&self) -> RingSize {
         self.size
     }
 
-    /// How the size follows from the members.
+    /// Returns the rule that derives the ring's size from its members.
     pub fn sizing(&self) -> Sizing {
         self.sizing
     }
 
-    /// How many points there are.
+    /// Returns the number of points.
     pub fn len(&self) -> usize {
         self.hashes.len()
     }
 
-    /// Whether nobody can own anything.
+    /// Returns whether the ring has no points.
     pub fn is_empty(&self) -> bool {
         self.hashes.is_empty()
     }
 
-    /// How many points a member has.
+    /// Returns the number of points of a member.
     pub fn points_of(&self, member: usize) -> u32 {
         self.points[member]
     }
 
-    /// All points in order: where, and whose.
+    /// Returns all points in ascending order, as (hash, member index).
     pub fn points(&self) -> impl Iterator<Item = (u64, usize)> + '_ {
         self.hashes.iter().zip(&self.owners).map(|(hash, owner)| (*hash, *owner as usize))
     }
 
-    /// Each member's part of the hash space, of 1 in all.
+    /// Returns each member's fraction of the hash space. The fractions sum to 1.
     pub fn shares(&self) -> Vec<f64> {
         let mut owned = vec![0u128; self.members.len()];
-        // What lies behind the last point wraps around to the first.
+        // Hashes after the last point wrap around to the first point.
         let mut before = self.hashes.last().map_or(0, |last| u128::from(*last)) as i128 - (1i128 << 64);
         for (hash, owner) in self.points() {
             owned[owner] += (i128::from(hash) - before) as u128;
@@ -132,7 +132,7 @@ impl Ring {
         owned.into_iter().map(|owned| owned as f64 / (1u128 << 64) as f64).collect()
     }
 
-    /// The index of the point that owns a hash. There must be points.
+    /// Returns the index of the point that owns a hash. The ring must not be empty.
     #[inline]
     fn point_of(&self, hash: u64) -> usize {
         let bucket = hash.checked_shr(self.shift).unwrap_or(0) as usize;
@@ -152,7 +152,8 @@ impl Ring {
         push_points(points, &self.members[member].key, 0..self.points[member], member as u32);
     }
 
-    /// Old points without those that go, renamed to their members' new places, with those that come.
+    /// Returns the new ring's hashes and owners: drops the removed points, renumbers the owners through
+    /// `moved`, and merges in the added points.
     fn merge(&self, moved: &[u32], gone: &[Point], come: &[Point]) -> (Vec<u64>, Vec<u32>) {
         let length = self.hashes.len() - gone.len() + come.len();
         let (mut hashes, mut owners) = (Vec::with_capacity(length), Vec::with_capacity(length));
@@ -187,7 +188,7 @@ impl Ring {
         let bits = hashes.len().max(2).ilog2() - 1;
         let shift = 64 - bits;
         let mut buckets = vec![0u32; (1 << bits) + 1];
-        // Counted into the bucket behind each point's, then summed up: where each bucket begins.
+        // Count each point in the following bucket, then take prefix sums to get each bucket's start offset.
         for hash in &hashes {
             buckets[hash.checked_shr(shift).unwrap_or(0) as usize + 1] += 1;
         }
@@ -230,7 +231,7 @@ impl Placement for Ring {
 }
 
 impl PartialEq for Ring {
-    /// Same members, same points.
+    /// Compares the members and the points.
     fn eq(&self, other: &Ring) -> bool {
         self.members == other.members && self.hashes == other.hashes && self.owners == other.owners
     }
@@ -240,14 +241,15 @@ fn weights(members: &[Member]) -> Vec<u32> {
     members.iter().map(|member| member.weight).collect()
 }
 
-/// A member's points are the hashes of its key with a number, so that fewer are always a part of more.
+/// Appends a member's points. Point n is the hash of `{key}_{n}`, so raising a member's point count keeps its
+/// existing points.
 fn push_points(points: &mut Vec<Point>, key: &str, numbers: std::ops::Range<u32>, member: u32) {
     let mut text = String::with_capacity(key.len() + 11);
     text.push_str(key);
     text.push('_');
     for number in numbers {
         text.truncate(key.len() + 1);
-        write!(text, "{number}").expect("a string takes all that is written");
+        write!(text, "{number}").expect("writing to a String cannot fail");
         points.push((xxh64(text.as_bytes(), 0), member));
     }
 }

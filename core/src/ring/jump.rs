@@ -8,20 +8,20 @@ use std::sync::Arc;
 use super::rendezvous::mix;
 use super::{Member, Named, Placement, sorted};
 
-/// Numbered members.
+/// A jump hash placement over members numbered in id order.
 #[derive(Clone, Debug)]
 pub struct Jump {
     members: Arc<[Member]>,
 }
 
 impl Jump {
-    /// The order in which members are given does not matter: their ids number them.
+    /// Creates a placement. Members are numbered in id order, regardless of the input order.
     pub fn new(members: impl IntoIterator<Item = Member>) -> Jump {
         Jump { members: sorted(members) }
     }
 }
 
-/// The bucket of a hash among so many (at least one).
+/// Maps a hash to one of `buckets` buckets. `buckets` must be at least 1.
 fn jump(mut hash: u64, buckets: usize) -> usize {
     let (mut bucket, mut next) = (0i64, 0i64);
     while next < buckets as i64 {
@@ -46,7 +46,8 @@ impl Placement for Jump {
         let mut named = Named::none_of(count);
         let mut hash = hash;
         let mut tries = 0;
-        // New throws for stand-ins; when they keep naming the same, the rest follow in order.
+        // Rehash to pick fallback members. After 4 × count attempts, yield the remaining members in index
+        // order.
         let throws = std::iter::from_fn(move || {
             while named.left > 0 {
                 let member = if tries < 4 * count { jump(hash, count) } else { tries - 4 * count };
@@ -66,7 +67,7 @@ impl Placement for Jump {
 mod tests {
     use super::jump;
 
-    /// Buckets of the paper's algorithm, as other implementations give them.
+    /// Compares the results with those of other implementations of the paper's algorithm.
     #[test]
     fn known_buckets() {
         for (hash, buckets, expected) in

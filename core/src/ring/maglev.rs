@@ -1,6 +1,6 @@
 //! Maglev hashing (Eisenbud et al. 2016): a table whose slots the members choose in turn.
 //!
-//! A look-up costs one memory access. A change of members moves slightly more keys than necessary. A member
+//! A lookup costs one memory access. A change of members moves slightly more keys than necessary. A member
 //! of twice the weight chooses twice as often.
 
 use std::sync::Arc;
@@ -9,9 +9,9 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::{Member, Named, Placement, sorted};
 
-/// Slots for up to 650 members; prime, as the permutations need.
+/// The table size for up to about 650 members. The permutations require a prime.
 const SLOTS_SMALL: u64 = 65_537;
-/// Slots for more: a hundred for each of 6,500.
+/// The table size for more members: 100 slots each for 6,500 members.
 const SLOTS_LARGE: u64 = 655_373;
 
 /// A Maglev table. Immutable: share it behind an `Arc`.
@@ -50,7 +50,7 @@ impl Maglev {
         Maglev { members, slots }
     }
 
-    /// How many slots the table has.
+    /// Returns the number of slots in the table.
     pub fn slots(&self) -> usize {
         self.slots.len()
     }
@@ -60,7 +60,7 @@ impl Maglev {
     }
 }
 
-/// A member's walk through its own permutation of the slots.
+/// A member's cursor into its permutation of the slots.
 struct Turn {
     next: u64,
     skip: u64,
@@ -74,7 +74,7 @@ impl Turn {
         Turn { next, skip, credit: 0 }
     }
 
-    /// Takes the next free slot. There must be one.
+    /// Claims the next free slot in the permutation for `member`. The table must not be full.
     fn take(&mut self, slots: &mut [u32], member: u32) {
         loop {
             let slot = self.next as usize;

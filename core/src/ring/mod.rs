@@ -33,25 +33,25 @@ pub use maglev::Maglev;
 pub use rendezvous::Rendezvous;
 pub use size::{RingSize, Sizing};
 
-/// One who can own keys.
+/// A member of a placement: a target that can own keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    /// Unique among the members; their order.
+    /// The member's unique id. Members are sorted by it.
     pub id: Arc<str>,
-    /// What is hashed: `address:port`, as gRPC and Envoy do.
+    /// The string that is hashed to place the member: `address:port`, as in gRPC and Envoy.
     pub key: Arc<str>,
-    /// Its share relative to the others'. 0 counts as 1.
+    /// The member's weight relative to the others. 0 is treated as 1.
     pub weight: u32,
 }
 
 impl Member {
-    /// A member.
+    /// Creates a member. A weight of 0 is raised to 1.
     pub fn new(id: impl Into<Arc<str>>, key: impl Into<Arc<str>>, weight: u32) -> Member {
         Member { id: id.into(), key: key.into(), weight: weight.max(1) }
     }
 }
 
-/// Sorted by id; of two with one id the first given stays.
+/// Sorts members by id. Of several members with the same id, only the first is kept.
 pub fn sorted(members: impl IntoIterator<Item = Member>) -> Arc<[Member]> {
     let mut members: Vec<Member> = members.into_iter().collect();
     members.sort_by(|a, b| a.id.cmp(&b.id));
@@ -62,51 +62,51 @@ pub fn sorted(members: impl IntoIterator<Item = Member>) -> Arc<[Member]> {
     members.into()
 }
 
-/// A key's place: XXH64 with seed 0, as gRPC hashes a request's header.
+/// Hashes a key with XXH64 and seed 0, as gRPC does for a request header.
 pub fn hash_key(key: impl AsRef<[u8]>) -> u64 {
     xxh64(key.as_ref(), 0)
 }
 
-/// A way to give every key an owner.
+/// An algorithm that maps each hash to an owning member.
 ///
-/// An implementer names, for the same members and hash, the same owner on every machine, and its
-/// walk begins with that owner.
+/// An implementation must return the same owner for the same members and hash on every machine, and
+/// [`Placement::walk`] must start with that owner.
 pub trait Placement: Send + Sync {
-    /// Those who can own, sorted by id; owners are indexes into this.
+    /// Returns the members, sorted by id. Owners are indexes into this slice.
     fn members(&self) -> &[Member];
 
-    /// The owner of a hash; `None` only without members.
+    /// Returns the owner of a hash, or `None` if there are no members.
     fn owner(&self, hash: u64) -> Option<usize>;
 
-    /// All members in the order in which they stand in for each other at this hash.
+    /// Returns all members in failover order for this hash, starting with the owner.
     fn walk(&self, hash: u64) -> Box<dyn Iterator<Item = usize> + '_>;
 
-    /// The owner of a hash and those who stand in for it: `count` different members, or all.
+    /// Returns up to `count` distinct members for a hash: its owner, followed by the fallbacks in order.
     fn replicas(&self, hash: u64, count: usize) -> Vec<usize> {
         self.walk(hash).take(count).collect()
     }
 }
 
-/// The algorithms by name.
+/// The available placement algorithms.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Algorithm {
-    /// [`Ring`].
+    /// A consistent hash ring; see [`Ring`].
     #[default]
     Ring,
-    /// [`Maglev`].
+    /// Maglev hashing; see [`Maglev`].
     Maglev,
-    /// [`Rendezvous`].
+    /// Weighted rendezvous hashing; see [`Rendezvous`].
     Rendezvous,
-    /// [`Jump`].
+    /// Jump consistent hashing; see [`Jump`].
     Jump,
 }
 
 impl Algorithm {
-    /// All of them.
+    /// All placement algorithms.
     pub const ALL: [Algorithm; 4] =
         [Algorithm::Ring, Algorithm::Maglev, Algorithm::Rendezvous, Algorithm::Jump];
 
-    /// As people write it.
+    /// Returns the algorithm's lowercase name.
     pub fn name(self) -> &'static str {
         match self {
             Algorithm::Ring => "ring",
@@ -127,7 +127,7 @@ impl Algorithm {
     }
 }
 
-/// Which members a walk has named already.
+/// A bit set of the members that a walk has already returned.
 #[derive(Debug)]
 struct Named {
     words: Vec<u64>,
@@ -139,7 +139,7 @@ impl Named {
         Named { words: vec![0; members.div_ceil(64)], left: members }
     }
 
-    /// Whether this one is named for the first time.
+    /// Marks a member as visited, and returns whether this is its first visit.
     fn is_new(&mut self, member: usize) -> bool {
         let (word, bit) = (&mut self.words[member / 64], 1 << (member % 64));
         let is_new = *word & bit == 0;

@@ -5,30 +5,30 @@ use std::sync::Arc;
 
 use super::Placement;
 
-/// How keys spread over members.
+/// The distribution of keys over members.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Spread {
-    /// Keys of each member, in the order of members.
+    /// The number of keys of each member, in member order.
     pub keys: Vec<u64>,
-    /// The fullest member's keys over its due share (by weight). 0 without keys.
+    /// The highest ratio of a member's keys to its fair share by weight; 0 if there are no keys.
     pub peak_to_mean: f64,
 }
 
-/// What moves between two placements.
+/// The key movement between two placements.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Movement {
-    /// Keys looked at.
+    /// The number of keys sampled.
     pub keys: u64,
-    /// Keys whose owner's id differs.
+    /// The number of keys whose owner changed.
     pub moved: u64,
-    /// Those of them that moved although both owners are there before and after: needless, unless
-    /// weights changed.
+    /// The number of keys that moved between two members that exist in both placements. Such moves are
+    /// unnecessary unless weights changed.
     pub moved_between_stayers: u64,
-    /// How many keys go from one member to another, by id.
+    /// The number of moved keys for each pair of (old owner, new owner) ids.
     pub flows: BTreeMap<(Arc<str>, Arc<str>), u64>,
 }
 
-/// How these hashes spread.
+/// Measures how `hashes` are distributed over the members.
 pub fn spread(placement: &dyn Placement, hashes: &[u64]) -> Spread {
     let members = placement.members();
     let mut keys = vec![0u64; members.len()];
@@ -44,7 +44,7 @@ pub fn spread(placement: &dyn Placement, hashes: &[u64]) -> Spread {
     Spread { keys, peak_to_mean }
 }
 
-/// What moves of these hashes when `before` becomes `after`.
+/// Measures how many of `hashes` change owner between `before` and `after`.
 pub fn movement(before: &dyn Placement, after: &dyn Placement, hashes: &[u64]) -> Movement {
     let (old, new) = (before.members(), after.members());
     let stays = |id: &Arc<str>| {

@@ -4,12 +4,12 @@ use std::fmt::Write;
 
 use super::{Placement, Ring};
 
-/// Arcs drawn at most: stretches beyond are left to their neighbours, too thin to be seen.
+/// Bounds the number of arcs drawn. In a larger ring, arcs too thin to see are merged into their neighbours.
 const ARCS_MAX: usize = 2000;
-/// Members named beside the ring.
+/// The maximum number of members listed in the legend.
 const NAMED_MAX: usize = 40;
 
-/// Draws a ring. Text in it is escaped; the picture refers to nothing outside itself.
+/// Renders a ring as a self-contained SVG image. All text is escaped.
 pub fn svg(ring: &Ring, title: &str) -> String {
     let members = ring.members();
     let height = 440.max(70 + 20 * (members.len().min(NAMED_MAX) + 1));
@@ -52,7 +52,8 @@ pub fn svg(ring: &Ring, title: &str) -> String {
     out
 }
 
-/// Stretches of one owner, in turns from 0 to 1, neighbours of one owner joined.
+/// Returns the arcs as (start, end, owner), with positions from 0 to 1. Adjacent arcs with the same owner are
+/// merged.
 fn stretches(ring: &Ring) -> Vec<(f64, f64, usize)> {
     let turn = |hash: u64| hash as f64 / u64::MAX as f64;
     let Some((_, first)) = ring.points().next() else { return Vec::new() };
@@ -92,12 +93,13 @@ fn arc(out: &mut String, from: f64, to: f64, owner: usize, members: usize) {
     );
 }
 
-/// Hues as far apart as possible, as `#rrggbb`: not every program knows other ways to write them.
+/// Returns a member's colour, with hues evenly spaced. Uses `#rrggbb`, because not all SVG viewers support
+/// other notations.
 fn colour(index: usize, members: usize) -> String {
     let hue = index as f64 / members.max(1) as f64;
     let light = if index.is_multiple_of(2) { 0.45 } else { 0.6 };
     let strength = 0.65 * (1.0 - (2.0 * light - 1.0f64).abs()) / 2.0;
-    // Each part of the colour is a wave around the circle of hues.
+    // Convert HSL to RGB: each channel is a phase-shifted function of the hue.
     let part = |shift: f64| {
         let turn = (hue + shift).fract() * 6.0;
         let wave = (2.0 - (turn - 3.0).abs()).clamp(0.0, 1.0) * 2.0 - 1.0;

@@ -1,9 +1,9 @@
-//! Weighted rendezvous hashing (Thaler & Ravishankar 1998): every member bids for a key, and the highest bid
-//! wins.
+//! Weighted rendezvous hashing (Thaler & Ravishankar 1998): each member gets a score for a key, and the
+//! highest score wins.
 //!
-//! A change moves only the keys that it must, whatever the weights. A look-up costs one bid for each member.
-//! A bid is −weight / ln(u), where u is a hash in (0, 1). The logarithm uses basic operations only, so that
-//! all machines agree.
+//! A membership change moves the minimum number of keys, for any weights. A lookup computes one score per
+//! member. The score is −weight / ln(u), where u is a hash in (0, 1). The logarithm uses only basic
+//! operations, so that all machines agree.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::{Member, Placement, sorted};
 
-/// Members that bid for keys.
+/// A weighted rendezvous hashing placement.
 #[derive(Clone, Debug)]
 pub struct Rendezvous {
     members: Arc<[Member]>,
@@ -19,7 +19,7 @@ pub struct Rendezvous {
 }
 
 impl Rendezvous {
-    /// The order of the members does not matter.
+    /// Creates a placement. The order of the members does not matter.
     pub fn new(members: impl IntoIterator<Item = Member>) -> Rendezvous {
         let members = sorted(members);
         let seeds = members.iter().map(|member| xxh64(member.key.as_bytes(), 0)).collect();
@@ -28,7 +28,7 @@ impl Rendezvous {
 
     fn bid(&self, member: usize, hash: u64) -> f64 {
         let mixed = mix(hash ^ self.seeds[member]);
-        // 53 bits and a half: neither 0 nor 1.
+        // Take 53 bits and add one half, to keep the value away from 0.
         let unit = ((mixed >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
         -f64::from(self.members[member].weight) / natural_logarithm(unit)
     }
@@ -58,7 +58,7 @@ impl Placement for Rendezvous {
     }
 }
 
-/// Spreads 64 bits over 64 bits, one to one (the finisher of SplitMix64).
+/// Mixes 64 bits bijectively, using the SplitMix64 finalizer.
 pub(super) fn mix(mut bits: u64) -> u64 {
     bits = bits.wrapping_add(0x9e37_79b9_7f4a_7c15);
     bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -66,8 +66,8 @@ pub(super) fn mix(mut bits: u64) -> u64 {
     bits ^ (bits >> 31)
 }
 
-/// ln of a positive, normal number: the exponent's part, and the series of the inverse hyperbolic
-/// tangent for the rest. The platform's own may differ in the last bit between machines.
+/// Returns the natural logarithm of a positive, normal number, from its exponent and the atanh series of its
+/// mantissa. `f64::ln` is avoided because its last bit may differ between platforms.
 fn natural_logarithm(value: f64) -> f64 {
     let bits = value.to_bits();
     let mut exponent = ((bits >> 52) & 0x7ff) as i64 - 1023;

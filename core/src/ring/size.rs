@@ -6,31 +6,34 @@
 //! points depend on its own weight only. A new member then takes keys, and no others move. (With unequal
 //! weights, rounding can change a member by one point.)
 
-/// Points of a member of average weight, before they are rounded up to a power of two a unit of weight.
+/// The target number of points for a member of average weight. The points per unit of weight are then rounded
+/// up to a power of two.
 pub const POINTS: u64 = 256;
-/// The largest ring there is, as in Envoy.
+/// The hard limit on the number of points in a ring, as in Envoy.
 pub const RING_POINTS_MAX: u64 = 8 << 20;
-/// The largest ring unless a policy says otherwise: 12 MiB of memory.
+/// The default limit on the number of points in a ring, which takes 12 MiB of memory.
 pub const RING_POINTS_DEFAULT: u64 = 1 << 20;
 
-/// A42's two parameters. With the same members in the same order, they give the same ring.
+/// The two ring size parameters of gRFC A42. With the same members in the same order, they determine the
+/// ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RingSize {
-    /// `min_ring_size`.
+    /// The minimum number of points (`min_ring_size`).
     pub min: u64,
-    /// `max_ring_size`: beyond it members get fewer points, and movement is no longer minimal.
+    /// The maximum number of points (`max_ring_size`). At this limit members get fewer points, and key
+    /// movement is no longer minimal.
     pub max: u64,
 }
 
-/// How a ring's size follows from its members.
+/// The rule that derives a ring's size from its members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Sizing {
-    /// Each member's points depend on its own weight only, as long as the ring has room.
+    /// Each member's point count depends only on its own weight, until the ring reaches `max` points.
     Stable {
-        /// The largest ring.
+        /// The maximum number of points in the ring.
         max: u64,
     },
-    /// These parameters, however many members there are.
+    /// Fixed size parameters, regardless of the number of members.
     Fixed(RingSize),
 }
 
@@ -41,7 +44,7 @@ impl Default for Sizing {
 }
 
 impl Sizing {
-    /// The parameters for members of these weights.
+    /// Returns the size parameters for members with these weights.
     pub fn resolve(self, weights: &[u32]) -> RingSize {
         match self {
             Sizing::Fixed(size) => size.clamped(),
@@ -51,9 +54,9 @@ impl Sizing {
 }
 
 impl RingSize {
-    /// Sizes in which the lightest member has `weight × unit` points, `unit` being a power of two
-    /// that gives members [`POINTS`] or more on average. It changes only when the average weight
-    /// passes a power of two.
+    /// Returns parameters that give the lightest member `weight × unit` points, where `unit` is a power of
+    /// two that gives members at least [`POINTS`] on average. `unit` changes only when the average weight
+    /// crosses a power of two.
     fn stable(weights: &[u32], max: u64) -> RingSize {
         let max = max.clamp(1, RING_POINTS_MAX);
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
@@ -61,8 +64,8 @@ impl RingSize {
         let wanted = (POINTS * weights.len() as u64).div_ceil(total.max(1));
         let unit = wanted.next_power_of_two();
         let lightest_points = (u64::from(*lightest) * unit) as f64;
-        // A42 rounds the lightest member's points up: half a point less hits the whole number
-        // whatever the division's last bit is.
+        // gRFC A42 rounds the lightest member's points up. Subtracting half a point yields the intended
+        // integer despite floating-point error.
         let min = (lightest_points - 0.5) * (total as f64 / f64::from(*lightest));
         RingSize { min: (min.round() as u64).clamp(1, max), max }
     }
@@ -72,7 +75,7 @@ impl RingSize {
         RingSize { min: self.min.clamp(1, max), max }
     }
 
-    /// Each member's points, in the order of the members.
+    /// Returns the number of points of each member, in member order.
     pub fn points(self, weights: &[u32]) -> Vec<u32> {
         let total: f64 = weights.iter().map(|weight| f64::from(*weight)).sum();
         let Some(lightest) = weights.iter().min() else { return Vec::new() };
@@ -105,7 +108,7 @@ mod tests {
                 if u64::from(expected) * members as u64 > RING_POINTS_MAX {
                     continue;
                 }
-                // A power of two comes out exactly; else rounding may give one member a point more.
+                // A power of two is exact; otherwise rounding may change a member's count by one.
                 let slack = u32::from(!expected.is_power_of_two());
                 assert!(
                     points.iter().all(|points| points.abs_diff(expected) <= slack),

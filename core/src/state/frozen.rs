@@ -1,10 +1,10 @@
-//! The frozen view: every record dirtied since the last freeze, as it was at this one.
+//! The frozen view: a copy-on-write, point-in-time view of the records that changed since the previous
+//! freeze. Checkpoints read from it.
 //!
-//! Taking it moves the lists of dirty records aside and writes down the two small records that
-//! change with every command. From then on a record that is about to change, and that the view
-//! still has to give, leaves its old value with the view (`journal.rs` sees to it); all others are
-//! read from the live state when their turn comes. So the view costs O(1) to take and memory only
-//! for what is rewritten while it lives.
+//! Freezing moves the lists of dirty records into the view and encodes the small metadata records.
+//! Afterwards, before a record that the view has not yet emitted is modified, `journal.rs` saves its old
+//! value in the view. All other records are read from the live state when they are emitted. So freezing is
+//! O(1), and the view needs memory only for records that are modified while it exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
@@ -25,7 +25,7 @@ use crate::record::{RecordId, RecordWrite};
 use crate::tree::node::{Mark, Slot};
 use crate::tree::slab::SlotSet;
 
-/// A view that has not been read to its end.
+/// A frozen view that has not been fully read yet.
 #[derive(Debug)]
 pub(super) struct Frozen {
     digest: u128,
@@ -37,27 +37,27 @@ pub(super) struct Frozen {
     pub data: Unmarked<Slot, Bytes>,
     pub sessions: Marked<SessionId, Box<[u8]>>,
     pub requests: Marked<RequestId, Box<[u8]>>,
-    /// Stored change blocks that were gone at the freeze and are yet to be told.
+    /// Stored change blocks that were evicted before the freeze, and whose deletion is yet to be emitted.
     blocks_gone: Range<u64>,
-    /// Change blocks yet to be given.
+    /// Change blocks that are yet to be emitted.
     blocks: Range<u64>,
-    /// The length of the last block: it may have grown since.
+    /// The length of the last block at the freeze. The live block may have grown since.
     tail_length: usize,
     blocks_saved: BTreeMap<u64, Block>,
-    /// As it was at the freeze, for when the view is abandoned.
+    /// The dirty block ranges at the freeze, to be restored if the view is abandoned.
     blocks_dirty: (u64, Range<u64>),
-    /// The rest of a record that did not fit the last chunk.
+    /// The remaining parts of a record that did not fit in the previous chunk.
     pending: VecDeque<RecordWrite>,
 }
 
-/// A value saved for the view; `None`: no record was there.
+/// A record's value at the freeze; `None` if the record did not exist.
 type Saved<Value> = Option<Value>;
 type SavedNode = Saved<Box<[u8]>>;
 
-/// Records that carry the view's mark until they are given: their ids and old values.
+/// The ids and saved values of dirty records that carry the view's [`Mark`] until they are emitted.
 #[derive(Debug)]
 pub(super) struct Marked<Id, Value> {
-    /// With the number of parts that may be stored already.
+    /// The record ids, each with the number of parts that may already be stored.
     ids: Vec<(Id, u16)>,
     given: usize,
     saved: BTreeMap<Id, Saved<Value>>,
@@ -68,12 +68,14 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
         Marked { ids, given: 0, saved: BTreeMap::new() }
     }
 
-    /// Keeps the value of a record that is about to change; its mark says that it was not given yet.
+    /// Saves the old value of a record that is about to change. The caller has checked by its mark that it
+    /// was not emitted yet.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
         self.saved.entry(id).or_insert_with(value);
     }
 
-    /// The next record to give: its id, how many parts may be stored, and its value if saved.
+    /// Returns the next record to emit: its id, the number of parts that may be stored, and its saved value,
+    /// if any.
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
         let (id, parts) = self.ids.get(self.given)?.clone();
         self.given += 1;
@@ -82,7 +84,7 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
     }
 }
 
-/// The same for nodes: there may be many, and a node's record never has a second part.
+/// Like [`Marked`], but for nodes: a bit set suffices, because a node's record always has exactly one part.
 #[derive(Debug)]
 pub(super) struct Nodes {
     ids: SlotSet,
@@ -91,12 +93,12 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// See [`Marked::save`].
+    /// Saves the old value of a node that is about to change, like [`Marked::save`].
     pub fn save(&mut self, slot: Slot, value: impl FnOnce() -> SavedNode) {
         self.saved.entry(slot).or_insert_with(value);
     }
 
-    /// See [`Marked::next`].
+    /// Returns the next node to emit and its saved value, if any.
     fn next(&mut self) -> Option<(Slot, Option<SavedNode>)> {
         let slot = self.ids.next(self.next)?;
         self.next = slot + 1;
@@ -104,10 +106,11 @@ impl Nodes {
     }
 }
 
-/// Records that carry no mark; they are few.
+/// The ids and saved values of dirty records that carry no [`Mark`]. There are few, so they are looked up by
+/// id.
 #[derive(Debug)]
 pub(super) struct Unmarked<Id, Value> {
-    /// With the number of parts that may be stored already.
+    /// The record ids, each with the number of parts that may already be stored.
     ids: BTreeMap<Id, u16>,
     given: Option<Id>,
     saved: BTreeMap<Id, Saved<Value>>,
@@ -118,7 +121,7 @@ impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
         Unmarked { ids, given: None, saved: BTreeMap::new() }
     }
 
-    /// Keeps the value of a record about to change, if the view still has to give it.
+    /// Saves the old value of a record that is about to change, if the view has yet to emit it.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
         let is_given = self.given.as_ref().is_some_and(|given| id <= *given);
         if !is_given && self.ids.contains_key(&id) {
@@ -126,7 +129,7 @@ impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
         }
     }
 
-    /// See [`Marked::next`].
+    /// Returns the next record to emit, like [`Marked::next`].
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
         let (id, parts) = match &self.given {
             None => self.ids.first_key_value()?,
@@ -140,8 +143,8 @@ impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
 }
 
 impl State {
-    /// Freezes a view of every record dirtied since the last freeze, as of now. An earlier view
-    /// that was not read to its end is abandoned; its records are in the new one.
+    /// Freezes a point-in-time view of all records that changed since the previous freeze. An earlier view
+    /// that was not fully read is abandoned, and its records are included in the new one.
     pub fn freeze(&mut self) {
         self.abandon_frozen();
         let (mut meta, mut settings) = (Vec::new(), Vec::new());
@@ -176,13 +179,13 @@ impl State {
         self.journal.mark = self.journal.mark.other();
     }
 
-    /// The digest of the state that the view shows.
+    /// Returns the digest of the state at the freeze, or `None` if there is no frozen view.
     pub fn frozen_digest(&self) -> Option<Digest> {
         self.journal.frozen.as_ref().map(|frozen| Digest(frozen.digest))
     }
 
-    /// The next records of the frozen view: about `max_bytes` of them, at least one. Empty: all
-    /// were given, and the view is gone.
+    /// Returns the next records of the frozen view: about `max_bytes` in total, and at least one. An empty
+    /// result means that the view has been fully read and is dropped.
     pub fn frozen_chunk(&mut self, max_bytes: usize) -> Vec<RecordWrite> {
         let Some(mut frozen) = self.journal.frozen.take() else { return Vec::new() };
         let (mut chunk, mut bytes) = (Vec::new(), 0);
@@ -201,8 +204,8 @@ impl State {
         chunk
     }
 
-    /// Drops the frozen view; all its records, given or not, are dirty again. For a checkpoint
-    /// that did not become durable.
+    /// Drops the frozen view and marks all its records dirty again, including those already emitted. Call
+    /// this when a checkpoint fails to become durable.
     pub fn abandon_frozen(&mut self) {
         let Some(frozen) = self.journal.frozen.take() else { return };
         let mark = self.journal.mark;
@@ -239,7 +242,7 @@ impl State {
         dirty.blocks_stored.start = dirty.blocks_stored.start.min(stored.start);
     }
 
-    /// Puts the next record of the view into `pending`; false if there is none.
+    /// Queues the view's next record in `pending`. Returns false if no record is left.
     fn give_next(&mut self, frozen: &mut Frozen) -> bool {
         if let Some(meta) = frozen.meta.take() {
             frozen.give(RecordId::Meta, 0, Some(meta));
@@ -286,7 +289,8 @@ impl State {
         true
     }
 
-    /// A node given from the live state needs no saving any more.
+    /// Clears the view's mark on a node that is emitted from the live state, so that later changes do not
+    /// save its old value.
     fn clean_node(&mut self, slot: Slot) {
         let generation = self.journal.mark;
         let node = self.tree.node_mut(slot);
@@ -316,7 +320,8 @@ impl State {
     }
 }
 
-/// Adds ids that are dirty again; each once, as a view gives a record from the live state only once.
+/// Merges the ids of an abandoned view into `dirty`. Removes duplicates, because a view must emit each record
+/// only once.
 fn merge<Id: Ord>(dirty: &mut Vec<(Id, u16)>, again: Vec<(Id, u16)>) {
     let mut merged = BTreeMap::new();
     for (id, parts) in dirty.drain(..).chain(again) {
@@ -327,7 +332,7 @@ fn merge<Id: Ord>(dirty: &mut Vec<(Id, u16)>, again: Vec<(Id, u16)>) {
 }
 
 impl Frozen {
-    /// Keeps a change block that is leaving the log, if the view still has to give it.
+    /// Saves a block that is being evicted from the change log, if the view has yet to emit it.
     pub fn save_block(&mut self, number: u64, block: Block) {
         if self.blocks.contains(&number) {
             self.blocks_saved.insert(number, block);
@@ -343,7 +348,7 @@ impl Frozen {
             self.pending.push_back(RecordWrite { key: record.key, value: Some(record.value) });
             given += 1;
         }
-        // One deletion at least, so that a record that is gone is always told.
+        // Delete the parts that are no longer used. A deleted record always emits at least one deletion.
         let stored = if given == 0 { parts_stored.max(1) } else { parts_stored };
         for part in given..stored {
             self.pending.push_back(RecordWrite { key: id.key(part), value: None });

@@ -1,7 +1,7 @@
-//! Rules of the cluster's own housekeeping: expiring nodes, settings, the published membership.
+//! Applies the cluster's internal commands: node expiry, settings, upgrades and the published membership.
 //!
-//! Each names what it judged, so that it does nothing if that has changed meanwhile or if it has
-//! been done already.
+//! Each command carries the state that it was based on, so it is a no-op if that state has changed or the
+//! command was already applied.
 
 use bytes::Bytes;
 
@@ -13,8 +13,8 @@ use crate::rules::{self, Rules};
 use crate::settings::Setting;
 use crate::tree::node::Kind;
 
-/// The version that a published membership names: hexadecimal, in a line `version=…`. What names none
-/// is never too old.
+/// Parses the hexadecimal `version=…` line of a published membership. A membership without a version is never
+/// considered outdated.
 pub fn published_version(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("version="))?;
@@ -22,13 +22,14 @@ pub fn published_version(text: &[u8]) -> Option<u64> {
 }
 
 impl State {
-    /// The text of `/zookeeper/config`, for the cluster's own use: neither its ACL nor a role hides it.
+    /// Returns the text of `/zookeeper/config` for internal use, bypassing its ACL and roles.
     pub fn published_members(&self) -> String {
         String::from_utf8_lossy(self.tree.data_ref(CONFIG).unwrap_or_default()).into_owned()
     }
 
-    /// Whether a TTL or container node still is what the leader judged. Its clock is not judged
-    /// again: deadlines run on the leader's monotonic clock, which no stamp can show.
+    /// Returns whether a TTL or container node is childless and unchanged since the leader found it expired.
+    /// The deadline is not checked again: it uses the leader's monotonic clock, which log entries do not
+    /// carry.
     pub(super) fn is_expired(&self, path: &str, czxid: Zxid, mzxid: Zxid, pzxid: Zxid) -> bool {
         let Some(slot) = self.tree.lookup(path) else { return false };
         let node = self.tree.node(slot);
@@ -58,11 +59,12 @@ impl State {
         WriteResult::Done
     }
 
-    /// Notes what a command says of the cluster itself, which is no transaction. False for all other commands.
+    /// Applies a command that updates the cluster record and takes no zxid. Returns false for any other
+    /// command.
     pub(super) fn note_about_cluster(&mut self, operation: &Operation) -> bool {
         match *operation {
             Operation::Upgrade { rules, cluster, .. } => {
-                // Above NEWEST the member has stopped before it came here.
+                // A version above `NEWEST` stops the member before the entry is applied.
                 if Rules(rules) > self.cluster.rules && Rules(rules) <= rules::NEWEST {
                     self.cluster.rules = Rules(rules);
                     self.cluster.id = cluster;
@@ -82,16 +84,16 @@ impl State {
         }
     }
 
-    /// Whether /zookeeper/config says this already, or something newer: a leader of before may yet come
-    /// through with what it knew.
+    /// Returns whether `/zookeeper/config` already holds this text or a newer version. A former leader's
+    /// outdated proposal may still be committed.
     pub(super) fn is_published(&self, text: &Bytes) -> bool {
         let published = self.tree.data_ref(CONFIG).unwrap_or_default();
         let versions = (published_version(text), published_version(published));
         published == &text[..] || matches!(versions, (Some(new), Some(known)) if new < known)
     }
 
-    /// Publishes nothing any more, as before the first publication: the version that a new cluster
-    /// publishes says nothing beside the old one's, and ids are used up in one cluster only.
+    /// Clears the published membership for a restore. The new cluster's versions are not comparable with the
+    /// old cluster's, and it may reuse the old member ids.
     pub(super) fn forget_members(&mut self) {
         self.touch_node(CONFIG);
         self.touch_data(CONFIG, None);

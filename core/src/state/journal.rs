@@ -1,9 +1,9 @@
-//! What every change passes through: the digest, the list of dirty records, the frozen view.
+//! Tracks every change to the state, to maintain the digest, the dirty records and the frozen view.
 //!
-//! Before a record changes, its `touch` hook takes its old hash out of the digest (once a
-//! transaction), hands its old value to a frozen view that still needs it (once a view), and notes
-//! it as dirty (once a generation; a freeze begins a new one). [`State::settle`] adds the new
-//! hashes when the command is done.
+//! Before a record changes, its `touch` hook subtracts its old hash from the digest (once per transaction),
+//! saves its old value in a frozen view that still needs it (once per view), and marks it dirty (once per
+//! generation; each freeze starts a new generation). [`State::settle`] adds the new hashes at the end of the
+//! command.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,25 +25,27 @@ use crate::sessions::Session;
 use crate::tree::node::{DataPlace, INLINE_DATA_MAX, Mark, Slot};
 use crate::tree::slab::SlotSet;
 
-/// The state's own book-keeping about itself; nothing in it is part of a record.
+/// Change tracking for the digest and for checkpoints. None of it is stored in records.
 #[derive(Debug)]
 pub(super) struct Journal {
     pub digest: u128,
-    /// This generation's mark on dirty nodes, sessions and request ids. The frozen view's is the other.
+    /// The current generation's mark for dirty nodes, sessions and request ids. The frozen view uses the
+    /// other mark.
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
-    /// Nodes whose hashes are not in the digest until the command is done.
+    /// The nodes modified by the current command. Their hashes are added back to the digest when it ends.
     touched: Vec<Slot>,
     meta_hash: u128,
     settings_hash: u128,
     cluster_hash: u128,
     pub scratch: Vec<u8>,
-    /// Lent to transactions.
+    /// A buffer that transactions reuse, to avoid allocating.
     pub change_acls: Vec<[AclId; 2]>,
 }
 
-/// Records to write at the next checkpoint; with a count where stored parts may have to go.
+/// The records to write at the next checkpoint. A count is the number of parts already stored, which may have
+/// to be deleted.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     pub nodes: SlotSet,
@@ -51,7 +53,7 @@ pub(super) struct Dirty {
     pub acls: BTreeMap<AclId, u16>,
     pub sessions: Vec<(SessionId, u16)>,
     pub requests: Vec<(RequestId, u16)>,
-    /// Change blocks from here on are dirty.
+    /// The number of the first dirty change block.
     pub blocks_from: u64,
     /// Change blocks that the last checkpoint stored.
     pub blocks_stored: Range<u64>,
@@ -75,14 +77,14 @@ impl Default for Journal {
 }
 
 impl Mark {
-    /// The other generation's mark.
+    /// Returns the other generation's mark.
     pub(super) fn other(self) -> Mark {
         if self == Mark::Even { Mark::Odd } else { Mark::Even }
     }
 }
 
 impl Journal {
-    /// A digest of nothing; records are yet to come.
+    /// Resets the digest to that of a state without records.
     pub fn start(&mut self) {
         self.settings_hash = 0;
         self.cluster_hash = 0;
@@ -100,12 +102,12 @@ impl Journal {
 }
 
 impl State {
-    /// The digest of content, kept up to date with every change.
+    /// Returns the digest of the state, which is updated incrementally with every change.
     pub fn digest(&self) -> Digest {
         Digest(self.journal.digest)
     }
 
-    /// Call before a node's record changes, appears or goes.
+    /// Must be called before a node is created, modified or deleted.
     pub(super) fn touch_node(&mut self, slot: Slot) {
         let node = self.tree.node(slot);
         let mark = node.mark();
@@ -140,7 +142,7 @@ impl State {
         node.set_mark(mark);
     }
 
-    /// Call before a node's data becomes `data`, if either may be large.
+    /// Must be called before a node's data is set to `data`. Tracks the separate record for large data.
     pub(super) fn touch_data(&mut self, slot: Slot, data: Option<&[u8]>) {
         let node = self.tree.node(slot);
         let was_large = !node.is_vacant() && node.data_place() == DataPlace::Large;
@@ -155,7 +157,7 @@ impl State {
         }
     }
 
-    /// One more user of this ACL.
+    /// Interns an ACL and increments its reference count. Returns its id.
     pub(super) fn acquire_acl(&mut self, list: &[AclEntry]) -> AclId {
         let (id, is_new) = self.acls.acquire(list);
         if is_new {
@@ -169,7 +171,7 @@ impl State {
         id
     }
 
-    /// One user less of an ACL; it goes with its last.
+    /// Decrements an ACL's reference count, and removes the ACL when the count reaches zero.
     pub(super) fn release_acl(&mut self, id: AclId) {
         if !self.acls.release(id) {
             return;
@@ -185,7 +187,7 @@ impl State {
         self.acls.remove(id);
     }
 
-    /// Adds a session just opened.
+    /// Adds a newly opened session.
     pub(super) fn add_session(&mut self, id: SessionId, mut session: Session) {
         session.rehash(id, &mut self.journal.scratch);
         session.mark = self.journal.mark;
@@ -194,7 +196,7 @@ impl State {
         self.sessions.insert(id, session);
     }
 
-    /// Changes a session, if it is (still) there.
+    /// Applies `edit` to a session, if it exists, and updates the digest.
     pub(super) fn edit_session(&mut self, id: SessionId, edit: impl FnOnce(&mut Session, &mut Vec<u8>)) {
         self.note_session(id);
         if let Some(session) = self.sessions.get_mut(&id) {
@@ -207,7 +209,7 @@ impl State {
         }
     }
 
-    /// Removes a session whose ephemerals have gone.
+    /// Removes a session whose ephemeral nodes have already been deleted.
     pub(super) fn remove_session(&mut self, id: SessionId) {
         self.note_session(id);
         if let Some(session) = self.sessions.remove(&id) {
@@ -216,7 +218,7 @@ impl State {
         }
     }
 
-    /// Remembers a request id's answer.
+    /// Caches the reply for a request id.
     pub(super) fn remember_request(&mut self, id: &RequestId, reply: &WriteReply) {
         let mut encoded = Vec::with_capacity(128);
         reply.encode(&mut encoded);
@@ -226,7 +228,7 @@ impl State {
         self.requests.insert(id.clone(), encoded.into(), self.journal.mark);
     }
 
-    /// Forgets the oldest request id if it is older than the window.
+    /// Evicts the oldest request id if it is outside the window. Returns whether one was evicted.
     pub(super) fn forget_oldest_request(&mut self) -> bool {
         let Some((id, entry)) = self.requests.evict() else { return false };
         let hash = request_element(&id, &entry.reply, &mut self.journal.scratch);
@@ -242,8 +244,8 @@ impl State {
         true
     }
 
-    /// Files a change in the change log. A long transaction trims it as it goes, only between two
-    /// blocks, so that they begin where they would if it were trimmed at the end.
+    /// Appends a change to the change log. The log is also trimmed during a large transaction, but only at
+    /// block boundaries, so the resulting blocks are the same as with one trim at the end.
     pub(super) fn log_change(&mut self, change: &Change, acls: [AclId; 2]) {
         if self.changes.is_at_block_end() {
             self.trim_change_log();
@@ -261,7 +263,7 @@ impl State {
         }
     }
 
-    /// Drops the oldest changes while there are too many bytes of them.
+    /// Evicts the oldest blocks while the change log exceeds its size limit.
     pub(super) fn trim_change_log(&mut self) {
         let with_acls = self.rules().weighs_acls_of_changes();
         while let Some((number, block)) = self.changes.evict(self.settings.change_log_bytes, with_acls) {
@@ -277,7 +279,7 @@ impl State {
         }
     }
 
-    /// Ends a command: whatever was touched is in the digest again.
+    /// Finishes a command by adding the new hashes of all modified records to the digest.
     pub(super) fn settle(&mut self) {
         let mut scratch = std::mem::take(&mut self.journal.scratch);
         let mut touched = std::mem::take(&mut self.journal.touched);
@@ -304,7 +306,7 @@ impl State {
         }
     }
 
-    /// Call after the settings have changed.
+    /// Updates the digest. Must be called after the settings change.
     pub(super) fn rehash_settings(&mut self) {
         let scratch = &mut self.journal.scratch;
         scratch.clear();
@@ -316,7 +318,7 @@ impl State {
         self.journal.add(hash);
     }
 
-    /// Call after the cluster's record has changed.
+    /// Updates the digest. Must be called after the cluster record changes.
     pub(super) fn rehash_cluster(&mut self) {
         let hash = self.cluster.encode().map_or(0, |value| cluster_element(&value));
         let old = std::mem::replace(&mut self.journal.cluster_hash, hash);
@@ -324,7 +326,7 @@ impl State {
         self.journal.add(hash);
     }
 
-    /// After loading: everything is stored as it is, so nothing is dirty.
+    /// Initialises the digest after loading. No record is dirty, because the state matches what is stored.
     pub(super) fn start_clean(&mut self) {
         let numbers = self.changes.numbers();
         self.journal.dirty.blocks_from = numbers.end.saturating_sub(1);

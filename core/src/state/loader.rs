@@ -1,7 +1,7 @@
-//! A state from its records, checked as it is put together.
+//! Rebuilds and validates a state from its records.
 //!
-//! Keys arrive sorted, so a record's parts come one after the other and ACLs come before the nodes
-//! that use them. Nodes come by place, children often before their parents, so links are made last.
+//! Records arrive in key order, so the parts of a record are consecutive and ACLs precede the nodes that use
+//! them. Nodes arrive in slot order, children often before their parents, so they are linked last.
 
 use bytes::Bytes;
 
@@ -21,26 +21,26 @@ use crate::sessions::Session;
 use crate::tree::ROOT;
 use crate::tree::node::{Kind, Mark, Slot};
 
-/// Why records are not a state's.
+/// Why records could not be loaded as a state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// A key or value is malformed.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The records do not fit each other.
-    #[error("the records are not a state's: {0}")]
+    /// The records are inconsistent with each other.
+    #[error("the stored state is inconsistent: {0}")]
     Inconsistent(&'static str),
 }
 
-/// Takes records in the order of their keys and gives the state that they are.
+/// Builds a [`State`] from records that are pushed in key order.
 #[derive(Debug)]
 pub struct StateLoader {
     state: State,
     has_meta: bool,
     has_settings: bool,
-    /// The record whose parts are arriving.
+    /// The record whose parts are being collected.
     arriving: Option<Arriving>,
-    /// The number behind the last change block, as the meta record says.
+    /// One past the number of the last change block, according to the meta record.
     blocks_end: u64,
 }
 
@@ -59,12 +59,12 @@ impl Default for StateLoader {
 }
 
 impl StateLoader {
-    /// Awaits the first record.
+    /// Creates an empty loader.
     pub fn new() -> StateLoader {
         StateLoader::with_index_seed(0)
     }
 
-    /// See [`State::with_index_seed`].
+    /// Creates an empty loader with a seed for the name index; see [`State::with_index_seed`].
     pub fn with_index_seed(seed: u64) -> StateLoader {
         StateLoader {
             state: State::empty(seed),
@@ -75,10 +75,10 @@ impl StateLoader {
         }
     }
 
-    /// Takes the next record.
+    /// Adds the next record, or the next part of one.
     ///
     /// # Errors
-    /// [`LoadError`] if it is malformed, out of order, or does not fit those before it.
+    /// [`LoadError`] if the record is malformed, out of order, or inconsistent with earlier records.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
         let (id, part) = RecordId::parse(key)?;
         match &mut self.arriving {
@@ -105,7 +105,7 @@ impl StateLoader {
         Ok(())
     }
 
-    /// The state, once all records were pushed.
+    /// Returns the state after all records have been pushed.
     ///
     /// # Errors
     /// [`LoadError`] if a record is missing or they contradict each other.
@@ -137,7 +137,7 @@ impl StateLoader {
             }
         }
         if state.acls.find_unused().is_some() {
-            return Err(LoadError::Inconsistent("an ACL is used by nothing"));
+            return Err(LoadError::Inconsistent("an ACL is not referenced by any node or change"));
         }
         let ephemerals: Vec<(Slot, SessionId)> = state
             .tree
@@ -150,7 +150,7 @@ impl StateLoader {
         state.ephemerals = ephemerals.len() as u64;
         for (slot, owner) in ephemerals {
             let session = state.sessions.get_mut(&owner);
-            let session = session.ok_or(LoadError::Inconsistent("an ephemeral has no session"))?;
+            let session = session.ok_or(LoadError::Inconsistent("an ephemeral node has no session"))?;
             session.ephemerals.insert(slot);
         }
         state.learn_roles();
@@ -161,7 +161,7 @@ impl StateLoader {
 
     fn accept_arrived(&mut self) -> Result<(), LoadError> {
         let Some(Arriving { id, value, .. }) = self.arriving.take() else { return Ok(()) };
-        // The first two carry what the others are checked against.
+        // The meta record must come first, because later records are validated against it.
         if !self.has_meta && id != RecordId::Meta {
             return Err(LoadError::Inconsistent("the first record is not the meta record"));
         }
@@ -175,7 +175,7 @@ impl StateLoader {
             RecordId::Acl(acl) => {
                 let list: Vec<AclEntry> = from_postcard(&value, "ACL record")?;
                 if acl > ID_LOADED_MAX || !self.state.acls.load(acl, list) {
-                    return Err(LoadError::Inconsistent("an ACL is there twice"));
+                    return Err(LoadError::Inconsistent("duplicate ACL, or ACL id out of range"));
                 }
                 Ok(())
             }
@@ -186,11 +186,11 @@ impl StateLoader {
             }
             RecordId::Session(id) => {
                 if id.0 > self.state.session_last {
-                    return Err(LoadError::Inconsistent("a session's id was never given"));
+                    return Err(LoadError::Inconsistent("a session id is higher than the last allocated id"));
                 }
                 let session = Session::decode(id, &value)?;
                 for (_, reply) in session.replies_after(crate::id::WriteNumber(0)) {
-                    from_postcard::<WriteReply>(reply, "kept reply")?;
+                    from_postcard::<WriteReply>(reply, "cached reply of a session")?;
                 }
                 self.state.sessions.insert(id, session);
                 Ok(())
@@ -207,7 +207,7 @@ impl StateLoader {
     fn accept_meta(&mut self, value: &[u8]) -> Result<(), LoadError> {
         let mut reader = Reader::new(value, "meta record");
         if reader.u8()? != RECORDS_VERSION {
-            return Err(LoadError::Inconsistent("another version of the format"));
+            return Err(LoadError::Inconsistent("unsupported record format version"));
         }
         let state = &mut self.state;
         state.zxid = Zxid(reader.counter()?);
@@ -232,14 +232,16 @@ impl StateLoader {
     }
 
     fn accept_request(&mut self, id: RequestId, value: &[u8]) -> Result<(), LoadError> {
-        from_postcard::<WriteReply>(value, "remembered reply")?;
+        from_postcard::<WriteReply>(value, "cached reply of a request id")?;
         self.state.requests.insert(id, value.into(), Mark::Clean);
         Ok(())
     }
 
     fn accept_changes(&mut self, number: u64, value: &[u8]) -> Result<(), LoadError> {
         if number >= self.blocks_end {
-            return Err(LoadError::Inconsistent("there are more change blocks than the meta record says"));
+            return Err(LoadError::Inconsistent(
+                "there are more change blocks than the meta record declares",
+            ));
         }
         let changes = &mut self.state.changes;
         if changes.numbers().is_empty() {

@@ -1,15 +1,15 @@
-//! The state and its one way to change: `(State, Stamp, Command) -> (State, Applied)`.
+//! The replicated state and its only transition: `(State, EntryHeader, Command) -> (State, Applied)`.
 //!
 //! Invariants:
-//! - [`State::apply`] reads the state, the stamp and the command, nothing else;
-//! - every transaction, successful or refused by the rules, takes exactly one zxid; repeats, gaps,
-//!   stale commands, attachments and housekeeping that came too late take none;
-//! - whatever is in a record passes `journal.rs` before it changes, so that the digest and the
-//!   frozen view always hold.
+//! - [`State::apply`] reads only the state, the entry header and the command;
+//! - every transaction takes exactly one zxid, whether it succeeds or fails; retries, gaps, stale commands,
+//!   attachments and outdated internal commands take none;
+//! - every change to a record goes through `journal.rs` first, so that the digest and the frozen view stay
+//!   correct.
 //!
-//! The rules by subject: `node_rules`, `multi`, `session_rules`, `house_rules`, `quota`; reads are
-//! in `read`. Storage: `journal` (digest, what is dirty), `frozen` (the view that checkpoints
-//! read), `records` and `loader`.
+//! Writes are in `node_ops`, `multi`, `session_ops`, `internal_ops` and `quota`; reads are in `read`. Storage
+//! is in `journal` (digest and dirty tracking), `frozen` (the view that checkpoints read), `records` and
+//! `loader`.
 
 mod frozen;
 mod house_rules;
@@ -61,39 +61,39 @@ pub use tenant_rules::QuotaUse;
 use transaction::Transaction;
 pub use views::{Answer, Applied, Caller, Counts, Digest, Expirable, ExpirableNode, SessionView};
 
-/// /zookeeper.
+/// The slot of `/zookeeper`.
 const ZOOKEEPER: Slot = 1;
-/// /zookeeper/quota.
+/// The slot of `/zookeeper/quota`.
 const QUOTA: Slot = 2;
-/// /zookeeper/config.
+/// The slot of `/zookeeper/config`.
 const CONFIG: Slot = 3;
-/// Remembered request ids forgotten in one apply, so that no apply pays for a whole table.
+/// The maximum number of expired request ids evicted per command, which bounds the latency of apply.
 const FORGOTTEN_AT_ONCE: usize = 64;
 
-/// Everything replicated, in memory.
+/// The complete replicated state, held in memory.
 #[derive(Debug)]
 pub struct State {
     zxid: Zxid,
     time: Timestamp,
-    /// The last session id given.
+    /// The most recently allocated session id.
     session_last: u64,
     settings: Settings,
     cluster: ClusterRecord,
     tree: Tree,
     acls: AclTable,
-    /// What the roles below [`crate::roles::ROOT`] say.
+    /// The path permissions derived from the roles below [`crate::roles::ROOT`].
     access: Access,
-    /// What the quotas say.
+    /// The limits and session counts derived from the quota nodes.
     tenants: TenantTable,
     sessions: Sessions,
-    /// Ephemeral nodes of all sessions.
+    /// The total number of ephemeral nodes.
     ephemerals: u64,
     requests: RequestTable,
     changes: ChangeLog,
     journal: Journal,
 }
 
-/// What executing an operation gave, before it is filed under a number or a request id.
+/// The outcome of an operation, before its reply is cached under a write number or request id.
 struct Executed {
     reply: WriteReply,
     changes: Vec<Change>,
@@ -107,13 +107,14 @@ impl Default for State {
 }
 
 impl State {
-    /// A new cluster's state: `/`, `/zookeeper`, `/zookeeper/quota`, `/zookeeper/config`.
+    /// Creates the state of a new cluster, with the nodes `/`, `/zookeeper`, `/zookeeper/quota` and
+    /// `/zookeeper/config`.
     pub fn new() -> State {
         State::with_index_seed(0)
     }
 
-    /// The same; the seed scatters names in the memory index and changes nothing that anyone can
-    /// see. A random one makes colliding names impossible to choose.
+    /// Like [`State::new`], with a hash seed for the in-memory name index. The seed has no observable effect;
+    /// a random one prevents hash-flooding attacks.
     pub fn with_index_seed(seed: u64) -> State {
         let mut state = State::empty(seed);
         state.journal.start();
@@ -147,12 +148,12 @@ impl State {
         state
     }
 
-    /// What was given to [`State::with_index_seed`].
+    /// Returns the seed that was passed to [`State::with_index_seed`].
     pub fn index_seed(&self) -> u64 {
         self.tree.index_seed()
     }
 
-    /// Nothing at all, not even a root.
+    /// Creates a state without any nodes, not even the root.
     fn empty(index_seed: u64) -> State {
         State {
             zxid: Zxid(0),
@@ -192,46 +193,46 @@ impl State {
         }
     }
 
-    /// The last transaction.
+    /// Returns the zxid of the last transaction.
     pub fn zxid(&self) -> Zxid {
         self.zxid
     }
 
-    /// State time: never decreases.
+    /// Returns the state time: the latest time in any applied entry header.
     pub fn time(&self) -> Timestamp {
         self.time
     }
 
-    /// The replicated settings.
+    /// Returns the replicated settings.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// What the cluster has agreed on about itself.
+    /// Returns the replicated cluster metadata.
     pub fn cluster(&self) -> &ClusterRecord {
         &self.cluster
     }
 
-    /// The rules that apply follows.
+    /// Returns the cluster version, which determines the behaviour of apply.
     pub fn rules(&self) -> Rules {
         self.cluster.rules
     }
 
-    /// Changes strictly after `position`, oldest first.
+    /// Returns the changes strictly after `position`, oldest first.
     ///
     /// # Errors
-    /// [`ErrorKind::WatchGap`] if the log no longer reaches back that far.
+    /// [`ErrorKind::WatchGap`] if some of those changes have been evicted from the change log.
     pub fn changes_since(&self, position: Position) -> Result<impl Iterator<Item = Change> + '_, Error> {
         if position < self.changes.floor {
             let floor = self.changes.floor;
-            let detail = format!("changes are kept from {}.{} on", floor.zxid, floor.ordinal);
+            let detail = format!("only changes after position {}.{} are retained", floor.zxid, floor.ordinal);
             return Err(Error::new(ErrorKind::WatchGap, detail));
         }
         Ok(self.changes.since(position, &self.acls))
     }
 
-    /// A part of the changes that are kept, the latest that ends before `position`: where it begins, and its changes at paths
-    /// that are wanted, oldest first.
+    /// Pages backwards through the change log. Returns the first position of the newest block that ends
+    /// before `position`, and that block's changes whose paths match the predicate, oldest first.
     pub fn changes_before(
         &self,
         position: Position,
@@ -240,7 +241,7 @@ impl State {
         self.changes.block_before(position, &self.acls, is_wanted)
     }
 
-    /// TTL and container nodes.
+    /// Returns all TTL and container nodes.
     pub fn expirable_nodes(&self) -> impl Iterator<Item = ExpirableNode> {
         self.tree.expirable().map(|slot| {
             let node = self.tree.node(slot);
@@ -259,7 +260,7 @@ impl State {
         })
     }
 
-    /// Sizes, for gauges and limits.
+    /// Returns size statistics, for metrics and limits.
     pub fn counts(&self) -> Counts {
         Counts {
             znodes: self.tree.count(),
@@ -285,7 +286,8 @@ impl State {
         }
     }
 
-    /// A unary write that names itself: once within the window. `Err`: the answer to what was not executed.
+    /// Applies a write with a request id at most once within the deduplication window. `Err` is the outcome
+    /// of a command that was not executed.
     fn apply_request(
         &mut self,
         stamp: &Stamp,
@@ -302,7 +304,7 @@ impl State {
         } else if self.requests.bytes() >= self.settings.request_table_bytes {
             Some(Error::new(ErrorKind::Overloaded, "the table of request ids is full"))
         } else {
-            // Remembered, it would answer the very retry that it asks for.
+            // Do not cache a retryable error, or the client's retry would get the same error back.
             match &command.operation {
                 Operation::Refused(error) if error.kind.is_retryable() => Some(error.clone()),
                 _ => None,
@@ -316,7 +318,7 @@ impl State {
         Ok(executed)
     }
 
-    /// Does what the command says; who sent it under which number has been dealt with.
+    /// Executes the command's operation. The caller has already handled ordering and deduplication.
     fn execute(&mut self, stamp: &Stamp, command: &Command) -> Executed {
         let session = match command.origin {
             Origin::Session { session, .. } => Some(session),
@@ -410,7 +412,7 @@ impl State {
     }
 }
 
-/// Replies are stored as the state itself encoded them.
+/// Decodes a cached reply, which is known to be valid.
 fn decode_reply(bytes: &[u8]) -> WriteReply {
     postcard::from_bytes(bytes).expect("the state holds replies that it encoded or checked at load")
 }

@@ -1,4 +1,5 @@
-//! A transaction of many operations: all or none, one zxid, later ones see earlier ones.
+//! Applies a multi: several operations, atomically and under one zxid. Each sees the effects of the earlier
+//! ones.
 
 use super::State;
 use super::transaction::Transaction;
@@ -7,7 +8,8 @@ use crate::error::Error;
 use crate::reply::WriteResult;
 
 impl State {
-    /// Runs the operations in order; the first that fails undoes all and names its index.
+    /// Runs the operations in order. The first failure rolls back all changes, and its error carries the
+    /// operation's index.
     pub(super) fn multi(
         &mut self,
         transaction: &mut Transaction<'_>,

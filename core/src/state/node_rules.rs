@@ -1,7 +1,7 @@
-//! Rules of single nodes: create, delete, set, check, guard.
+//! Applies operations on nodes: create, delete, set data, set ACL, check and guard.
 //!
-//! Each checks in ZooKeeper's order, as clients see which error comes first (docs/semantics.md, "Order of
-//! path checks"), and changes nothing before its last check has passed.
+//! Each operation runs its checks in ZooKeeper's order, because clients can observe which error comes first
+//! (docs/semantics.md, "Order of path checks"). It changes nothing until all checks have passed.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,24 +20,24 @@ use crate::reply::WriteResult;
 use crate::roles::{self, Role};
 use crate::tree::node::{Kind, Slot};
 
-/// A session owns no more ephemerals than this; a further create is refused as
-/// [`ErrorKind::TooLarge`]. They all go in one transaction when it ends, which nothing may interrupt.
+/// The maximum number of ephemeral nodes per session; further creates are rejected with
+/// [`ErrorKind::TooLarge`]. When the session ends, one uninterruptible transaction deletes all of them.
 pub const EPHEMERALS_MAX: usize = 100_000;
 
-/// Paths of all nodes that go in one recursive delete are no longer than this together; beyond it is
-/// refused as [`ErrorKind::TooLarge`]. Each becomes a change, and all changes are in memory at once.
+/// The maximum total path length in bytes of the nodes in one recursive delete; a larger delete is rejected
+/// with [`ErrorKind::TooLarge`]. Each node becomes a change, and all changes are in memory at once.
 const DELETE_PATH_BYTES_MAX: usize = 64 << 20;
 
-/// Contenders with numbers from 0 on come behind this in name order, and those with negative ones before.
+/// In name order, contenders with negative sequence numbers sort before this string, and all others after it.
 const FIRST_POSITIVE: &str = "lock-/";
 
-/// TTLs are below this: 2^40 ms, some 34 years.
+/// The exclusive upper limit of a TTL: 2^40 ms, about 34 years.
 const TTL_END_MS: i64 = 1 << 40;
 
-/// What lists said to one caller.
+/// Cached results of ACL checks for one caller, by ACL and requested permissions.
 pub(super) type Judged = BTreeMap<(AclId, Permissions), bool>;
 
-/// From so many entries on, a look at what a list said before is cheaper than asking it again.
+/// The number of ACL entries from which a cache lookup is cheaper than evaluating the ACL again.
 const LONG_LIST: usize = 8;
 
 impl State {
@@ -70,7 +70,8 @@ impl State {
         if path == "/" || self.tree.child(parent, path::last_name(path)).is_some() {
             return Err(at(ErrorKind::NodeExists, path));
         }
-        // A role may close this node and leave its parent open. Callers that create missing parents need `NodeExists` first.
+        // A role may restrict this node but not its parent. Callers that create missing parents need
+        // `NodeExists` first.
         self.demand_of_roles(path, Permissions::CREATE, transaction.identities)?;
         if matches!(self.tree.node(parent).kind(), Kind::Ephemeral(_)) {
             return Err(at(ErrorKind::NoChildrenForEphemerals, path));
@@ -107,7 +108,7 @@ impl State {
         Ok(WriteResult::Deleted)
     }
 
-    /// Deletes a node and all below it, children before parents, siblings from the last name to the first.
+    /// Deletes a subtree: children before parents, and siblings in reverse name order.
     pub(super) fn delete_recursive(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -143,7 +144,7 @@ impl State {
         {
             self.demand_role(Role::Admin, transaction.identities, root)?;
         }
-        // Backwards, parents come after all below them.
+        // Reverse pre-order deletes each node after all its descendants.
         for slot in doomed.iter().rev() {
             let path = self.tree.path(*slot);
             self.remove_node(transaction, *slot, &path);
@@ -170,7 +171,7 @@ impl State {
         Ok(WriteResult::DataSet(self.replace_data(transaction, slot, path, data)))
     }
 
-    /// Sets a node's ACL. No watch hears of it.
+    /// Sets a node's ACL. This triggers no watch.
     pub(super) fn set_acl(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -191,7 +192,7 @@ impl State {
         Ok(WriteResult::AclSet(self.tree.stat(slot)))
     }
 
-    /// The node exists with this version.
+    /// Checks that the node exists and has the expected version.
     pub(super) fn check(
         &self,
         transaction: &Transaction<'_>,
@@ -205,7 +206,7 @@ impl State {
         Ok(WriteResult::Checked)
     }
 
-    /// A condition beyond ZooKeeper's check. It needs READ, as it tells what a read would.
+    /// Evaluates a guard. It requires READ, because its result reveals the state of the node.
     pub(super) fn guard(&self, transaction: &Transaction<'_>, guard: &Guard) -> Result<WriteResult, Error> {
         let (Guard::Lock { path, .. }
         | Guard::Modified { path, .. }
@@ -230,8 +231,8 @@ impl State {
         if holds { Ok(WriteResult::Checked) } else { Err(at(ErrorKind::GuardFailed, path)) }
     }
 
-    /// Whose turn at a lock it is: the first contender's, or, where no child is named as contenders are,
-    /// the first child's.
+    /// Returns the holder of a lock: the first contender, or the first child if no child is named like a
+    /// contender.
     fn holder(&self, lock: Slot) -> Option<Slot> {
         if self.cluster.rules.counts_contenders_on() {
             let number = |child: &Slot| {
@@ -239,7 +240,8 @@ impl State {
                     .filter(|name| name.starts_with(CONTENDER))
                     .and_then(queue_number)
             };
-            // Name order is queue order, except for the negative ones, which stand in front.
+            // Name order is queue order, except that wrapped (negative) numbers sort first by name but come
+            // last in the queue.
             let first =
                 self.tree.children(lock, Some(FIRST_POSITIVE)).next().filter(|child| number(child).is_some());
             let negative = || {
@@ -254,12 +256,12 @@ impl State {
             .or_else(|| self.tree.children(lock, None).next())
     }
 
-    /// The node at `path`, or NoNode about the path that was asked for.
+    /// Returns the node at `path`, or a `NoNode` error that names the path from the request.
     pub(super) fn find(&self, path: &str, asked: &str) -> Result<Slot, Error> {
         self.tree.lookup(path).ok_or_else(|| at(ErrorKind::NoNode, asked))
     }
 
-    /// Whether these identities have a permission on a node.
+    /// Returns whether both the node's ACL and the roles grant these identities one of the permissions.
     pub(super) fn permits(
         &self,
         slot: Slot,
@@ -270,8 +272,8 @@ impl State {
             && self.roles_permit(slot, wanted, identities)
     }
 
-    /// The same, for many nodes in a row: each long list is judged once. Lists keep their ids as long as `judged`
-    /// is used.
+    /// Like [`State::permits`], but caches the results for long ACLs. ACL ids must not be reassigned while
+    /// the cache is in use.
     pub(super) fn permits_again(
         &self,
         slot: Slot,
@@ -312,10 +314,10 @@ impl State {
         }
         let (parent_path, _) = path::split_last(path)?;
         let parent = self.find(parent_path, path)?;
-        // In this order, nobody without DELETE learns from a refusal what is there.
+        // Check permissions first, so that a caller without DELETE cannot learn whether the node exists.
         self.demand(parent, Permissions::DELETE, transaction, path)?;
         self.demand_of_roles(path, Permissions::DELETE, transaction.identities)?;
-        // By the whole path, not as a child of what its beginning names: "//a" is no name of "/a".
+        // Look up the full path instead of a child of `parent`, so that "//a" does not resolve to "/a".
         let slot = self.find(path, path)?;
         expect_version(version, self.tree.node(slot).version, path)?;
         Ok(slot)
@@ -330,7 +332,7 @@ fn expect_version(expected: i32, version: i32, path: &str) -> Result<(), Error> 
     Err(Error::new(ErrorKind::BadVersion, detail))
 }
 
-/// A refusal that names the path.
+/// Returns an error whose detail is the (truncated) path.
 pub(super) fn at(kind: ErrorKind, path: &str) -> Error {
     Error::new(kind, path::excerpt(path))
 }
@@ -352,7 +354,7 @@ mod tests {
             Answer::Reply(WriteReply { result: Ok(WriteResult::Multi(mut results)), .. }) => {
                 results.remove(0)
             }
-            other => panic!("a good write was answered {other:?}"),
+            other => panic!("unexpected outcome of a valid write: {other:?}"),
         }
     }
 
@@ -371,7 +373,7 @@ mod tests {
         for expected in ["/p/n-2147483647", "/p/n--2147483648", "/p/n--2147483647"] {
             match write(&mut state, create("/p/n-", CreateMode::PersistentSequential)) {
                 WriteResult::Created { path, .. } => assert_eq!(path, expected),
-                other => panic!("a create was answered {other:?}"),
+                other => panic!("unexpected result of a create: {other:?}"),
             }
         }
         for (version, expected) in [(i32::MAX, i32::MIN), (-3, -2), (-2, 0)] {
@@ -380,7 +382,7 @@ mod tests {
             state.settle();
             match write(&mut state, MultiOperation::SetData { path: "/p".into(), data: None, version: -1 }) {
                 WriteResult::DataSet(stat) => assert_eq!(stat.version, expected),
-                other => panic!("a set was answered {other:?}"),
+                other => panic!("unexpected result of a set: {other:?}"),
             }
         }
         assert_eq!(state.digest(), state.recompute_digest());
@@ -400,12 +402,12 @@ mod tests {
         let mut contenders: Vec<String> = (0..3)
             .map(|_| match write(&mut state, create("/l/lock-", CreateMode::PersistentSequential)) {
                 WriteResult::Created { path, .. } => path,
-                other => panic!("a create was answered {other:?}"),
+                other => panic!("unexpected result of a create: {other:?}"),
             })
             .collect();
         assert_eq!(contenders, ["/l/lock-2147483647", "/l/lock--2147483648", "/l/lock--2147483647"]);
         while !contenders.is_empty() {
-            let lock = state.tree.lookup("/l").expect("there");
+            let lock = state.tree.lookup("/l").expect("the lock node exists");
             let holder = state.holder(lock).map(|holder| state.tree.node(holder).name().to_owned());
             let first = contenders.remove(0);
             assert_eq!(holder.as_deref(), first.strip_prefix("/l/"));
@@ -423,7 +425,7 @@ mod tests {
             let command = Command { origin: origin.clone(), identities: Vec::new(), operation };
             match state.apply(&Stamp::default(), &command).answer {
                 Answer::Reply(reply) => reply.result,
-                other => panic!("a call was answered {other:?}"),
+                other => panic!("unexpected outcome of a call: {other:?}"),
             }
         };
         let nodes = DELETE_PATH_BYTES_MAX / 4_000;

@@ -1,11 +1,11 @@
-//! Looks ahead at what commands will need, so that applying them waits less for memory.
+//! Prefetches the nodes that a batch of commands will access, to reduce cache misses during apply.
 
 use super::State;
 use crate::command::{Command, MultiOperation, Operation};
 
 impl State {
-    /// Looks at the nodes that these commands are about. To be called before they are applied; it
-    /// changes nothing, and may be left out.
+    /// Loads the nodes that `commands` refer to into the CPU cache. This is an optional optimisation to run
+    /// before apply, and changes nothing.
     pub fn prefetch(&self, commands: &[Command]) {
         let mut paths = Vec::with_capacity(commands.len());
         for command in commands {

@@ -1,5 +1,5 @@
-//! Locks and elections, found by the sessions that queue for them. Nothing else in the state knows of them: any node can
-//! be one.
+//! Finds locks and elections through the ephemeral contender nodes of sessions. The state does not track
+//! locks otherwise: any node can serve as one.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use crate::id::SessionId;
 use crate::tree::node::{Node, Slot};
 
 impl State {
-    /// The nodes below which a session has an ephemeral node named as the recipes name contenders, in path order.
-    /// Takes time with the number of all ephemeral nodes.
+    /// Returns the sorted paths of all nodes that have an ephemeral child named like a lock contender. Runs
+    /// in time linear in the total number of ephemeral nodes.
     pub fn lock_paths(&self) -> Vec<String> {
         let owned = self.sessions.values().flat_map(|session| &session.ephemerals);
         let locks: BTreeSet<_> = self.contenders(owned).map(|node| node.parent).collect();
@@ -19,7 +19,8 @@ impl State {
         paths
     }
 
-    /// How many locks and elections a session holds or waits for. Takes time with the number of its ephemeral nodes.
+    /// Returns how many locks and elections a session holds or waits for. Runs in time linear in the number
+    /// of its ephemeral nodes.
     pub fn places_in_queues(&self, session: SessionId) -> usize {
         let owned = self.sessions.get(&session).into_iter().flat_map(|session| &session.ephemerals);
         self.contenders(owned).count()

@@ -1,8 +1,8 @@
 //! Subtree quotas, by ZooKeeper's convention.
 //!
-//! `/zookeeper/quota/<path>/zookeeper_limits` holds the limits of `<path>`, `zookeeper_stats` beside
-//! it the usage, kept up to date here without a version, an event or a zxid of its own. The deepest
-//! limited path above a node is the one that counts. Only hard limits refuse.
+//! `/zookeeper/quota/<path>/zookeeper_limits` holds the limits of `<path>`, and its sibling `zookeeper_stats`
+//! holds the usage. Usage updates do not change the version, fire a watch or take a zxid. The deepest quota
+//! above a node applies. Only hard limits reject writes.
 
 use super::transaction::Transaction;
 use super::{QUOTA, State};
@@ -14,11 +14,11 @@ use crate::tree::node::Slot;
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
 
-/// After counting so many nodes a transaction fills no further statistics: refused as
-/// [`ErrorKind::TooLarge`]. The first fill may count a subtree of any size.
+/// Once a transaction has counted this many nodes to initialise stats nodes, creating another one is rejected
+/// with [`ErrorKind::TooLarge`]. The first stats node may count a subtree of any size.
 const COUNTED_MAX: u64 = 100_000;
 
-/// What is allowed or used; −1 is "no limit".
+/// The parsed contents of a limits or stats node; −1 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Amounts {
     count: i64,
@@ -33,7 +33,7 @@ struct Quota {
 }
 
 impl State {
-    /// Refuses what would exceed a hard limit.
+    /// Rejects a write that would exceed a hard limit by adding `count` nodes and `bytes` bytes at `path`.
     pub(super) fn check_quota(&self, path: &str, count: i64, bytes: i64) -> Result<(), Error> {
         if !self.settings.enforce_quota || (count <= 0 && bytes <= 0) {
             return Ok(());
@@ -60,13 +60,14 @@ impl State {
         Err(exceeded(&self.limited_path(quota.limits), most.unsigned_abs(), kind))
     }
 
-    /// The path that a node with limits is for.
+    /// Returns the path of the subtree that a limits node applies to.
     pub(super) fn limited_path(&self, limits: Slot) -> String {
         let path = self.tree.path(self.tree.node(limits).parent);
         path.strip_prefix(ROOM).filter(|path| !path.is_empty()).unwrap_or("/").into()
     }
 
-    /// Nodes and bytes at and below a path with a quota for them: how many there are, and how many may be.
+    /// Returns (usage, hard limit) for the nodes and for the bytes of the subtree at `path`, if it has a
+    /// ZooKeeper quota.
     pub(super) fn counted_quota(&self, path: &str) -> Option<[(Option<u64>, Option<u64>); 2]> {
         let room = format!("{ROOM}{}", path.trim_end_matches('/'));
         let limits = self.amounts(self.tree.lookup(&format!("{room}/{LIMITS}"))?);
@@ -78,7 +79,7 @@ impl State {
         ])
     }
 
-    /// Counts a change of usage.
+    /// Adds `count` nodes and `bytes` bytes to the usage of the quota that covers `path`.
     pub(super) fn count_quota(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -96,7 +97,7 @@ impl State {
         }
     }
 
-    /// Refuses one more fill to a transaction that has counted enough.
+    /// Rejects the creation of a stats node if the transaction has already counted [`COUNTED_MAX`] nodes.
     pub(super) fn check_quota_fill(&self, transaction: &Transaction<'_>, path: &str) -> Result<(), Error> {
         if transaction.counted >= COUNTED_MAX && filled_top(path).is_some() {
             let detail =
@@ -106,7 +107,8 @@ impl State {
         Ok(())
     }
 
-    /// A stats node just created is filled with what its path uses now.
+    /// Initialises a newly created stats node with its subtree's current usage. Returns false if `path` is
+    /// not a stats node.
     pub(super) fn fill_quota_stats(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -133,7 +135,7 @@ impl State {
         self.write_data(transaction, stats, Some(text.as_bytes()));
     }
 
-    /// The quota of the deepest limited path at or above this one.
+    /// Returns the deepest quota at or above `path`.
     fn quota_of(&self, path: &str) -> Option<Quota> {
         if self.tree.children_count(QUOTA) == 0 {
             return None;
@@ -156,7 +158,7 @@ impl State {
     }
 }
 
-/// The path whose usage this node is filled with, if it is a stats node.
+/// Returns the root of the subtree that a stats node describes, or `None` if `path` is not a stats node.
 fn filled_top(path: &str) -> Option<&str> {
     match path.strip_prefix(ROOM)?.rsplit_once('/')? {
         (top, STATS) => Some(top),
@@ -164,7 +166,8 @@ fn filled_top(path: &str) -> Option<&str> {
     }
 }
 
-/// `count=1,bytes=2` or `count=1,bytes=2=;byteHardLimit=3;countHardLimit=4`.
+/// Parses either of ZooKeeper's formats: `count=1,bytes=2` or
+/// `count=1,bytes=2=;byteHardLimit=3;countHardLimit=4`.
 fn parse(text: &str) -> Amounts {
     let mut amounts = Amounts { count: -1, bytes: -1, count_hard: -1, bytes_hard: -1 };
     for pair in text.split([',', ';']) {

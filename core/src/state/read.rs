@@ -1,4 +1,4 @@
-//! Reads: what a caller may see of the state as it is now. Nothing here changes anything.
+//! Serves reads from the current state, subject to the caller's permissions. Reads never modify the state.
 
 use std::cell::RefCell;
 
@@ -14,22 +14,23 @@ use crate::request::ReadRequest;
 use crate::tree::ROOT;
 use crate::tree::node::Slot;
 
-/// An answer larger than this is refused, as soon as it is: nobody gathers it first. An encoded message
-/// must not be larger than what clients take.
+/// The maximum size of a response in bytes, so that it fits within clients' message size limit. A read is
+/// rejected as soon as it exceeds this, before the whole response is built.
 pub const ANSWER_BYTES_MAX: usize = 32 << 20;
-/// What a child takes in an answer, beside its name and data: with its Stat, and without.
+/// The estimated bytes per child in a response, excluding its name and data: with and without its Stat.
 const CHILD_BYTES: [usize; 2] = [64, 16];
 
-/// A page with data, asked for with a limit, ends before it holds more than this (but holds one child at
-/// least); `more` is true then. Without a limit all is asked for, and what does not fit is refused.
+/// The maximum bytes of data in one page of a paginated list; the page then ends early with `more` set, but
+/// always has at least one child. A list without a limit is not paginated, and is rejected if it is too
+/// large.
 const PAGE_DATA_BYTES: usize = 1 << 20;
 
 impl State {
-    /// Answers a read. Watches are left by whoever keeps them; watch requests are not for the state.
+    /// Executes a read. Watches are not part of the state, so the caller must register them.
     ///
     /// # Errors
-    /// What the rules refuse; [`ErrorKind::TooLarge`] for an answer above [`ANSWER_BYTES_MAX`];
-    /// [`ErrorKind::Unimplemented`] for watch requests.
+    /// The read's own error, such as `NoNode` or `NoAuth`; [`ErrorKind::TooLarge`] for a response above
+    /// [`ANSWER_BYTES_MAX`]; [`ErrorKind::Unimplemented`] for watch requests.
     pub fn read(&self, request: &ReadRequest, caller: &Caller<'_>) -> Result<ReadResult, Error> {
         self.read_within(request, caller, &mut Room { bytes: ANSWER_BYTES_MAX, is_exceeded: false })
     }
@@ -77,11 +78,11 @@ impl State {
                             self.read_within(request, caller, room)
                         }
                         _ => {
-                            let detail = "a multi-read takes gets and lists only";
+                            let detail = "a multi-read may contain only get and list requests";
                             Err(Error::new(ErrorKind::BadArguments, detail))
                         }
                     };
-                    // The answer as a whole is too large, not this part of it.
+                    // Exceeding the size limit fails the whole multi-read, not just this operation.
                     if room.is_exceeded {
                         return result;
                     }
@@ -104,7 +105,7 @@ impl State {
             ReadRequest::AddWatch { .. }
             | ReadRequest::RemoveWatch { .. }
             | ReadRequest::CheckWatch { .. } => {
-                Err(Error::new(ErrorKind::Unimplemented, "watches are kept beside the state"))
+                Err(Error::new(ErrorKind::Unimplemented, "watch requests cannot be served as reads"))
             }
         }
     }
@@ -167,7 +168,7 @@ impl State {
 
     fn ephemerals_of(&self, prefix: &str, caller: &Caller<'_>, room: &mut Room) -> Result<ReadResult, Error> {
         let Some(id) = caller.session else {
-            return Err(Error::new(ErrorKind::BadArguments, "only a session has ephemerals"));
+            return Err(Error::new(ErrorKind::BadArguments, "listing ephemeral nodes requires a session"));
         };
         let slots = self.sessions.get(&id).into_iter().flat_map(|session| session.ephemerals.iter());
         let is_all = prefix.trim().is_empty() || prefix == "/";
@@ -183,21 +184,21 @@ impl State {
     }
 }
 
-/// What an answer may still take.
+/// The remaining size budget of a response, in bytes.
 struct Room {
     bytes: usize,
     is_exceeded: bool,
 }
 
 impl Room {
-    /// Takes room for a part of the answer.
+    /// Deducts `bytes` from the budget, or fails if the response would become too large.
     fn take(&mut self, bytes: usize) -> Result<(), Error> {
         match self.bytes.checked_sub(bytes) {
             Some(left) => self.bytes = left,
             None => {
                 self.is_exceeded = true;
                 let detail =
-                    format!("answer: more than {ANSWER_BYTES_MAX} bytes; ask in pages (limit and after)");
+                    format!("the response exceeds {ANSWER_BYTES_MAX} bytes; paginate with limit and after");
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
         }
@@ -234,7 +235,8 @@ mod tests {
         };
         assert!(read(&list).is_ok());
         assert!(read(&ReadRequest::Multi(vec![list.clone(); 90])).is_ok(), "90 × 2,000 × 168 bytes");
-        let refused = read(&ReadRequest::Multi(vec![list; 10_000])).expect_err("gigabytes");
+        let refused =
+            read(&ReadRequest::Multi(vec![list; 10_000])).expect_err("the response would take gigabytes");
         assert_eq!(refused.kind, ErrorKind::TooLarge);
     }
 }

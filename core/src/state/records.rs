@@ -1,4 +1,4 @@
-//! Values of records, and the state as records (docs/formats.md, "Records").
+//! Encodes the state as records (docs/formats.md, "Records").
 
 use bytes::Bytes;
 
@@ -10,13 +10,13 @@ use crate::settings::Settings;
 use crate::tree::Tree;
 use crate::tree::node::{DataPlace, NODE_HEAD_BYTES, Slot};
 
-/// Version of the records' format: first in the meta record.
+/// The version of the record format, stored as the first byte of the meta record.
 pub(super) const RECORDS_VERSION: u8 = 1;
 
 const META_BYTES: usize = 1 + 6 * 8 + 4;
 
-/// Appends a node's value; false (and nothing) if no node is there. Fixed places rather than
-/// varints: every write encodes nodes several times over, for the digest.
+/// Appends the value of a node's record. Returns false, appending nothing, if the slot is vacant. The fields
+/// have fixed widths instead of varints, because every write encodes nodes several times for the digest.
 pub(super) fn encode_node(tree: &Tree, slot: Slot, out: &mut Vec<u8>) -> bool {
     let Some(node) = tree.get(slot) else { return false };
     let (kind, extra) = node.kind_fields();
@@ -44,7 +44,7 @@ pub(super) fn encode_node(tree: &Tree, slot: Slot, out: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Fills a record's fixed part from the front.
+/// Writes consecutive fields into the fixed-size part of a record.
 struct FieldWriter<'a> {
     head: &'a mut [u8],
     at: usize,
@@ -58,12 +58,12 @@ impl FieldWriter<'_> {
     }
 }
 
-/// Appends the settings' value.
+/// Appends the value of the settings record.
 pub(super) fn encode_settings(settings: &Settings, out: &mut Vec<u8>) {
-    out.extend(postcard::to_stdvec(settings).expect("settings have no unencodable part"));
+    out.extend(postcard::to_stdvec(settings).expect("settings are always serializable"));
 }
 
-/// What the cluster's record adds to the digest.
+/// Returns the cluster record's contribution to the digest.
 pub(super) fn cluster_element(value: &[u8]) -> u128 {
     let mut element = Vec::with_capacity(1 + value.len());
     RecordId::Cluster.put_prefix(&mut element);
@@ -71,18 +71,18 @@ pub(super) fn cluster_element(value: &[u8]) -> u128 {
     element_hash(&element)
 }
 
-/// An ACL's value.
+/// Returns the value of an ACL's record.
 pub(super) fn encode_acl(list: &[AclEntry]) -> Vec<u8> {
-    postcard::to_stdvec(list).expect("an ACL has no unencodable part")
+    postcard::to_stdvec(list).expect("an ACL is always serializable")
 }
 
-/// How many parts an ACL's record has.
+/// Returns the number of parts in an ACL's record.
 pub(super) fn acl_parts(list: &[AclEntry]) -> u16 {
     part_count(encode_acl(list).len())
 }
 
 impl State {
-    /// Every record, sorted by key. Equal states give equal bytes.
+    /// Returns all records, sorted by key. Equal states produce identical bytes.
     pub fn all_records(&self) -> impl Iterator<Item = Record> + '_ {
         let mut meta = Vec::new();
         self.encode_meta(&mut meta);
@@ -125,7 +125,7 @@ impl State {
             .flat_map(|(id, value)| id.parts(value))
     }
 
-    /// The digest, computed anew from everything that records hold.
+    /// Computes the digest from scratch, from the contents of all records.
     pub fn recompute_digest(&self) -> Digest {
         let mut digest = 0u128;
         let mut scratch = Vec::new();
@@ -179,7 +179,7 @@ impl State {
         out.extend_from_slice(&head);
     }
 
-    /// What an ACL adds to the digest.
+    /// Returns an ACL's contribution to the digest.
     pub(super) fn acl_element(&self, id: crate::acl_table::AclId) -> u128 {
         let mut element = Vec::new();
         RecordId::Acl(id).put_prefix(&mut element);

@@ -1,4 +1,5 @@
-//! Request ids: once within the window, refused without a trace outside it or when the table is full.
+//! Tests deduplication by request id: a write applies once within the window, and is rejected without side
+//! effects outside the window or when the table is full.
 
 use super::{Answer, State};
 use crate::acl::AclEntry;
@@ -32,7 +33,7 @@ fn call(state: &mut State, time: i64, issued: i64, nonce: u8) -> Answer {
 fn refusal(answer: Answer) -> ErrorKind {
     match answer {
         Answer::Stale(error) => error.kind,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 
@@ -81,10 +82,10 @@ fn a_refusal_that_asks_for_a_retry_is_not_what_the_retry_gets() {
     let zxid = state.zxid();
     assert_eq!(refusal(refuse(&mut state, 1, ErrorKind::Overloaded)), ErrorKind::Overloaded);
     assert_eq!((state.zxid(), state.counts().request_ids), (zxid, 0));
-    let Answer::Reply(first) = call(&mut state, START, START, 1) else { panic!("nothing had happened") };
-    // What has happened is still the answer, whatever the leader says meanwhile.
+    let Answer::Reply(first) = call(&mut state, START, START, 1) else { panic!("the retry must be applied") };
+    // Once a write is applied, a retry gets the cached reply, even if the leader rejects the retry.
     assert_eq!(refuse(&mut state, 1, ErrorKind::Overloaded), Answer::Repeat(first));
-    // Any other refusal is final.
+    // A non-retryable error is cached like any other reply.
     assert!(matches!(refuse(&mut state, 2, ErrorKind::TooLarge), Answer::Reply(_)));
     assert!(matches!(call(&mut state, START, START, 2), Answer::Repeat(_)));
 }
@@ -102,7 +103,7 @@ fn a_full_table_refuses_new_ids_until_old_ones_leave_the_window() {
     let (zxid, counts) = (state.zxid(), state.counts());
     assert_eq!(refusal(call(&mut state, START, START, 200)), ErrorKind::Overloaded);
     assert_eq!((state.zxid(), state.counts()), (zxid, counts));
-    // What is in the table is still answered.
+    // Ids that are already in the table still get their cached replies.
     assert!(matches!(call(&mut state, START, START, 0), Answer::Repeat(_)));
     assert!(matches!(call(&mut state, START + 1_001, START + 1_001, 200), Answer::Reply(_)));
     assert_eq!(state.counts().request_ids, 1);

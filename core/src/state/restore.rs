@@ -1,8 +1,8 @@
-//! A state taken out of its cluster, as the beginning of a new one.
+//! Converts a snapshot's state into the initial state of a new cluster.
 //!
-//! Whoever still holds a view of the old cluster must never take it for the new one's: sessions and
-//! their ephemerals are gone, remembered requests too, watches get "gap", and the transaction
-//! counter jumps far beyond anything that the old cluster can have reached meanwhile.
+//! Clients of the old cluster must never mistake the new cluster for it. So sessions, their ephemeral nodes
+//! and cached replies are dropped, resumed watches get `WatchGap`, and the zxid jumps far beyond any value
+//! that the old cluster can have reached since the snapshot.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +14,19 @@ use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::request_table::RequestTable;
 use crate::rules;
 
-/// How far the transaction counter jumps: at a million writes a second, twelve days of them.
+/// How far the zxid jumps on restore: twelve days of writes at one million per second.
 const ZXID_JUMP: u64 = 1 << 40;
 
-/// Clusters that a restored one remembers coming from; older ones are forgotten.
+/// The maximum number of ancestor cluster ids that a restored cluster retains; the oldest are dropped.
 const ANCESTORS_MAX: usize = 16;
 
 impl State {
-    /// The same tree, ACLs and settings without anything that belongs to connections, as the state of the
-    /// new cluster `id`. `old` is the id of the cluster that the snapshot was taken of, for a snapshot that does
-    /// not say it (rules 1).
+    /// Returns the initial state of the new cluster `id`: the same tree, ACLs and settings, without sessions
+    /// or other client state. `old` is the id of the source cluster, used if the snapshot does not contain it
+    /// (cluster version 1).
     ///
     /// # Errors
-    /// Only if the state contradicts itself.
+    /// [`LoadError`] only if the state is internally inconsistent.
     pub fn into_restored(mut self, id: u128, old: u128) -> Result<State, LoadError> {
         let stamp = Stamp { time: self.time, entropy: [0; 16] };
         let sessions: Vec<SessionId> = self.sessions().map(|session| session.session).collect();
@@ -35,20 +35,21 @@ impl State {
             self.apply(&stamp, &Command { origin: Origin::House, identities: Vec::new(), operation });
         }
         self.zxid = Zxid(self.zxid.0 + ZXID_JUMP);
-        // Emptied by its own rule, so that ACLs that only changes still used go with them.
+        // Empty the change log through normal eviction, so that ACLs referenced only by changes are released.
         let bytes_max = std::mem::take(&mut self.settings.change_log_bytes);
         self.trim_change_log();
         self.settings.change_log_bytes = bytes_max;
         self.changes = ChangeLog::starting_at(0, Position::after(self.zxid));
         self.forget_members();
-        // Nobody knows any more which of the old cluster's requests took effect: not "new", but "unknown".
+        // The outcome of the old cluster's requests is lost, so their retries must get `OutcomeUnknown`
+        // instead of being applied.
         self.requests = RequestTable::with_floor(Timestamp(self.time.0.saturating_add(1)));
         let old = if self.cluster.id == 0 { old } else { self.cluster.id };
         let mut came_from = std::mem::take(&mut self.cluster.came_from);
         came_from.push(old);
         came_from.drain(..came_from.len().saturating_sub(ANCESTORS_MAX));
         self.cluster = ClusterRecord { rules: rules::NEWEST, id, came_from, starts: BTreeMap::new() };
-        // Read anew from its records, so that the digest is of what is there now.
+        // Reload the state from its records to recompute the digest.
         let mut loader = StateLoader::new();
         for record in self.all_records() {
             loader.push(&record.key, &record.value)?;
@@ -82,14 +83,16 @@ mod tests {
             state.apply(&stamp, &Command { origin, identities: Vec::new(), operation }).answer
         };
         let opened = apply(call(1), Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) });
-        let Answer::Reply(reply) = opened else { panic!("a session opens: {opened:?}") };
-        let Ok(WriteResult::SessionOpened(attachment)) = reply.result else { panic!("opened") };
+        let Answer::Reply(reply) = opened else { panic!("failed to open a session: {opened:?}") };
+        let Ok(WriteResult::SessionOpened(attachment)) = reply.result else {
+            panic!("expected SessionOpened")
+        };
         apply(call(2), create("/kept", CreateMode::Persistent));
         let published = |version: u64| Operation::PublishConfig {
             text: format!("server.1=h:1:2:participant\nused=1,2\nversion={version:x}\n").into(),
         };
         apply(call(2), published(5_000_000));
-        // An ACL that only the change log still uses at the end.
+        // Create and delete a node, so that only the change log refers to its ACL.
         let entry = AclEntry { permissions: Permissions::ALL, scheme: "digest".into(), id: "u:h".into() };
         let acl = vec![entry];
         let (path, mode) = ("/removed".to_owned(), CreateMode::Persistent);
@@ -104,7 +107,7 @@ mod tests {
         apply(origin, create("/gone", CreateMode::Ephemeral));
         let before = state.zxid();
 
-        let mut restored = state.into_restored(8, 7).expect("it is whole");
+        let mut restored = state.into_restored(8, 7).expect("the state is consistent");
         let exists = |path: &str| {
             let request = ReadRequest::Exists { path: path.into(), watch: None };
             restored.read(&request, &Caller { identities: &[], session: None }).is_ok()
@@ -118,13 +121,13 @@ mod tests {
             let request = ReadRequest::Get { path: "/zookeeper/config".into(), watch: None };
             match state.read(&request, &Caller { identities: &[], session: None }) {
                 Ok(ReadResult::Data { data, .. }) => data,
-                other => panic!("it is readable: {other:?}"),
+                other => panic!("failed to read the membership: {other:?}"),
             }
         };
-        assert_eq!(members(&restored), None, "the old cluster's members are nobody here");
+        assert_eq!(members(&restored), None, "the old cluster's membership is cleared");
         let operation = published(1);
         restored.apply(&stamp, &Command { origin: call(1), identities: Vec::new(), operation });
-        assert!(members(&restored).is_some(), "the new cluster's first publication counts");
+        assert!(members(&restored).is_some(), "the new cluster's first membership is published");
         assert_eq!(restored.digest(), restored.recompute_digest());
         let gap = restored.changes_since(Position::after(Zxid(before.0 + 5))).err();
         assert_eq!(gap.map(|error| error.kind), Some(ErrorKind::WatchGap));

@@ -1,4 +1,4 @@
-//! What roles have to say: who may look after the cluster, and who gets to which path.
+//! Enforces roles: access to cluster administration and to paths.
 
 use bytes::Bytes;
 
@@ -11,7 +11,7 @@ use crate::roles::{self, Role};
 use crate::tree::node::Slot;
 
 impl State {
-    /// Whether one of these identities has the role, or one that may do more.
+    /// Returns whether one of these identities has `role` or a more privileged built-in role.
     pub fn has_role(&self, identities: &[Identity], role: Role) -> bool {
         let has = |role: &Role| {
             let node = self.tree.lookup(&role.path());
@@ -21,15 +21,16 @@ impl State {
             || Role::ALL.iter().filter(|higher| **higher >= role).any(has)
     }
 
-    /// Whether roles leave these identities one of the `wanted` permissions on a path. The node's ACL is another matter.
+    /// Returns whether roles grant these identities one of the `wanted` permissions on a path. Does not check
+    /// the node's ACL.
     fn roles_permit_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
         !self.cluster.rules.knows_roles() || self.access.permits(path, wanted, identities)
-            // An admin who has closed `/` must be able to open it again.
+            // An admin who has restricted `/` must still be able to edit the roles to undo that.
             || roles::guards(path) && self.has_role(identities, Role::Admin)
     }
 
-    /// Whether roles let these identities see what is at a path. Only operators see the roles themselves, which may hold
-    /// hashes of passwords. Apply does not ask this.
+    /// Returns whether roles let these identities read `path`. Only operators may read the roles themselves,
+    /// which can contain password hashes. Apply does not use this check.
     pub fn roles_show(&self, path: &str, identities: &[Identity]) -> bool {
         !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
     }
@@ -38,17 +39,18 @@ impl State {
         roles::holds(path) && self.cluster.rules.knows_roles() && !self.has_role(identities, Role::Operator)
     }
 
-    /// Whether a node's ACL and the roles give these identities one of the `wanted` permissions; `None` if it is not there.
+    /// Returns whether both the node's ACL and the roles grant these identities one of the `wanted`
+    /// permissions, or `None` if the node does not exist.
     pub fn permits_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> Option<bool> {
         Some(self.permits(self.tree.lookup(path)?, wanted, identities))
     }
 
-    /// Whether roles leave them one on a node.
+    /// Returns whether roles grant these identities one of the `wanted` permissions on the node in `slot`.
     pub(super) fn roles_permit(&self, slot: Slot, wanted: Permissions, identities: &[Identity]) -> bool {
         self.access.is_silent() || self.roles_permit_path(&self.tree.path(slot), wanted, identities)
     }
 
-    /// Refuses identities to whom roles leave none of the `wanted` permissions on a path.
+    /// Checks that roles grant these identities one of the `wanted` permissions on a path.
     ///
     /// # Errors
     /// `NoAuth`, with the path.
@@ -71,7 +73,7 @@ impl State {
         }
     }
 
-    /// Refuses a role that cannot be read.
+    /// Rejects data for a role's node if it cannot be parsed.
     pub(super) fn check_role(&self, path: &str, data: Option<&Bytes>) -> Result<(), Error> {
         match data {
             Some(data) if self.cluster.rules.knows_roles() => roles::check(path, data),
@@ -79,7 +81,7 @@ impl State {
         }
     }
 
-    /// Reads all roles anew.
+    /// Rebuilds the index of path permissions from the role nodes.
     pub(super) fn learn_roles(&mut self) {
         let mut access = Access::default();
         if let Some(root) = self.tree.lookup(roles::ROOT) {

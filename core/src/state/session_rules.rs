@@ -1,4 +1,4 @@
-//! Rules of sessions: opening, attaching, ending, and write numbers.
+//! Applies session operations (open, attach and close), and enforces the order of a session's writes.
 
 use sha2::{Digest as _, Sha256};
 
@@ -12,17 +12,17 @@ use crate::reply::{Attachment, WriteReply, WriteResult};
 use crate::sessions::Session;
 
 impl State {
-    /// One session.
+    /// Returns the session with this id, if it exists.
     pub fn session(&self, id: SessionId) -> Option<SessionView> {
         self.sessions.get(&id).map(|session| view(id, session))
     }
 
-    /// All sessions in id order.
+    /// Returns all sessions in id order.
     pub fn sessions(&self) -> impl Iterator<Item = SessionView> {
         self.sessions.iter().map(|(id, session)| view(*id, session))
     }
 
-    /// Whether this is the session's password. Takes the same time whichever byte differs.
+    /// Returns whether `password` is the session's password. The comparison takes constant time.
     pub fn check_password(&self, id: SessionId, password: &[u8; 16]) -> bool {
         match self.sessions.get(&id) {
             Some(session) => {
@@ -33,20 +33,21 @@ impl State {
         }
     }
 
-    /// The session's kept replies behind `after`, for a connection that has just attached.
+    /// Returns the session's cached replies with write numbers greater than `after`, for a connection that
+    /// has just attached.
     pub fn replies_after(&self, id: SessionId, after: WriteNumber) -> Vec<(WriteNumber, WriteReply)> {
         let session = self.sessions.get(&id);
         let replies = session.into_iter().flat_map(|session| session.replies_after(after));
         replies.map(|(number, reply)| (number, decode_reply(reply))).collect()
     }
 
-    /// Whether so many answers wait for the session's client to acknowledge them that it may write nothing more.
+    /// Returns whether the session has so many unacknowledged replies that it must not submit more writes.
     pub fn is_crowded(&self, id: SessionId, acknowledged: WriteNumber) -> bool {
         self.sessions.get(&id).is_some_and(|session| session.is_crowded(acknowledged))
     }
 
-    /// A session's numbered write: in order, once, and only from the session's latest connection.
-    /// `Err`: the answer to what was not executed.
+    /// Applies a session's write in order, at most once, and only if it comes from the session's latest
+    /// connection. `Err` is the outcome of a command that was not executed.
     pub(super) fn apply_numbered(
         &mut self,
         stamp: &Stamp,
@@ -123,7 +124,8 @@ impl State {
         Ok(WriteResult::Attached(attachment(id, session)))
     }
 
-    /// Whether this ends nothing because what it judged has changed.
+    /// Returns whether this close is an outdated expiry: the session has already ended, or has reconnected
+    /// since.
     pub(super) fn is_idle_close(&self, id: SessionId, reason: CloseReason) -> bool {
         match reason {
             CloseReason::Expired { epoch } => {
@@ -158,7 +160,7 @@ impl State {
         let Some(session) = self.sessions.get(&id) else {
             return Err(expired());
         };
-        // By path, so that the order of events means something to those who watch.
+        // Delete in path order, so that watchers see the events in a meaningful order.
         let slots = session.ephemerals.iter().copied();
         let mut doomed: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
         doomed.sort_unstable();
@@ -173,7 +175,7 @@ impl State {
         Ok(WriteResult::SessionClosed)
     }
 
-    /// Whether the operation would change nothing, so that it takes no zxid.
+    /// Returns whether the operation would change nothing, in which case it takes no zxid.
     pub(super) fn is_idle(&self, operation: &Operation) -> bool {
         match operation {
             Operation::CloseSession { session, reason } => self.is_idle_close(*session, *reason),
@@ -209,12 +211,14 @@ fn attachment(id: SessionId, session: &Session) -> Attachment {
     }
 }
 
-/// The same for a wrong password and an unknown id, so that neither tells which it was.
+/// Returns the error for both a wrong password and an unknown session id, so that a caller cannot distinguish
+/// them.
 fn expired() -> Error {
     Error::new(ErrorKind::SessionExpired, "the session does not exist or its password is another")
 }
 
-/// Unpredictable, as the entropy is, and different for each session of one stamp.
+/// Derives a session's password from the entry's entropy. Hashing in the id gives each session of one log
+/// entry a different password.
 fn password(entropy: &[u8; 16], id: SessionId) -> [u8; 16] {
     let hash = Sha256::new().chain_update(entropy).chain_update(id.0.to_be_bytes()).finalize();
     let mut password = [0; 16];

@@ -1,4 +1,5 @@
-//! What scripts cannot say briefly: a session's bound on ephemerals, and the end of a large one.
+//! Tests that are too large for scenario scripts: the limit on a session's ephemeral nodes, and the expiry of
+//! a session that owns many.
 
 use super::{Answer, Applied, EPHEMERALS_MAX, State};
 use crate::acl::AclEntry;
@@ -39,7 +40,7 @@ fn a_session_owns_no_more_ephemerals_than_the_bound_and_they_all_go_at_once() {
         assert!(matches!(applied.answer, Answer::Reply(reply) if reply.result.is_ok()));
     }
     let applied = write(&mut state, 11, Operation::Create(ephemeral(EPHEMERALS_MAX)));
-    let Answer::Reply(reply) = applied.answer else { panic!("refused by the rules, so a reply") };
+    let Answer::Reply(reply) = applied.answer else { panic!("a rejected write must still get a reply") };
     assert_eq!(reply.result.map_err(|error| error.kind), Err(ErrorKind::TooLarge));
     assert_eq!(state.counts().ephemerals, EPHEMERALS_MAX as u64);
 

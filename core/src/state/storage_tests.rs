@@ -1,4 +1,4 @@
-//! Random commands against everything that storage relies on: the digest, reloading, the frozen view.
+//! Randomised tests of what storage relies on: the digest, reloading from records, and the frozen view.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::id::{AttachEpoch, MemberId, Timestamp, WriteNumber, Zxid};
 use crate::settings::Setting;
 use crate::znode::CreateMode;
 
-/// A small generator of numbers: the same seed gives the same commands.
+/// A small deterministic random number generator: the same seed produces the same commands.
 pub(super) struct Random(pub u64);
 
 impl Random {
@@ -114,7 +114,8 @@ fn multi(random: &mut Random) -> Operation {
     Operation::Multi(operations.collect())
 }
 
-/// A state, the same state reloaded now and then, and the commands that both get.
+/// A test fixture that applies the same random commands to a state and to a twin, which tests periodically
+/// reload from records.
 struct World {
     state: State,
     twin: State,
@@ -138,7 +139,7 @@ impl World {
         let stamp = Stamp { time: Timestamp(self.time), entropy };
         let command = self.command();
         let applied = self.state.apply(&stamp, &command);
-        assert_eq!(applied, self.twin.apply(&stamp, &command), "the twin answers {command:?} differently");
+        assert_eq!(applied, self.twin.apply(&stamp, &command), "the twin's result differs for {command:?}");
         assert_eq!(self.state.digest(), self.twin.digest(), "after {command:?}");
         applied
     }
@@ -243,9 +244,9 @@ fn all(state: &State) -> Disk {
 fn load(disk: &Disk) -> State {
     let mut loader = StateLoader::new();
     for (key, value) in disk {
-        loader.push(key, value).expect("records of a state");
+        loader.push(key, value).expect("the record is valid");
     }
-    loader.finish().expect("all records of a state")
+    loader.finish().expect("the records are complete")
 }
 
 #[test]
@@ -265,7 +266,7 @@ fn the_digest_follows_every_change() {
             }
         }
     }
-    // The commands are worth something: each kind of answer is among them.
+    // Check that the random commands covered every kind of outcome.
     let counts = [replies, refusals, repeats, refused_whole];
     assert!(counts.iter().all(|count| *count > 100), "{counts:?}");
 }
@@ -302,7 +303,7 @@ fn a_frozen_view_drained_between_commands_shows_the_moment_of_the_freeze() {
             let digest = world.state.digest();
             world.state.freeze();
             let mut draft = disk.clone();
-            // Every few rounds the checkpoint fails midway: it leaves nothing behind.
+            // In some rounds the checkpoint fails midway, and its partial writes are discarded.
             let chunks_max = if world.random.one_in(4) { world.random.below(5) } else { u64::MAX };
             let mut chunks = 0;
             let is_done = loop {
@@ -352,7 +353,7 @@ fn a_change_block_with_the_highest_number_of_all_is_refused() {
         }
         loader.push(&key, &value).err()
     });
-    let refused = refused.or_else(|| loader.finish().err()).expect("no state has it");
+    let refused = refused.or_else(|| loader.finish().err()).expect("the block number is out of range");
     assert!(refused.to_string().contains("more change blocks"), "{refused}");
 }
 
@@ -417,7 +418,7 @@ fn damaged_records_are_refused_and_never_panic() {
             }
             match result.and_then(|()| loader.finish()) {
                 Err(_) => refused += 1,
-                // What still is a state is another one, and its digest says so.
+                // If the damaged records still load, the digest must reveal the difference.
                 Ok(state) => {
                     let is_same = all(&state) == records;
                     assert!(is_same || state.digest() != digest, "record {damaged}, damage {kind}");
@@ -483,5 +484,5 @@ fn the_acls_that_kept_changes_refer_to_count_as_the_changes_do() {
         run(Operation::Create(create));
         lists_max = lists_max.max(run(Operation::Delete { path: "/a".into(), version: -1 }));
     }
-    assert!(lists_max <= BYTES_MAX as usize / ACL_BYTES + 2, "{lists_max} lists are kept");
+    assert!(lists_max <= BYTES_MAX as usize / ACL_BYTES + 2, "{lists_max} ACLs are retained");
 }

@@ -1,4 +1,4 @@
-//! Quotas for sessions below a path, and which paths have quotas at all.
+//! Tracks which paths have quotas, and enforces the limits on sessions per subtree.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,39 +12,40 @@ use crate::id::SessionId;
 use crate::tenants::{LIMITS, Limits, ROOM, Tenants, deepest, exceeded};
 use crate::tree::node::Kind;
 
-/// What the nodes below [`ROOM`] say, and who counts for it.
+/// The limits parsed from the nodes below [`ROOM`], and the sessions that count towards them.
 #[derive(Debug, Default)]
 pub(super) struct TenantTable {
     tenants: Arc<Tenants>,
-    /// For each path that limits sessions, those with ephemerals there, and how many.
+    /// For each path with a session limit, the number of ephemeral nodes that each session owns in the
+    /// subtree.
     sessions: BTreeMap<String, BTreeMap<SessionId, u32>>,
 }
 
-/// What a path uses of its quotas.
+/// The usage and limit of one resource in one subtree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QuotaUse {
-    /// The path.
+    /// The root of the subtree.
     pub path: String,
-    /// `nodes`, `bytes`, `sessions`, `watches` or `writes`.
+    /// The resource: `nodes`, `bytes`, `sessions`, `watches` or `writes`.
     pub kind: &'static str,
-    /// How much is used, if the state knows.
+    /// The current usage, if the state tracks it.
     pub used: Option<u64>,
-    /// How much is allowed, if it is limited.
+    /// The limit, if there is one.
     pub most: Option<u64>,
 }
 
-/// Whether a node belongs to a quota.
+/// Returns whether `path` is a node that defines quota limits.
 pub(super) fn is_quota(path: &str) -> bool {
     path.strip_prefix(ROOM).is_some_and(|rest| rest.starts_with('/') && rest.ends_with("_limits"))
 }
 
 impl State {
-    /// The paths that have quotas. It is the same one until they change.
+    /// Returns the paths that have quotas. The `Arc` is replaced only when the quotas change.
     pub fn tenants(&self) -> &Arc<Tenants> {
         &self.tenants.tenants
     }
 
-    /// Refuses limits that cannot be read.
+    /// Rejects data for a `quorate_limits` node if it cannot be parsed.
     pub(super) fn check_limits(&self, path: &str, data: Option<&Bytes>) -> Result<(), Error> {
         let is_ours = is_quota(path) && path.ends_with(LIMITS) && self.cluster.rules.knows_tenants();
         match data.filter(|_| is_ours) {
@@ -53,7 +54,7 @@ impl State {
         }
     }
 
-    /// Refuses one more session below a path.
+    /// Rejects an ephemeral create that would exceed the subtree's session limit.
     pub(super) fn check_sessions(
         &self,
         path: &str,
@@ -75,7 +76,7 @@ impl State {
         Ok(())
     }
 
-    /// Notes that a node came, or went.
+    /// Updates the per-subtree session counts after a node is created or deleted.
     pub(super) fn count_session(&mut self, path: &str, kind: Kind, has_come: bool) {
         let Kind::Ephemeral(owner) = kind else { return };
         let Some((tenant, _)) = deepest(&self.tenants.sessions, path, Some) else { return };
@@ -91,12 +92,12 @@ impl State {
         }
     }
 
-    /// Whether anybody counts sessions by path.
+    /// Returns whether any path has a session limit.
     pub(super) fn counts_sessions(&self) -> bool {
         !self.tenants.sessions.is_empty()
     }
 
-    /// Reads all quotas anew.
+    /// Rebuilds the tenant table from the quota nodes.
     pub(super) fn learn_tenants(&mut self) {
         let mut tenants = Tenants::new();
         for slot in self.tree.descendants(QUOTA) {
@@ -125,7 +126,7 @@ impl State {
         }
     }
 
-    /// What is used of all quotas, in the order of their paths.
+    /// Returns the usage and limit of every quota, in path order.
     pub fn quotas(&self) -> Vec<QuotaUse> {
         let mut all = Vec::new();
         for (path, limits) in self.tenants.tenants.iter() {

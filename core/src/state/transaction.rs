@@ -1,7 +1,6 @@
-//! One transaction under way: what it may read, what it changed, how to take it back.
+//! A transaction in progress: its inputs, its changes, and its undo log.
 //!
-//! Single operations check everything before they change anything, so only a multi keeps an undo
-//! list.
+//! A single operation runs all its checks before it changes anything, so only a multi keeps an undo log.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -23,28 +22,29 @@ use crate::tree::node::{Kind, Slot};
 use crate::tree::{NewNode, Removed};
 use crate::znode::Stat;
 
-/// A transaction under way.
+/// A transaction in progress.
 pub(super) struct Transaction<'a> {
     pub zxid: Zxid,
     pub time: Timestamp,
     pub identities: &'a [Identity],
-    /// What ACLs have said of them.
+    /// Cached results of ACL checks for `identities`.
     pub judged: RefCell<Judged>,
-    /// The session whose numbered write this is.
+    /// The session that submitted the write, if any.
     pub session: Option<SessionId>,
     pub changes: Vec<Change>,
-    /// For each change the node's and its parent's ACL.
+    /// For each change, the ACL ids of the node and of its parent.
     pub change_acls: Vec<[AclId; 2]>,
-    /// ACLs of nodes that went; released at the end, so that changes can name them.
+    /// ACLs that nodes no longer use. They are released at commit, after the change log has taken its
+    /// references.
     pub released_acls: Vec<AclId>,
-    /// Kept by a multi only.
+    /// The undo log. Only a multi has one.
     pub undo: Option<Vec<Undo>>,
     pub ended_session: Option<SessionId>,
-    /// Nodes counted to fill the statistics of quotas.
+    /// The number of nodes counted so far to initialise quota stats nodes.
     pub counted: u64,
 }
 
-/// One step back.
+/// An entry of the undo log.
 pub(super) enum Undo {
     Created { slot: Slot, parent_pzxid: Zxid },
     Removed { removed: Removed, parent: Slot, parent_pzxid: Zxid },
@@ -93,7 +93,7 @@ impl State {
         self.count_session(path, kind, true);
         transaction.note_undo(|| Undo::Created { slot, parent_pzxid });
         self.count_quota(transaction, path, 1, data.map_or(0, <[u8]>::len) as i64);
-        // The statistics of a quota are not their creator's to say.
+        // A quota stats node gets computed data instead of the data that the client supplied.
         let value = match self.fill_quota_stats(transaction, path, slot) {
             true => self.value_to_keep(self.tree.data(slot).as_ref()),
             false => self.value_to_keep(create.data.as_ref()),
@@ -138,7 +138,7 @@ impl State {
         self.note_change(transaction, ChangeKind::DataChanged, slot, path, value)
     }
 
-    /// Replaces data and nothing else.
+    /// Replaces a node's data without updating its Stat or recording a change.
     pub(super) fn write_data(&mut self, transaction: &mut Transaction<'_>, slot: Slot, data: Option<&[u8]>) {
         self.touch_node(slot);
         self.touch_data(slot, data);
@@ -148,7 +148,7 @@ impl State {
         self.tree.set_data(slot, data);
     }
 
-    /// Takes back all that a multi changed.
+    /// Rolls back all changes of a failed multi.
     pub(super) fn roll_back(&mut self, transaction: &mut Transaction<'_>) {
         if is_broken(Break::HalfTransactionsStay) {
             return;
@@ -166,7 +166,7 @@ impl State {
                     node.creates = node.creates.wrapping_sub(1);
                 }
                 Undo::Removed { removed, parent, parent_pzxid } => {
-                    // Its ACL was never released, so it is simply used again.
+                    // The node's ACL has not been released yet, so just cancel the pending release.
                     transaction.released_acls.pop();
                     let (kind, slot) = (removed.kind(), removed.slot);
                     self.tree.restore(removed);
@@ -185,14 +185,14 @@ impl State {
         transaction.change_acls.clear();
     }
 
-    /// Takes back what [`State::count_session`] did.
+    /// Reverts the effect of [`State::count_session`] during a rollback.
     fn recount_session(&mut self, slot: Slot, is_back: bool) {
         if self.counts_sessions() {
             self.count_session(&self.tree.path(slot), self.tree.node(slot).kind(), is_back);
         }
     }
 
-    /// Counts the transaction and files its changes.
+    /// Commits the transaction: advances the zxid and appends its changes to the change log.
     pub(super) fn commit(&mut self, transaction: Transaction<'_>) -> Vec<Change> {
         let Transaction { zxid, changes, mut change_acls, released_acls, .. } = transaction;
         self.zxid = zxid;
@@ -214,7 +214,7 @@ impl State {
         changes
     }
 
-    /// Notes a change of a node that is (still) there; returns the Stat that it carries.
+    /// Records a change to a node that is currently in the tree. Returns the Stat recorded with the change.
     fn note_change(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -225,7 +225,7 @@ impl State {
     ) -> Stat {
         let stat = self.tree.stat(slot);
         let node = self.tree.node(slot);
-        // The root has no parent; its own list guards what hangs on nothing.
+        // The root has no parent, so its own ACL is used as the parent's ACL.
         let parent = self.tree.get(node.parent).unwrap_or(node);
         let acls = [node.acl, parent.acl];
         let position = Position { zxid: transaction.zxid, ordinal: transaction.changes.len() as u32 };
@@ -250,7 +250,7 @@ impl State {
         }
     }
 
-    /// Notes a new ephemeral with its session.
+    /// Adds an ephemeral node to its session. Does nothing for other kinds of nodes.
     fn own(&mut self, kind: Kind, slot: Slot) {
         if let Kind::Ephemeral(owner) = kind {
             self.ephemerals += 1;
@@ -270,7 +270,7 @@ impl State {
     }
 }
 
-/// The version after this one; −1 means "any" to clients, so no node ever has it.
+/// Returns the next version. Skips −1, which means "any version" in requests.
 pub(super) fn next_version(version: i32) -> i32 {
     match version.wrapping_add(1) {
         -1 => 0,

@@ -1,4 +1,4 @@
-//! What apply and the state's look-ups give back, besides replies.
+//! The types that apply and the state's accessors return, other than replies.
 
 use crate::acl::Identity;
 use crate::change::Change;
@@ -6,117 +6,118 @@ use crate::error::Error;
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber, Zxid};
 use crate::reply::WriteReply;
 
-/// Who reads.
+/// The client that makes a read.
 #[derive(Clone, Copy, Debug)]
 pub struct Caller<'a> {
-    /// All that its connection has proved.
+    /// The identities of the client's connection.
     pub identities: &'a [Identity],
-    /// Its session, if it has one.
+    /// The client's session, if it has one.
     pub session: Option<SessionId>,
 }
 
-/// What one command did.
+/// The result of applying one command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The state's last transaction now.
+    /// The state's last zxid after the command.
     pub zxid: Zxid,
-    /// For whoever awaits it.
+    /// The outcome to report to the caller.
     pub answer: Answer,
-    /// In the order in which watches hear of them.
+    /// The changes, in the order in which watches receive them.
     pub changes: Vec<Change>,
-    /// The session that this ended.
+    /// The session that the command ended, if any.
     pub ended_session: Option<SessionId>,
 }
 
-/// What became of a command.
+/// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// Applied (or refused by the rules) now.
+    /// The command was executed. The reply holds its result or error.
     Reply(WriteReply),
-    /// A write number or request id seen before: the first answer.
+    /// The write number or request id was seen before. Holds the cached reply.
     Repeat(WriteReply),
-    /// A repeat whose reply the client had acknowledged already.
+    /// The write is a retry whose reply was already acknowledged and dropped.
     Forgotten,
-    /// Not applied, nothing consumed: resend from `expected`.
+    /// An earlier write is missing, so the command had no effect. Resend from `expected`.
     Gap {
         /// The session's next write number.
         expected: WriteNumber,
     },
-    /// Not applied, nothing consumed: [`ErrorKind::SessionMoved`](crate::error::ErrorKind::SessionMoved), `SessionExpired`,
-    /// `OutcomeUnknown` or `Overloaded` for a request id, ….
+    /// The command was rejected before execution and had no effect. Typical errors are
+    /// [`ErrorKind::SessionMoved`](crate::error::ErrorKind::SessionMoved), `SessionExpired`, and, for a
+    /// request id, `OutcomeUnknown` or `Overloaded`.
     Stale(Error),
 }
 
 /// One session, as the server sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionView {
-    /// The session.
+    /// The session id.
     pub session: SessionId,
-    /// Where it is attached.
+    /// The member that the session is attached to.
     pub member: MemberId,
-    /// Its attachments so far.
+    /// How many times the session has been attached to a connection.
     pub epoch: AttachEpoch,
-    /// Its timeout.
+    /// The session timeout in milliseconds.
     pub timeout_ms: u32,
-    /// Its last applied write.
+    /// The number of the session's last applied write.
     pub last_applied: WriteNumber,
-    /// How many ephemerals it has.
+    /// The number of ephemeral nodes that the session owns.
     pub ephemerals: u32,
 }
 
-/// A node that the leader may have to remove some time.
+/// A TTL or container node, which the leader deletes when it expires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExpirableNode {
-    /// The node.
+    /// The path of the node.
     pub path: String,
-    /// Its creation.
+    /// The transaction that created the node.
     pub czxid: Zxid,
-    /// Its last data change.
+    /// The transaction that last set the node's data.
     pub mzxid: Zxid,
-    /// Its last child change.
+    /// The transaction that last created or deleted a child.
     pub pzxid: Zxid,
-    /// Why it may go.
+    /// The condition under which the node expires.
     pub kind: Expirable,
-    /// Only a childless node may go.
+    /// Whether the node has no children. Only a childless node can expire.
     pub childless: bool,
 }
 
-/// Why a node may go.
+/// The condition under which a node expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expirable {
-    /// Unchanged for so long.
+    /// The node expires when it has not changed for its TTL.
     Ttl {
-        /// In milliseconds.
+        /// The time to live in milliseconds.
         ttl_ms: i64,
     },
-    /// Without children.
+    /// The node expires when it has no children.
     Container {
-        /// Whether it ever had a child.
+        /// Whether the node has ever had a child.
         ever_used: bool,
     },
 }
 
-/// Sizes of the state.
+/// Size statistics of the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Nodes, the reserved ones included.
+    /// The number of nodes, including the reserved ones.
     pub znodes: u64,
-    /// Bytes of all nodes' data.
+    /// The total size of all node data in bytes.
     pub data_bytes: u64,
-    /// Sessions.
+    /// The number of sessions.
     pub sessions: u64,
-    /// Ephemeral nodes.
+    /// The number of ephemeral nodes.
     pub ephemerals: u64,
-    /// Bytes of the change log.
+    /// The size of the change log in bytes.
     pub change_log_bytes: u64,
-    /// Changes in it.
+    /// The number of changes in the change log.
     pub changes: u64,
-    /// Remembered request ids.
+    /// The number of request ids retained for deduplication.
     pub request_ids: u64,
-    /// Bytes of them with their answers.
+    /// The size in bytes of those request ids and their cached replies.
     pub request_table_bytes: u64,
 }
 
-/// The digest of content: equal states have equal digests.
+/// A hash of the state's contents: equal states have equal digests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest(pub u128);

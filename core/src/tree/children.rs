@@ -7,16 +7,16 @@ use super::many_children::{ManyChildren, ManyWalk};
 use super::node::Slot;
 use super::slab::Slab;
 
-/// The most that a small list holds.
+/// The maximum number of children in a small list.
 const SMALL_MAX: usize = 512;
-/// Set in a handle that is itself the single child.
+/// The handle bit that indicates a single child. The other bits are then the child's slot.
 const SINGLE: u32 = 1 << 31;
 
-/// All lists of all parents.
+/// The child lists of all nodes.
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     lists: Vec<List>,
-    /// Numbers of unused lists. Their order is of no consequence: handles never leave memory.
+    /// The indexes of unused lists. Their order does not matter, because handles are never persisted.
     unused: Vec<u32>,
 }
 
@@ -41,7 +41,7 @@ fn open(handle: u32) -> Handle {
 }
 
 impl Children {
-    /// How many children the handle stands for.
+    /// Returns the number of children for a handle.
     pub fn count(&self, handle: u32) -> u32 {
         match open(handle) {
             Handle::None => 0,
@@ -53,7 +53,7 @@ impl Children {
         }
     }
 
-    /// Adds a child that is not there yet; returns the parent's new handle.
+    /// Adds a child that is not in the list yet. Returns the parent's new handle.
     pub fn insert(&mut self, slab: &Slab, handle: u32, child: Slot) -> u32 {
         match open(handle) {
             Handle::None if child & SINGLE == 0 => child | SINGLE,
@@ -83,7 +83,8 @@ impl Children {
         }
     }
 
-    /// Removes a child that is there (and still has its name); returns the parent's new handle.
+    /// Removes a child, which must be in the list and still have its name in the slab. Returns the parent's
+    /// new handle.
     pub fn remove(&mut self, slab: &Slab, handle: u32, child: Slot) -> u32 {
         let Handle::List(list) = open(handle) else { return 0 };
         let left = match &mut self.lists[list] {
@@ -114,7 +115,7 @@ impl Children {
         0
     }
 
-    /// The children whose names come after `after`, in name order.
+    /// Returns the children whose names sort after `after`, in name order.
     pub fn after<'a>(&'a self, slab: &Slab, handle: u32, after: Option<&str>) -> Walk<'a> {
         match open(handle) {
             Handle::None => Walk::Small([].iter()),
@@ -149,7 +150,7 @@ impl Children {
     }
 }
 
-/// Where in a sorted list this name is or would be.
+/// Returns the index of `name` in a sorted list, or the index at which to insert it.
 fn place_of(slab: &Slab, slots: &[Slot], name: &[u8]) -> usize {
     match slots.last() {
         Some(last) if slab[*last].name_bytes() < name => slots.len(),
@@ -157,7 +158,7 @@ fn place_of(slab: &Slab, slots: &[Slot], name: &[u8]) -> usize {
     }
 }
 
-/// A walk over children in name order.
+/// An iterator over children in name order.
 #[derive(Clone, Debug)]
 pub(crate) enum Walk<'a> {
     Single(Option<Slot>),

@@ -2,7 +2,7 @@
 //!
 //! This is linear hashing: each insertion splits at most one bucket, so no insertion has to rehash the whole
 //! tree. Chains run through [`super::node::Node::next`]. Their order depends on history, but only exact
-//! look-ups use them.
+//! lookups use them.
 
 use std::hint::black_box;
 
@@ -11,37 +11,39 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::node::{NO_SLOT, Slot};
 use super::slab::Slab;
 
-/// Heads a block: the table grows by 16 KiB at a time.
+/// The number of bucket heads per allocation: the table grows by 16 KiB at a time.
 const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
-/// Buckets whose nodes are loaded together before they are split. It divides the buckets of every round.
+/// The number of buckets whose nodes are prefetched together before they are split. It divides the bucket
+/// count of every round.
 const AHEAD: usize = MASK_FIRST as usize + 1;
 
-/// The table.
+/// A hash table from (parent, name) to slot.
 #[derive(Debug)]
 pub(crate) struct NameIndex {
     heads: Vec<Box<[Slot]>>,
     /// Buckets below this have been split in this round.
     split: u32,
-    /// The round began with this many buckets, less one.
+    /// The number of buckets at the start of this round, minus one.
     mask: u32,
     count: u32,
     seed: u64,
 }
 
 impl NameIndex {
-    /// See [`NameIndex::new`].
+    /// Returns the seed that was passed to [`NameIndex::new`].
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// An empty table. The seed changes no answer: it only makes colliding names hard to choose.
+    /// Creates an empty table. The seed does not affect results; it only makes hash collisions hard to
+    /// provoke.
     pub fn new(seed: u64) -> NameIndex {
         let heads = vec![vec![NO_SLOT; BLOCK].into_boxed_slice()];
         NameIndex { heads, split: 0, mask: MASK_FIRST, count: 0, seed }
     }
 
-    /// An empty table that takes `count` nodes without growing.
+    /// Creates an empty table that holds `count` nodes without growing.
     pub fn with_room(seed: u64, count: u32) -> NameIndex {
         let buckets = count.max(MASK_FIRST + 1);
         let first = 1 << buckets.ilog2();
@@ -49,12 +51,13 @@ impl NameIndex {
         NameIndex { heads, split: buckets - first, mask: first - 1, count: 0, seed }
     }
 
-    /// The child of `parent` with this name.
+    /// Returns the child of `parent` with this name.
     pub fn find(&self, slab: &Slab, parent: Slot, name: &[u8]) -> Option<Slot> {
         self.find_hashed(slab, self.hash(parent, name), parent, name)
     }
 
-    /// Adds a node unless one of that name is there; its parent and name are set.
+    /// Adds a node unless its parent already has a child with that name. Returns whether it was added. The
+    /// node's parent and name must be set.
     pub fn insert_if_new(&mut self, slab: &mut Slab, slot: Slot) -> bool {
         let node = &slab[slot];
         let hash = self.hash(node.parent, node.name_bytes());
@@ -65,8 +68,7 @@ impl NameIndex {
         is_new
     }
 
-    /// Where the chain begins that has the child of `parent` with this name, if there is one, and the
-    /// name's tag.
+    /// Returns the first slot in the bucket for (`parent`, `name`), and the name's tag.
     pub fn bucket_of(&self, parent: Slot, name: &[u8]) -> (Slot, u8) {
         let hash = self.hash(parent, name);
         (*self.head(self.bucket(hash)), tag(hash))
@@ -85,7 +87,7 @@ impl NameIndex {
         None
     }
 
-    /// Adds a node that is not there yet; its parent and name are set.
+    /// Adds a node that is not in the index yet. Its parent and name must be set.
     pub fn insert(&mut self, slab: &mut Slab, slot: Slot) {
         self.insert_hashed(slab, self.hash(slab[slot].parent, slab[slot].name_bytes()), slot);
     }
@@ -99,7 +101,7 @@ impl NameIndex {
         }
     }
 
-    /// Removes a node that is there; its parent and name are still set.
+    /// Removes a node that is in the index. Its parent and name must still be set.
     pub fn remove(&mut self, slab: &mut Slab, slot: Slot) {
         let bucket = self.bucket(self.hash(slab[slot].parent, slab[slot].name_bytes()));
         let next = slab[slot].next;
@@ -140,7 +142,8 @@ impl NameIndex {
         }
     }
 
-    /// Loads the nodes and names of the next buckets into the cache, side by side as [`super::prefetch`] does.
+    /// Loads the nodes and names of the next buckets into the CPU cache, interleaving the loads as
+    /// [`super::prefetch`] does.
     fn prefetch_from(&self, slab: &Slab, first: u32) {
         let mut chains: [Slot; AHEAD] = std::array::from_fn(|ahead| *self.head(first + ahead as u32));
         let mut seen = 0;
@@ -178,7 +181,7 @@ impl NameIndex {
     }
 }
 
-/// The byte of a name's hash that its node keeps: bits that choose no bucket.
+/// Returns the tag stored in a node: the top byte of the hash, which is not used to select the bucket.
 fn tag(hash: u64) -> u8 {
     (hash >> 56) as u8
 }
@@ -190,7 +193,7 @@ mod tests {
 
     #[test]
     fn every_name_is_found_through_growth_and_removal() {
-        // The table with room is full in the middle of the second case, and grows from there.
+        // The preallocated table fills up halfway through the second case, and then has to grow.
         grow_and_shrink(NameIndex::new(5));
         grow_and_shrink(NameIndex::with_room(5, 9_001));
     }

@@ -9,11 +9,12 @@ use super::{Large, ROOT, Tree};
 use crate::codec::{DecodeError, Reader};
 use crate::id::{SessionId, Timestamp, Zxid};
 
-/// No stored node is taken from beyond this place: all places up to the last node are walked through.
+/// The highest slot accepted when loading, because linking iterates over all slots up to the highest one in
+/// use.
 const SLOT_LOADED_MAX: Slot = 1 << 28;
 
 impl Tree {
-    /// Puts a stored node at its place, without its links and without large data. Returns its ACL.
+    /// Inserts a stored node at its slot, without links or large data. Returns its ACL id.
     pub fn load_node(&mut self, slot: Slot, value: &[u8]) -> Result<u32, DecodeError> {
         let mut reader = Reader::new(value, "node record");
         let parent = u32::from_le_bytes(reader.array()?);
@@ -75,23 +76,23 @@ impl Tree {
         Ok(acl)
     }
 
-    /// Gives a stored node its large data.
+    /// Attaches large data to a loaded node, after verifying its length and hash.
     pub fn load_data(&mut self, slot: Slot, data: Bytes) -> Result<(), &'static str> {
         let large = Large { hash: xxh3_128(&data), data };
         if self.large_awaited.remove(&slot) != Some((large.data.len(), large.hash)) {
-            return Err("a node's data is not what the node says");
+            return Err("a node's data does not match its recorded length and hash");
         }
         self.data_bytes += large.data.len() as u64;
         self.large.insert(slot, large);
         Ok(())
     }
 
-    /// Links all stored nodes to their parents; they must make one tree.
+    /// Links all loaded nodes to their parents, and checks that they form a single tree.
     pub fn link_all(&mut self) -> Result<(), &'static str> {
         if !self.large_awaited.is_empty() {
             return Err("a node's data is missing");
         }
-        let count = u32::try_from(self.count).map_err(|_| "there are more nodes than places")?;
+        let count = u32::try_from(self.count).map_err(|_| "there are more nodes than slots")?;
         self.index = NameIndex::with_room(self.index.seed(), count);
         for slot in 0..self.slab.length() {
             let Some(node) = self.slab.get(slot) else { continue };
@@ -103,13 +104,13 @@ impl Tree {
                 return Err("a node's parent is missing");
             }
             if !self.index.insert_if_new(&mut self.slab, slot) {
-                return Err("a node is there twice");
+                return Err("two nodes have the same path");
             }
             self.link_child(parent, slot);
         }
-        // A ring of nodes below each other hangs on nothing.
+        // Nodes whose parent links form a cycle are not reachable from the root.
         if self.slab.get(ROOT).is_none() || self.descendants(ROOT).count() as u64 + 1 != self.count {
-            return Err("a node is not below the root");
+            return Err("a node is not reachable from the root");
         }
         Ok(())
     }

@@ -5,21 +5,21 @@
 //! chunk's common prefix), and the list keeps eight bytes of each chunk's first name. Names are loaded only
 //! where these are equal.
 //!
-//! Invariants: no chunk is empty; all names of a chunk start with the same `prefix` bytes, and all names of
-//! the list with `prefix` bytes of its own; hints and heads match the names.
+//! Invariants: no chunk is empty; all names in a chunk share their first `Chunk::prefix` bytes, and all names
+//! in the list share their first `ManyChildren::prefix` bytes; hints and heads match the names.
 
 use super::node::Slot;
 use super::slab::Slab;
 
-/// Children a chunk.
+/// The maximum number of children per chunk.
 const CHUNK: usize = 512;
 
-/// A large list.
+/// A large list of children, stored as sorted chunks.
 #[derive(Debug)]
 pub(super) struct ManyChildren {
     total: u32,
     chunks: Vec<Chunk>,
-    /// Eight bytes of each chunk's first name, behind the list's prefix.
+    /// For each chunk, the eight bytes of its first name that follow the list's common prefix.
     heads: Vec<u64>,
     prefix: usize,
 }
@@ -31,8 +31,8 @@ struct Chunk {
     prefix: usize,
 }
 
-/// Up to N bytes from `start` on, as bytes that compare like the name's rest. Names hold no NUL
-/// byte, so a name that ends early comes first, as it should.
+/// Returns `N` bytes of `name` from `start`, padded with zeros. Names contain no NUL byte, so the padding
+/// preserves their sort order.
 fn key<const N: usize>(name: &[u8], start: usize) -> [u8; N] {
     let mut key = [0; N];
     let rest = &name[start.min(name.len())..];
@@ -49,13 +49,13 @@ fn head(name: &[u8], prefix: usize) -> u64 {
     u64::from_be_bytes(key(name, prefix))
 }
 
-/// How many bytes two names begin with in common.
+/// Returns the length of the common prefix of two names.
 fn common(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(a, b)| a == b).count()
 }
 
 impl ManyChildren {
-    /// A list of these children, already in order (one at least).
+    /// Creates a list from `slots`, which must be non-empty and sorted by name.
     pub fn new(slab: &Slab, slots: Vec<Slot>) -> ManyChildren {
         let total = slots.len() as u32;
         let mut list = ManyChildren { total, chunks: Vec::new(), heads: Vec::new(), prefix: 0 };
@@ -64,17 +64,17 @@ impl ManyChildren {
         list
     }
 
-    /// How many children there are.
+    /// Returns the number of children.
     pub fn count(&self) -> u32 {
         self.total
     }
 
-    /// All children in name order.
+    /// Returns all children in name order.
     pub fn iter(&self) -> ManyWalk<'_> {
         ManyWalk { chunks: &self.chunks, slots: [].iter() }
     }
 
-    /// The children behind this name.
+    /// Returns the children whose names sort after `after`.
     pub fn after(&self, slab: &Slab, after: Option<&str>) -> ManyWalk<'_> {
         let Some(after) = after.map(str::as_bytes) else { return self.iter() };
         let number = self.chunk_of(slab, after);
@@ -86,7 +86,7 @@ impl ManyChildren {
         ManyWalk { chunks: &self.chunks[number + 1..], slots: chunk.slots[place..].iter() }
     }
 
-    /// Adds a child that is not there.
+    /// Adds a child that is not in the list yet.
     pub fn insert(&mut self, slab: &Slab, child: Slot) {
         let name = slab[child].name_bytes();
         self.total += 1;
@@ -98,7 +98,8 @@ impl ManyChildren {
         if chunk.slots.len() < CHUNK {
             chunk.insert(slab, place, child);
         } else if place == CHUNK {
-            // Growing names (sequential nodes, bulk loads) fill chunk after chunk without splitting.
+            // Start a new chunk instead of splitting, so that ascending names (sequential nodes, bulk loads)
+            // fill chunks completely.
             self.heads.insert(number + 1, head(name, self.prefix));
             self.chunks.insert(number + 1, Chunk::new(slab, vec![child]));
         } else {
@@ -110,7 +111,7 @@ impl ManyChildren {
             self.heads.insert(number + 1, head(slab[upper.slots[0]].name_bytes(), self.prefix));
             self.chunks.insert(number + 1, upper);
         }
-        // Only the first or the last of all can lack what the others begin with.
+        // Only a new first or last name can shorten the list's common prefix.
         let is_first = number == 0 && place == 0;
         if is_first {
             self.heads[0] = head(name, self.prefix);
@@ -120,7 +121,7 @@ impl ManyChildren {
         }
     }
 
-    /// Removes a child that is there and still has its name.
+    /// Removes a child, which must be in the list and still have its name in the slab.
     pub fn remove(&mut self, slab: &Slab, child: Slot) {
         let name = slab[child].name_bytes();
         self.total -= 1;
@@ -131,7 +132,7 @@ impl ManyChildren {
         chunk.slots.remove(place);
         chunk.hints.remove(place);
         let left = chunk.slots.len();
-        // Merge with the next chunk once both are sparse, so that few children take few chunks.
+        // Merge with the next chunk once both are sparse, to keep the number of chunks low.
         let next = self.chunks.get(number + 1).map_or(CHUNK, |next| next.slots.len());
         if left == 0 && self.chunks.len() > 1 {
             self.chunks.remove(number);
@@ -149,7 +150,8 @@ impl ManyChildren {
         }
     }
 
-    /// The chunk that holds this name or would: the last one that does not start behind it.
+    /// Returns the index of the chunk that holds or would hold `name`: the last one whose first name is not
+    /// greater.
     fn chunk_of(&self, slab: &Slab, name: &[u8]) -> usize {
         let Some(first) = self.chunks[0].slots.first() else { return 0 };
         let start = &slab[*first].name_bytes()[..self.prefix];
@@ -164,14 +166,15 @@ impl ManyChildren {
         found.saturating_sub(1)
     }
 
-    /// Makes the prefix one of the first and last name again, one of which is new.
+    /// Shortens the common prefix if a new first or last name does not share it.
     fn shorten_prefix(&mut self, slab: &Slab) {
         if self.common_beginning(slab) < self.prefix {
             self.rebuild_heads(slab);
         }
     }
 
-    /// What the first and the last name begin with in common, all between them do too.
+    /// Returns the length of the common prefix of the first and last names, which all names between them
+    /// share.
     fn common_beginning(&self, slab: &Slab) -> usize {
         let first = self.chunks.first().and_then(|chunk| chunk.slots.first());
         let last = self.chunks.last().and_then(|chunk| chunk.slots.last());
@@ -197,12 +200,12 @@ impl Chunk {
         chunk
     }
 
-    /// Whether all names here come before this one.
+    /// Returns whether all names in this chunk sort before `name`.
     fn is_before(&self, slab: &Slab, name: &[u8]) -> bool {
         self.slots.last().is_none_or(|last| slab[*last].name_bytes() < name)
     }
 
-    /// Where this name is or would be.
+    /// Returns the index of `name` in this chunk, or the index at which to insert it.
     fn place_of(&self, slab: &Slab, name: &[u8]) -> usize {
         let Some(first) = self.slots.first() else { return 0 };
         let start = &slab[*first].name_bytes()[..self.prefix];
@@ -247,10 +250,10 @@ impl Chunk {
     }
 }
 
-/// A walk over a large list in name order.
+/// An iterator over a large list in name order.
 #[derive(Clone, Debug)]
 pub(crate) struct ManyWalk<'a> {
-    /// Those to come.
+    /// The chunks that have not been visited yet.
     chunks: &'a [Chunk],
     slots: std::slice::Iter<'a, Slot>,
 }

@@ -1,6 +1,6 @@
-//! The tree of znodes: stores nodes, finds them, and links parents to children. It knows no rules.
+//! The tree of znodes: stores nodes, looks them up, and links parents to children.
 //!
-//! [`crate::state`] has the rules for permissions, versions and events. Invariants:
+//! Permissions, versions and events are handled by [`crate::state`]. Invariants:
 //! - a new node gets the lowest vacant [`node::Slot`];
 //! - every node except the root is in its parent's sorted children and in the name index;
 //! - data above [`node::INLINE_DATA_MAX`] is in `large`; smaller data is stored beside the name.
@@ -26,27 +26,27 @@ use index::NameIndex;
 use node::{DataPlace, INLINE_DATA_MAX, Kind, NO_SLOT, Node, Slot};
 use slab::Slab;
 
-/// `/`.
+/// The slot of the root node, `/`.
 pub(crate) const ROOT: Slot = 0;
 
-/// Data too large to stand beside its node's name.
+/// Node data that is too large to be stored inline with the node's name.
 #[derive(Clone, Debug)]
 pub(crate) struct Large {
-    /// The data, of its own allocation.
+    /// The data, in its own allocation.
     pub data: Bytes,
-    /// Its XXH3-128: stands for the data in the node's record, so that a change of the node's
-    /// metadata never hashes the data again.
+    /// The XXH3-128 hash of the data. The node's record contains it instead of the data, so that a metadata
+    /// change does not rehash the data.
     pub hash: u128,
 }
 
 impl Large {
-    /// Copies: what a command carries may be a view of a much larger buffer.
+    /// Copies `data`, because a command's value may be a slice of a much larger buffer.
     pub fn new(data: &[u8]) -> Large {
         Large { data: Bytes::copy_from_slice(data), hash: xxh3_128(data) }
     }
 }
 
-/// What a new node is, besides its place.
+/// The attributes of a node to insert.
 pub(crate) struct NewNode<'a> {
     pub parent: Slot,
     pub name: &'a str,
@@ -57,7 +57,7 @@ pub(crate) struct NewNode<'a> {
     pub time: Timestamp,
 }
 
-/// A node taken out of the tree, whole: putting it back undoes the removal.
+/// A removed node with its data. [`Tree::restore`] uses it to undo the removal.
 #[derive(Debug)]
 pub(crate) struct Removed {
     pub slot: Slot,
@@ -66,18 +66,18 @@ pub(crate) struct Removed {
 }
 
 impl Removed {
-    /// Its interned ACL.
+    /// Returns the id of the node's ACL.
     pub fn acl(&self) -> u32 {
         self.node.acl
     }
 
-    /// How long it lived.
+    /// Returns the node's kind.
     pub fn kind(&self) -> Kind {
         self.node.kind()
     }
 }
 
-/// The tree.
+/// The in-memory tree of znodes.
 #[derive(Debug)]
 pub(crate) struct Tree {
     slab: Slab,
@@ -88,17 +88,17 @@ pub(crate) struct Tree {
     expirable: BTreeSet<Slot>,
     count: u64,
     data_bytes: u64,
-    /// Lengths and hashes of large data that is yet to be loaded.
+    /// The expected lengths and hashes of large data that has not been loaded yet.
     large_awaited: BTreeMap<Slot, (usize, u128)>,
 }
 
 impl Tree {
-    /// What was given to [`Tree::new`].
+    /// Returns the seed that was passed to [`Tree::new`].
     pub fn index_seed(&self) -> u64 {
         self.index.seed()
     }
 
-    /// A tree without even a root.
+    /// Creates an empty tree, without a root node.
     pub fn new(index_seed: u64) -> Tree {
         Tree {
             slab: Slab::default(),
@@ -112,65 +112,66 @@ impl Tree {
         }
     }
 
-    /// How many nodes there are.
+    /// Returns the number of nodes.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// Bytes of data in all nodes.
+    /// Returns the total size of all node data in bytes.
     pub fn data_bytes(&self) -> u64 {
         self.data_bytes
     }
 
-    /// A node that is there.
+    /// Returns the node in `slot`, which must be allocated.
     pub fn node(&self, slot: Slot) -> &Node {
         &self.slab[slot]
     }
 
-    /// A node that is there. Names, data and links are changed by the tree only.
+    /// Returns the node in `slot` for updating its metadata. Only the tree may change names, data and links.
     pub fn node_mut(&mut self, slot: Slot) -> &mut Node {
         &mut self.slab[slot]
     }
 
-    /// A node, if one is there.
+    /// Returns the node in `slot`, or `None` if the slot is vacant.
     pub fn get(&self, slot: Slot) -> Option<&Node> {
         self.slab.get(slot)
     }
 
-    /// The taken places, lowest first.
+    /// Returns the occupied slots in ascending order.
     pub fn occupied(&self) -> impl Iterator<Item = Slot> + '_ {
         self.slab.occupied()
     }
 
-    /// TTL and container nodes, by place.
+    /// Returns the slots of TTL and container nodes in ascending order.
     pub fn expirable(&self) -> impl Iterator<Item = Slot> + '_ {
         self.expirable.iter().copied()
     }
 
-    /// Places of nodes with large data.
+    /// Returns the slots of nodes with large data.
     pub fn large_slots(&self) -> impl Iterator<Item = Slot> + '_ {
         self.large.keys().copied()
     }
 
-    /// The node at this exact path, unvalidated: a malformed path names no node. "" is the root too.
+    /// Returns the node at `path`. The path is not validated: a malformed one matches no node. "" also
+    /// denotes the root.
     pub fn lookup(&self, path: &str) -> Option<Slot> {
         if path.is_empty() || path == "/" {
             return Some(ROOT);
         }
         let mut slot = ROOT;
-        // By bytes: the search of `str::split` is made for long texts.
+        // Split bytes, because `str::split` is optimised for long strings and is slower here.
         for name in path.strip_prefix('/')?.as_bytes().split(|byte| *byte == b'/') {
             slot = self.index.find(&self.slab, slot, name)?;
         }
         Some(slot)
     }
 
-    /// A child by name.
+    /// Returns the child of `parent` with this name.
     pub fn child(&self, parent: Slot, name: &str) -> Option<Slot> {
         self.index.find(&self.slab, parent, name.as_bytes())
     }
 
-    /// The whole path of a node.
+    /// Returns the full path of a node.
     pub fn path(&self, slot: Slot) -> String {
         let mut names = Vec::with_capacity(16);
         let (mut at, mut length) = (slot, 0);
@@ -191,7 +192,7 @@ impl Tree {
         path
     }
 
-    /// Bytes of the whole path of a node that is not the root.
+    /// Returns the length in bytes of the full path of a node other than the root.
     pub fn path_length(&self, slot: Slot) -> usize {
         let (mut at, mut length) = (slot, 0);
         while at != ROOT {
@@ -202,22 +203,22 @@ impl Tree {
         length
     }
 
-    /// A node's children in name order, those behind `after` only.
+    /// Returns a node's children in name order, optionally only those that sort after `after`.
     pub fn children(&self, parent: Slot, after: Option<&str>) -> Walk<'_> {
         self.children.after(&self.slab, self.slab[parent].children, after)
     }
 
-    /// How many children a node has.
+    /// Returns the number of children of a node.
     pub fn children_count(&self, parent: Slot) -> u32 {
         self.children.count(self.slab[parent].children)
     }
 
-    /// All nodes below one, each before its own children.
+    /// Returns the descendants of `top` in pre-order.
     pub fn descendants(&self, top: Slot) -> Descendants<'_> {
         Descendants { tree: self, walks: vec![self.children(top, None)] }
     }
 
-    /// A node's metadata as clients see it.
+    /// Returns a node's metadata as clients see it.
     pub fn stat(&self, slot: Slot) -> Stat {
         let node = &self.slab[slot];
         let num_children = self.children_count(slot) as i32;
@@ -236,7 +237,7 @@ impl Tree {
         }
     }
 
-    /// Bytes of a node's data.
+    /// Returns the length of a node's data in bytes.
     pub fn data_length(&self, slot: Slot) -> usize {
         let node = &self.slab[slot];
         match node.data_place() {
@@ -246,7 +247,7 @@ impl Tree {
         }
     }
 
-    /// A node's data in place.
+    /// Returns a node's data without copying it.
     pub fn data_ref(&self, slot: Slot) -> Option<&[u8]> {
         let node = &self.slab[slot];
         match node.data_place() {
@@ -256,7 +257,7 @@ impl Tree {
         }
     }
 
-    /// A node's data: large data is shared, small data copied.
+    /// Returns a node's data. Large data is shared, and inline data is copied.
     pub fn data(&self, slot: Slot) -> Option<Bytes> {
         let node = &self.slab[slot];
         match node.data_place() {
@@ -266,17 +267,17 @@ impl Tree {
         }
     }
 
-    /// A node's data if it is large.
+    /// Returns a node's data if it is stored out of line.
     pub fn large(&self, slot: Slot) -> Option<&Large> {
         self.large.get(&slot)
     }
 
-    /// The place that the next new node gets.
+    /// Allocates the slot for a new node.
     pub fn take_slot(&mut self) -> Slot {
         self.slab.take_lowest()
     }
 
-    /// Creates a node at a place just taken, as the newest child of its parent.
+    /// Creates a node in a newly allocated slot, and links it to its parent.
     pub fn insert(&mut self, slot: Slot, new: &NewNode<'_>) {
         let node = &mut self.slab[slot];
         let inline = new.data.filter(|data| data.len() <= INLINE_DATA_MAX);
@@ -298,7 +299,7 @@ impl Tree {
         self.link(slot);
     }
 
-    /// Takes a childless node out.
+    /// Removes a childless node, and returns it so that the removal can be undone.
     pub fn remove(&mut self, slot: Slot) -> Removed {
         self.unlink(slot);
         self.count -= 1;
@@ -313,11 +314,11 @@ impl Tree {
         Removed { slot, node, large }
     }
 
-    /// Puts a node back where it was.
+    /// Reinserts a removed node in its original slot.
     pub fn restore(&mut self, removed: Removed) {
         let Removed { slot, mut node, large } = removed;
         let taken = self.slab.take(slot);
-        debug_assert!(taken, "undo runs backwards, so the place is vacant again");
+        debug_assert!(taken, "undo runs backwards, so the slot is vacant again");
         node.children = 0;
         if matches!(node.kind(), Kind::Container | Kind::Ttl(_)) {
             self.expirable.insert(slot);
@@ -331,7 +332,7 @@ impl Tree {
         self.link(slot);
     }
 
-    /// Replaces a node's data and nothing else.
+    /// Replaces a node's data without updating its metadata.
     pub fn set_data(&mut self, slot: Slot, data: Option<&[u8]>) {
         self.data_bytes -= self.data_length(slot) as u64;
         if self.slab[slot].data_place() == DataPlace::Large {
@@ -371,7 +372,7 @@ impl Tree {
     }
 }
 
-/// A walk over all nodes below one, each before its own children, siblings in name order.
+/// A pre-order iterator over a node's descendants, with siblings in name order.
 pub(crate) struct Descendants<'a> {
     tree: &'a Tree,
     walks: Vec<Walk<'a>>,

@@ -4,40 +4,40 @@
 
 use crate::id::{SessionId, Timestamp, Zxid};
 
-/// A node's place in the slab, and its name in records.
+/// A node's index in the slab, which also identifies the node in records.
 pub(crate) type Slot = u32;
 
-/// Not a place: the end of a chain, or no parent.
+/// The sentinel for the end of a hash chain, or for a missing parent.
 pub(crate) const NO_SLOT: Slot = u32::MAX;
 
-/// Data up to this many bytes stands beside the name (and in the node's own record); more is kept
-/// apart, shared with readers without copying, in records of its own.
+/// The maximum size in bytes of data that is stored inline with the name, in memory and in the node's record.
+/// Larger data has its own allocation, which readers share without copying, and its own record.
 pub(crate) const INLINE_DATA_MAX: usize = 1024;
 
-/// The fixed part of a node's record.
+/// The size in bytes of the fixed part of a node's record.
 pub(crate) const NODE_HEAD_BYTES: usize = 2 * 4 + 6 * 8 + 3 * 4 + 2 + 2;
 
-/// How long a node lives.
+/// The kind of a node, which determines its lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Until deleted.
+    /// Exists until it is deleted.
     Persistent,
-    /// With its session.
+    /// Deleted when the owning session ends.
     Ephemeral(SessionId),
-    /// Until some time after its last child.
+    /// Deleted some time after its last child is deleted.
     Container,
-    /// Until unchanged for so many milliseconds.
+    /// Deleted after it has been unchanged for this many milliseconds.
     Ttl(i64),
 }
 
-/// Whether a checkpoint has to write the node's record, and under which freeze it was noted.
+/// The dirty mark of a record: whether a checkpoint must write it, and in which generation it was modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
-    /// As the last checkpoint wrote it.
+    /// Unchanged since a checkpoint wrote it.
     Clean,
-    /// Noted in an even generation.
+    /// Modified in an even generation.
     Even,
-    /// Noted in an odd generation.
+    /// Modified in an odd generation.
     Odd,
 }
 
@@ -52,18 +52,18 @@ const MARK_EVEN: u8 = 0b0001_0000;
 const MARK_ODD: u8 = 0b0010_0000;
 const TOUCHED: u8 = 0b0100_0000;
 
-/// Where a node's data is. The numbers stand in records.
+/// Where a node's data is stored. The discriminants are part of the record format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DataPlace {
-    /// Null, which is not empty.
+    /// The data is null, which differs from empty data.
     Null = 0,
-    /// Behind the name.
+    /// The data follows the name in the same allocation.
     Inline = 1,
     /// In the tree's table of large data.
     Large = 2,
 }
 
-/// A slab entry: a znode, or a vacant place that keeps its marks.
+/// A slab entry: a znode, or a vacant slot that retains its dirty and touched flags.
 ///
 /// 96 bytes, plus one allocation for name and data.
 #[derive(Debug)]
@@ -73,29 +73,29 @@ pub(crate) struct Node {
     pub pzxid: Zxid,
     pub ctime: Timestamp,
     pub mtime: Timestamp,
-    /// The owner of an ephemeral, the milliseconds of a TTL node, else 0.
+    /// The owning session of an ephemeral node, the TTL in milliseconds of a TTL node, or 0.
     extra: u64,
     /// The name, then the inline data.
     text: Box<[u8]>,
     pub version: i32,
     pub aversion: i32,
-    /// How many children were ever created: the counter of sequential names.
+    /// The number of children ever created, which is the next sequence number.
     pub creates: i32,
     pub parent: Slot,
     /// The interned ACL.
     pub acl: u32,
-    /// A handle of children.rs.
+    /// The handle of the node's child list (see children.rs).
     pub children: u32,
     /// The next node in the same bucket of index.rs.
     pub next: Slot,
     name_length: u16,
-    /// A byte of the name's hash, so that most foreign names cost no look at their text.
+    /// One byte of the name's hash, which lets a lookup skip most mismatches without loading the name.
     pub tag: u8,
     flags: u8,
 }
 
 impl Node {
-    /// A place without a node.
+    /// Returns an entry for a vacant slot.
     pub fn vacant() -> Node {
         Node {
             czxid: Zxid(0),
@@ -118,17 +118,17 @@ impl Node {
         }
     }
 
-    /// Whether this slot has no znode.
+    /// Returns whether this slot has no znode.
     pub fn is_vacant(&self) -> bool {
         self.flags & DATA_MASK == VACANT
     }
 
-    /// Makes this a znode of that name and kind, with null data. The marks stay.
+    /// Turns this slot into a znode with null data. Preserves the dirty and touched flags.
     pub fn occupy(&mut self, name: &str, kind: Kind) {
         self.occupy_with(name, kind, None);
     }
 
-    /// The same, with small data if any is given, in one allocation.
+    /// Like [`Node::occupy`], but stores optional inline data in the same allocation as the name.
     pub fn occupy_with(&mut self, name: &str, kind: Kind, data: Option<&[u8]>) {
         let (bits, extra) = match kind {
             Kind::Persistent => (0, 0),
@@ -146,20 +146,20 @@ impl Node {
         self.flags = (self.flags & (MARK_MASK | TOUCHED)) | place | bits;
     }
 
-    /// Takes the node out, leaving its place vacant. The marks stay.
+    /// Moves the node out and leaves the slot vacant. Preserves the slot's dirty and touched flags.
     pub fn take(&mut self) -> Node {
         let flags = (self.flags & (MARK_MASK | TOUCHED)) | VACANT;
         std::mem::replace(self, Node { flags, ..Node::vacant() })
     }
 
-    /// Puts a node that was taken out at this vacant place. The place's marks stay.
+    /// Moves a removed node back into this vacant slot. Preserves the slot's dirty and touched flags.
     pub fn put_back(&mut self, node: Node) {
         let marks = self.flags & (MARK_MASK | TOUCHED);
         *self = node;
         self.flags = (self.flags & !(MARK_MASK | TOUCHED)) | marks;
     }
 
-    /// How long the node lives.
+    /// Returns the node's kind.
     pub fn kind(&self) -> Kind {
         match self.flags & KIND_MASK {
             0 => Kind::Persistent,
@@ -169,7 +169,7 @@ impl Node {
         }
     }
 
-    /// The owner of a true ephemeral; 0 otherwise.
+    /// Returns the owning session of an ephemeral node, or 0 for other kinds.
     pub fn ephemeral_owner(&self) -> SessionId {
         match self.kind() {
             Kind::Ephemeral(owner) => owner,
@@ -177,17 +177,17 @@ impl Node {
         }
     }
 
-    /// The name's bytes; they are UTF-8.
+    /// Returns the name as UTF-8 bytes.
     pub fn name_bytes(&self) -> &[u8] {
         &self.text[..usize::from(self.name_length)]
     }
 
-    /// The name.
+    /// Returns the node's name.
     pub fn name(&self) -> &str {
         std::str::from_utf8(self.name_bytes()).expect("names come from strings")
     }
 
-    /// Where the data is.
+    /// Returns where the node's data is stored.
     pub fn data_place(&self) -> DataPlace {
         match self.flags & DATA_MASK {
             DATA_INLINE => DataPlace::Inline,
@@ -196,27 +196,27 @@ impl Node {
         }
     }
 
-    /// The name and the inline data in one, as the record has them.
+    /// Returns the name followed by the inline data, as stored in the record.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
 
-    /// The name's length in bytes.
+    /// Returns the name's length in bytes.
     pub fn name_length(&self) -> u16 {
         self.name_length
     }
 
-    /// The kind as the record has it: a number, and the owner or the TTL.
+    /// Returns the kind as stored in the record: a discriminant, and the owner or the TTL.
     pub fn kind_fields(&self) -> (u8, u64) {
         (self.flags & KIND_MASK, self.extra)
     }
 
-    /// The data behind the name (empty unless the data is inline).
+    /// Returns the inline data, which is empty if the data is null or large.
     pub fn inline_data(&self) -> &[u8] {
         &self.text[usize::from(self.name_length)..]
     }
 
-    /// Puts small data behind the name, in place if the length is the same.
+    /// Stores `data` inline. Reuses the allocation if the length is unchanged.
     pub fn put_inline(&mut self, data: &[u8]) {
         let name_length = usize::from(self.name_length);
         if self.text.len() == name_length + data.len() {
@@ -230,7 +230,7 @@ impl Node {
         self.flags = (self.flags & !DATA_MASK) | DATA_INLINE;
     }
 
-    /// Removes inline data and says where the data is now.
+    /// Drops the inline data, and records where the data is stored now.
     pub fn put_elsewhere(&mut self, place: DataPlace) {
         let name_length = usize::from(self.name_length);
         if self.text.len() != name_length {
@@ -244,7 +244,7 @@ impl Node {
         self.flags = (self.flags & !DATA_MASK) | bits;
     }
 
-    /// The checkpoint's mark.
+    /// Returns the node's dirty mark.
     pub fn mark(&self) -> Mark {
         match self.flags & MARK_MASK {
             MARK_EVEN => Mark::Even,
@@ -253,7 +253,7 @@ impl Node {
         }
     }
 
-    /// Sets the checkpoint's mark.
+    /// Sets the node's dirty mark.
     pub fn set_mark(&mut self, mark: Mark) {
         let bits = match mark {
             Mark::Clean => 0,
@@ -263,12 +263,12 @@ impl Node {
         self.flags = (self.flags & !MARK_MASK) | bits;
     }
 
-    /// Whether the running transaction has touched the node already.
+    /// Returns whether the current transaction has already modified the node.
     pub fn is_touched(&self) -> bool {
         self.flags & TOUCHED != 0
     }
 
-    /// See [`Node::is_touched`].
+    /// Sets the flag that [`Node::is_touched`] returns.
     pub fn set_touched(&mut self, touched: bool) {
         self.flags = if touched { self.flags | TOUCHED } else { self.flags & !TOUCHED };
     }

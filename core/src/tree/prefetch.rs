@@ -1,7 +1,7 @@
 //! Loads nodes into the processor's cache before they are used, many at a time.
 //!
-//! In a large tree, a look-up waits for memory several times in a row: for the index, the node and its name.
-//! This code takes each of these steps for many look-ups together, so that the processor waits for several of
+//! In a large tree, a lookup waits for memory several times in a row: for the index, the node and its name.
+//! This code takes each of these steps for many lookups together, so that the processor waits for several of
 //! them at once. It changes nothing and returns nothing.
 
 use std::hint::black_box;
@@ -9,27 +9,27 @@ use std::hint::black_box;
 use super::node::{NO_SLOT, Slot};
 use super::{ROOT, Tree};
 
-/// A smaller tree is in the caches anyway.
+/// The number of nodes below which prefetching is skipped, because the tree fits in the CPU caches.
 const NODES_MIN: u64 = 1 << 15;
-/// So many nodes are looked at before the first is used: more would drive each other out again.
+/// The number of paths prefetched in one batch. A larger batch would evict its own cache lines.
 const TOGETHER: usize = 512;
 
-/// What a cache takes from memory at once.
+/// The size of a cache line in bytes.
 const LINE: usize = 64;
 
-/// One lookup under way.
+/// The state of one path lookup.
 struct Walker<'a> {
-    /// The parent, and then the node found below it.
+    /// The node reached so far.
     at: Slot,
-    /// Where the search below it has come to.
+    /// The current position in the hash chain while searching for the next child.
     candidate: Slot,
     tag: u8,
-    /// The names yet to come.
+    /// The path segments that remain to be resolved.
     rest: &'a str,
 }
 
 impl Tree {
-    /// Looks at the nodes on the way to each of these paths, and at what they hold.
+    /// Loads the nodes along each path, with their names and inline data, into the CPU cache.
     pub fn prefetch(&self, paths: &[&str]) {
         if self.count < NODES_MIN || paths.len() < 2 {
             return;
@@ -45,8 +45,9 @@ impl Tree {
         }
     }
 
-    /// One level down for all of them. Each loop loads what the next one needs, and none of its own
-    /// turns waits for another. The name itself is not compared: a wrong node costs time, no more.
+    /// Advances all lookups by one level. Each loop loads what the next one needs, and its iterations are
+    /// independent, so their cache misses overlap. Names are not compared, because a wrong match only costs
+    /// time.
     fn descend(&self, walkers: &mut [Walker<'_>]) {
         for walker in &mut *walkers {
             let (name, rest) = walker.rest.split_once('/').unwrap_or((walker.rest, ""));

@@ -7,17 +7,17 @@ use std::ops::{Index, IndexMut};
 
 use super::node::{NO_SLOT, Node, Slot};
 
-/// Nodes a chunk: growing costs one allocation of 48 KiB, never a copy of what is there.
+/// The number of nodes per chunk. Growing the slab allocates 48 KiB and never copies existing nodes.
 const CHUNK: usize = 512;
 
-/// All places, taken or vacant.
+/// The storage for all node slots, occupied or vacant.
 #[derive(Debug)]
 pub(crate) struct Slab {
-    /// `None` where no place has been taken yet: a stored node may stand far behind all others.
+    /// `None` for a chunk in which no slot has been allocated yet. Loaded slots may be sparse.
     chunks: Vec<Option<Box<[Node]>>>,
-    /// What is at places in such a chunk.
+    /// The entry returned for slots in an unallocated chunk.
     vacant: Node,
-    /// Every place below this has been taken at some time.
+    /// One past the highest slot that has ever been allocated.
     length: u32,
     free: FreeSlots,
 }
@@ -29,7 +29,7 @@ impl Default for Slab {
 }
 
 impl Slab {
-    /// Takes the lowest vacant place. The caller occupies it.
+    /// Allocates the lowest vacant slot. The caller must then occupy it.
     pub fn take_lowest(&mut self) -> Slot {
         let slot = self.free.lowest().unwrap_or_else(|| {
             let slot = self.length;
@@ -42,7 +42,7 @@ impl Slab {
         slot
     }
 
-    /// Takes a certain vacant place (loading, undoing). False if it is taken.
+    /// Allocates a specific slot, for loading or undo. Returns false if the slot is occupied.
     pub fn take(&mut self, slot: Slot) -> bool {
         if slot >= self.length {
             self.grow_to(slot + 1);
@@ -55,13 +55,13 @@ impl Slab {
         true
     }
 
-    /// Gives a place back. The caller has vacated it.
+    /// Frees a slot that the caller has vacated.
     pub fn give_back(&mut self, slot: Slot) {
         debug_assert!(self[slot].is_vacant());
         self.free.insert(slot);
     }
 
-    /// The node at this place, if any.
+    /// Returns the node in `slot`, or `None` if the slot is vacant.
     pub fn get(&self, slot: Slot) -> Option<&Node> {
         if slot >= self.length {
             return None;
@@ -70,17 +70,17 @@ impl Slab {
         (!node.is_vacant()).then_some(node)
     }
 
-    /// The taken places, lowest first.
+    /// Returns the occupied slots in ascending order.
     pub fn occupied(&self) -> impl Iterator<Item = Slot> + '_ {
         (0..self.length).filter(|slot| !self[*slot].is_vacant())
     }
 
-    /// How many places there are, taken or vacant.
+    /// Returns the number of slots, occupied or vacant.
     pub fn length(&self) -> u32 {
         self.length
     }
 
-    /// New places are free until taken.
+    /// Extends the slab to `length` slots, and marks the new ones as free.
     fn grow_to(&mut self, length: u32) {
         self.chunks.resize_with((length as usize).div_ceil(CHUNK), || None);
         if length > self.length {
@@ -89,7 +89,7 @@ impl Slab {
         self.length = length;
     }
 
-    /// The node at this place, or room for one.
+    /// Returns the entry for `slot`, allocating its chunk if necessary.
     fn furnish(&mut self, slot: Slot) -> &mut Node {
         let chunk = &mut self.chunks[slot as usize / CHUNK];
         let chunk = chunk.get_or_insert_with(|| (0..CHUNK).map(|_| Node::vacant()).collect());
@@ -114,16 +114,17 @@ impl IndexMut<Slot> for Slab {
     }
 }
 
-/// A set of free places as bitmaps over bitmaps: the lowest is found in one word a level.
+/// A set of free slots, stored as a hierarchical bitmap. Finding the lowest reads one word per level.
 ///
-/// Level 0 has a bit a place; a bit of level n + 1 says that the word below it is not zero.
+/// Level 0 has one bit per slot. A bit in level n + 1 is set if the corresponding word in level n is not
+/// zero.
 #[derive(Debug, Default)]
 pub(crate) struct FreeSlots {
     levels: Vec<Vec<u64>>,
 }
 
 impl FreeSlots {
-    /// The lowest free place, if one is known.
+    /// Returns the lowest free slot, if any.
     pub fn lowest(&self) -> Option<Slot> {
         let mut word = 0usize;
         for level in self.levels.iter().rev() {
@@ -136,12 +137,12 @@ impl FreeSlots {
         (!self.levels.is_empty()).then_some(word as Slot)
     }
 
-    /// Frees a place.
+    /// Marks a slot as free.
     pub fn insert(&mut self, slot: Slot) {
         self.insert_all(slot, slot);
     }
 
-    /// Frees all places from the first to the last.
+    /// Marks the slots from `first` to `last`, inclusive, as free.
     pub fn insert_all(&mut self, first: Slot, last: Slot) {
         let (mut first, mut last) = (first as usize, last as usize);
         let mut level = 0;
@@ -167,7 +168,7 @@ impl FreeSlots {
         }
     }
 
-    /// Takes a place.
+    /// Marks a slot as in use.
     pub fn remove(&mut self, slot: Slot) {
         let mut place = slot as usize;
         for level in &mut self.levels {
@@ -180,7 +181,7 @@ impl FreeSlots {
         }
     }
 
-    /// The new top summarises the level below it, which had a single word until now.
+    /// Adds a top level that summarises the previous top level, which had a single word until now.
     fn add_level(&mut self) {
         let summary = match self.levels.last() {
             None => 0,
@@ -194,14 +195,14 @@ impl FreeSlots {
     }
 }
 
-/// A set of places, a bit each, walked lowest first.
+/// A bit set of slots.
 #[derive(Debug, Default)]
 pub(crate) struct SlotSet {
     words: Vec<u64>,
 }
 
 impl SlotSet {
-    /// Adds a place.
+    /// Adds a slot to the set.
     pub fn insert(&mut self, slot: Slot) {
         let word = slot as usize / 64;
         if word >= self.words.len() {
@@ -210,7 +211,7 @@ impl SlotSet {
         self.words[word] |= 1 << (slot % 64);
     }
 
-    /// The first place at or behind `from`.
+    /// Returns the lowest slot in the set that is at least `from`.
     pub fn next(&self, from: Slot) -> Option<Slot> {
         let mut word = from as usize / 64;
         let mut bits = self.words.get(word)? & (u64::MAX << (from % 64));
@@ -221,7 +222,7 @@ impl SlotSet {
         Some((word * 64) as Slot + bits.trailing_zeros())
     }
 
-    /// All places, lowest first.
+    /// Returns all slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> {
         let mut from = 0;
         std::iter::from_fn(move || {

@@ -6,29 +6,29 @@ use std::sync::Arc;
 use super::{LISTS, WatcherId, Watches, ancestors};
 use crate::request::{WatchId, WatchKind};
 
-/// How much is watched.
+/// Statistics about a member's watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchCounts {
-    /// Watches.
+    /// The number of watches.
     pub watches: usize,
-    /// Paths that have any.
+    /// The number of watched paths.
     pub paths: usize,
-    /// Connections that have any.
+    /// The number of connections that have a watch.
     pub watchers: usize,
 }
 
 impl Watches {
-    /// The counts (`wchs`).
+    /// Returns the watch statistics, for the `wchs` command.
     pub fn counts(&self) -> WatchCounts {
         WatchCounts { watches: self.count, paths: self.paths.len(), watchers: self.watchers.len() }
     }
 
-    /// How many watches a connection has.
+    /// Returns the number of watches of a connection.
     pub fn count_of(&self, watcher: WatcherId) -> usize {
         self.watchers.get(&watcher).map_or(0, |watches| watches.len())
     }
 
-    /// The connections that hear of a node's changes, sorted, each once.
+    /// Returns the connections that watch a node, directly or recursively, sorted and without duplicates.
     pub fn watchers_of(&self, path: &str) -> Vec<WatcherId> {
         let own = self.paths.get(path).into_iter().flat_map(|entry| &entry.lists);
         let above = ancestors(path).filter_map(|path| self.paths.get(path));
@@ -39,7 +39,8 @@ impl Watches {
         watchers.into_iter().collect()
     }
 
-    /// A connection's watches, sorted. Exists watches are listed as data watches: they share one list.
+    /// Returns a connection's watches, sorted. Exists watches are listed as data watches, because they are
+    /// stored together.
     pub fn paths_of(&self, watcher: WatcherId) -> Vec<(String, WatchKind, WatchId)> {
         let watches = self.watchers.get(&watcher).into_iter().flatten();
         let mut list: Vec<_> = watches.map(|watch| (watch.path.to_string(), watch.kind, watch.id)).collect();
@@ -47,7 +48,7 @@ impl Watches {
         list
     }
 
-    /// The watched paths of every connection, sorted, each path once (`wchc`).
+    /// Returns the watched paths of each connection, sorted and without duplicates, for the `wchc` command.
     pub fn by_watcher(&self) -> Vec<(WatcherId, Vec<Arc<str>>)> {
         let mut list: Vec<_> = self
             .watchers
@@ -61,7 +62,7 @@ impl Watches {
         list
     }
 
-    /// The connections that watch each path, sorted, each connection once (`wchp`).
+    /// Returns the connections that watch each path, sorted and without duplicates, for the `wchp` command.
     pub fn by_path(&self) -> Vec<(Arc<str>, Vec<WatcherId>)> {
         let mut list: Vec<_> = self
             .paths

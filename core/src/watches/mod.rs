@@ -2,8 +2,8 @@
 //!
 //! Watches are not replicated. Each belongs to one connection ([`WatcherId`]) and ends with it. After each
 //! apply the member passes every [`crate::change::Change`] to [`Watches::trigger`] (trigger.rs), before it
-//! answers the writer. Each event comes with an ACL; the member checks READ when it delivers the event. For a
-//! client that reconnects, [`Watches::replay`] (replay.rs) finds what it missed.
+//! responds to the writer. Each event comes with an ACL; the member checks READ when it delivers the event.
+//! For a client that reconnects, [`Watches::replay`] (replay.rs) finds the missed events.
 //!
 //! Invariants:
 //! - `paths` and `watchers` hold the same watches, by path and by connection, and no empty entries;
@@ -31,7 +31,7 @@ pub use replay::rearm;
 pub use trigger::Deliver;
 pub(crate) use trigger::ancestors;
 
-/// One connection, to its member.
+/// Identifies a client connection within one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WatcherId(pub u64);
 
@@ -40,24 +40,24 @@ pub struct WatcherId(pub u64);
 pub struct Watches {
     paths: HashMap<Arc<str>, PathWatches>,
     watchers: HashMap<WatcherId, HashSet<Watch>>,
-    /// How many watches there are.
+    /// The total number of watches.
     count: usize,
-    /// How many of them are recursive: without any, no change looks at its ancestors.
+    /// The number of recursive watches. While it is 0, triggering skips the lookup of ancestors.
     recursive: usize,
-    /// How many there are below each path that limits them.
+    /// The watch count and limit of each subtree that has a watch quota.
     below: BTreeMap<String, quotas::Below>,
     /// A buffer for the watches that match an event, reused for each event.
     hearers: Vec<trigger::Hearer>,
 }
 
-/// Most watches of one connection, because each needs memory. [`Watches::check_room`] refuses further ones
-/// with [`ErrorKind::TooLarge`].
+/// The maximum number of watches per connection, which bounds memory use. [`Watches::check_room`] rejects
+/// further watches with [`ErrorKind::TooLarge`].
 pub const WATCHES_MAX: usize = 100_000;
 
-/// A map with room for no more than this keeps it.
+/// Maps with at most this capacity are never shrunk.
 const ROOMY: usize = 1024;
 
-/// One watch, as its watcher's side keeps it.
+/// A watch, as stored in the index by connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Watch {
     path: Arc<str>,
@@ -72,20 +72,20 @@ struct PathWatches {
     lists: [List; LISTS.len()],
 }
 
-/// Watches of one kind on one path, each with whether it wants values.
+/// The watches of one kind on one path, each with whether its events include the node's data.
 type List = BTreeMap<(WatcherId, WatchId), bool>;
 
-/// The kinds that have a list of their own.
+/// The watch kinds that are stored in separate lists.
 const LISTS: [WatchKind; 4] =
     [WatchKind::Data, WatchKind::Child, WatchKind::Persistent, WatchKind::Recursive];
 
 impl WatchKind {
-    /// Whether a watch of this kind is gone once it has fired.
+    /// Returns whether a watch of this kind is removed when it fires.
     pub fn is_one_shot(self) -> bool {
         !matches!(self, WatchKind::Persistent | WatchKind::Recursive)
     }
 
-    /// The kind under which a watch of this kind is kept.
+    /// Returns the kind under which this watch is stored: exists watches are stored as data watches.
     fn list(self) -> WatchKind {
         match self {
             WatchKind::Exists => WatchKind::Data,
@@ -95,13 +95,14 @@ impl WatchKind {
 }
 
 impl Watches {
-    /// No watches.
+    /// Creates an empty watch registry.
     pub fn new() -> Watches {
         Watches::default()
     }
 
-    /// Leaves a watch; returns whether it is new. The same watcher, id, path and kind again is the
-    /// same watch, which then wants values if either registration does.
+    /// Registers a watch, and returns whether it is new. Registering the same watcher, id, path and kind
+    /// again updates the existing watch, whose events then include values if either registration requested
+    /// them.
     pub fn add(
         &mut self,
         watcher: WatcherId,
@@ -139,14 +140,16 @@ impl Watches {
     pub fn check_room(&self, watcher: WatcherId, more: usize) -> Result<(), Error> {
         let left = self.watchers.get(&watcher).map_or(0, HashSet::len);
         if left + more > WATCHES_MAX {
-            let detail = format!("the connection's watches: {left} and {more} more, at most {WATCHES_MAX}");
+            let detail = format!(
+                "cannot add {more} watches: the connection has {left}, and the limit is {WATCHES_MAX}"
+            );
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         Ok(())
     }
 
-    /// Removes a connection's watches on a path: of one kind or of any, one or all that match.
-    /// Removing a persistent watch leaves the one-shot ones.
+    /// Removes a connection's watches on a path, optionally only those with the given id or kind. Removing a
+    /// persistent watch does not affect one-shot watches.
     ///
     /// # Errors
     /// [`ErrorKind::NoWatcher`] if none matches.
@@ -173,7 +176,7 @@ impl Watches {
         }
     }
 
-    /// Whether a connection has a watch on a path, of one kind or of any.
+    /// Returns whether a connection has a watch on a path, optionally only of the given kind.
     pub fn contains(&self, watcher: WatcherId, path: &str, kind: Option<WatchKind>) -> bool {
         LISTS
             .into_iter()
@@ -204,7 +207,7 @@ impl Watches {
         is_known
     }
 
-    /// Takes a watch off its watcher's side; returns whether it was there.
+    /// Removes a watch from the index by connection. Returns whether it was present.
     fn forget_on_watcher(&mut self, watcher: WatcherId, watch: &Watch) -> bool {
         let Some(watches) = self.watchers.get_mut(&watcher) else { return false };
         let was_there = watches.remove(watch);
@@ -217,9 +220,9 @@ impl Watches {
         was_there
     }
 
-    /// Takes a watch off its path's side and out of the counts.
+    /// Removes a watch from the index by path, and updates the counts.
     fn forget_on_path(&mut self, watcher: WatcherId, watch: &Watch) {
-        let entry = self.paths.get_mut(&watch.path).expect("both sides hold the same watches");
+        let entry = self.paths.get_mut(&watch.path).expect("both indexes hold the same watches");
         entry.list_mut(watch.kind).remove(&(watcher, watch.id));
         if entry.is_empty() {
             self.paths.remove(&watch.path);
@@ -233,7 +236,8 @@ impl Watches {
     }
 }
 
-/// Whether most has gone from a map or a set, so that it should shrink. That is rare enough to cost a removal next to nothing.
+/// Returns whether a map or set is sparse enough to shrink. This happens rarely, so the amortised cost per
+/// removal is negligible.
 fn is_mostly_room(capacity: usize, length: usize) -> bool {
     capacity > ROOMY && length < capacity / 8
 }
@@ -256,7 +260,7 @@ impl PathWatches {
     }
 }
 
-/// Where a kind's list stands in [`LISTS`].
+/// Returns the index of a kind's list in [`LISTS`].
 fn place(kind: WatchKind) -> usize {
     match kind {
         WatchKind::Data | WatchKind::Exists => 0,

@@ -1,4 +1,4 @@
-//! How many watches there are below the paths that limit them.
+//! Counts the watches in each subtree that has a watch quota, and enforces the limits.
 
 use super::Watches;
 use crate::error::Error;
@@ -11,7 +11,8 @@ pub(super) struct Below {
 }
 
 impl Watches {
-    /// Goes by these quotas from now on. Watches that are there stay.
+    /// Replaces the watch quotas and recounts usage. Existing watches are kept even if they exceed a new
+    /// limit.
     pub fn limit(&mut self, tenants: &Tenants) {
         let limited = tenants.iter().filter_map(|(path, limits)| Some((path.clone(), limits.watches?)));
         self.below = limited.map(|(path, most)| (path, Below { count: 0, most })).collect();
@@ -27,10 +28,10 @@ impl Watches {
         }
     }
 
-    /// Checks that a path may have one more watch.
+    /// Checks that one more watch on `path` is within the quota.
     ///
     /// # Errors
-    /// [`ErrorKind::QuotaExceeded`](crate::error::ErrorKind::QuotaExceeded).
+    /// [`ErrorKind::QuotaExceeded`](crate::error::ErrorKind::QuotaExceeded) if the subtree is at its limit.
     pub fn check_quota(&self, path: &str) -> Result<(), Error> {
         match deepest(&self.below, path, Some) {
             Some((tenant, below)) if below.count >= below.most => {
@@ -40,7 +41,7 @@ impl Watches {
         }
     }
 
-    /// How many watches there are below a path that limits them.
+    /// Returns the number of watches in the subtree at `path`, if it has a watch quota.
     pub fn used(&self, path: &str) -> Option<u64> {
         self.below.get(path).map(|below| below.count)
     }

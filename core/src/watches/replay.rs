@@ -1,4 +1,4 @@
-//! Finds what a watch has missed: from the change log, or from the node's present Stat.
+//! Finds the events that a watch has missed, from the change log or from the node's current Stat.
 //!
 //! Neither function changes the registered watches. The caller registers the watch afterwards, in the same
 //! step, unless it was a one-shot watch that has fired.
@@ -14,12 +14,12 @@ use crate::request::{WatchId, WatchKind};
 use crate::znode::Stat;
 
 impl Watches {
-    /// The events that this watch would have got from `change`: at most one today. A one-shot watch
-    /// is gone with the first; the caller stops there and does not register it.
+    /// Returns the events that this watch would have received for `change`: currently at most one. A one-shot
+    /// watch ends with its first event, so the caller must then stop replaying and not register it.
     ///
-    /// A watch gets at most one event of a change, and the event has the change's position. So a client
-    /// that remembers a position *for each watch* (that of the last event, or a later one that the member
-    /// has reported) loses and repeats nothing.
+    /// Each event carries the position of its change. So a client that tracks a position *for each watch*
+    /// (that of the last event, or a later one that the member has reported) neither misses nor repeats
+    /// events.
     pub fn replay(
         id: WatchId,
         path: &str,
@@ -42,11 +42,12 @@ impl Watches {
     }
 }
 
-/// Returns the event that a client gets at once when it registers a watch again and knew the node up to
-/// `since` (docs/semantics.md, "Registering watches again"). `None`: no event; the watch is registered.
+/// Returns the event to send immediately when a client re-registers a watch after last seeing the node at
+/// `since` (docs/semantics.md, "Registering watches again"). `None` means that the watch is registered
+/// without an event.
 ///
-/// `stat` is the node's now, `None` if it is missing. Unlike [`Watches::replay`] this needs no
-/// change log, and tells less: one event, whatever happened in between.
+/// `stat` is the node's current Stat, or `None` if it does not exist. Unlike [`Watches::replay`], this needs
+/// no change log, but reports at most one event for any number of changes.
 pub fn rearm(kind: WatchKind, stat: Option<&Stat>, since: Zxid) -> Option<EventKind> {
     match (kind, stat) {
         (WatchKind::Persistent | WatchKind::Recursive, _) => None,

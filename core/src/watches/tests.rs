@@ -1,4 +1,4 @@
-//! The registry alone, without a state: each test claims one rule of docs/semantics.md, "Watches".
+//! Tests the watch registry in isolation. Each test checks one rule of docs/semantics.md, "Watches".
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ fn change(kind: ChangeKind, path: &str) -> Change {
     }
 }
 
-/// Fires a change and tells what was heard: "watcher event path [watch ids]".
+/// Triggers a change and returns the delivered events, each formatted as "watcher event path [watch ids]".
 fn fire(watches: &mut Watches, kind: ChangeKind, path: &str) -> Vec<String> {
     let mut heard = Vec::new();
     watches.trigger(&change(kind, path), &mut |watcher, event, _| {
@@ -44,7 +44,7 @@ fn fire(watches: &mut Watches, kind: ChangeKind, path: &str) -> Vec<String> {
     heard
 }
 
-/// Both sides of the registry hold the same watches, and the counts are true.
+/// Asserts that both indexes hold the same watches, and that the counts are correct.
 fn check(watches: &Watches) {
     let mut by_path = Vec::new();
     for (path, entry) in &watches.paths {
@@ -307,14 +307,14 @@ fn a_connection_has_room_for_so_many_watches() {
     let mut watches = Watches::new();
     let (greedy, other) = (WatcherId(1), WatcherId(2));
     for number in 0..WATCHES_MAX {
-        watches.check_room(greedy, 1).expect("there is room");
+        watches.check_room(greedy, 1).expect("the connection is below the limit");
         watches.add(greedy, WatchId(0), &format!("/{number}"), WatchKind::Exists, false);
     }
-    let refused = watches.check_room(greedy, 1).expect_err("there is none");
+    let refused = watches.check_room(greedy, 1).expect_err("the connection is at the limit");
     assert_eq!(refused.kind, ErrorKind::TooLarge);
-    watches.check_room(other, WATCHES_MAX).expect("others have their own");
-    watches.remove(greedy, None, "/0", None).expect("it was left");
-    watches.check_room(greedy, 1).expect("there is room again");
+    watches.check_room(other, WATCHES_MAX).expect("the limit is per connection");
+    watches.remove(greedy, None, "/0", None).expect("the watch exists");
+    watches.check_room(greedy, 1).expect("the connection is below the limit again");
 }
 
 #[test]
@@ -324,7 +324,7 @@ fn watches_that_have_gone_leave_no_room_behind() {
         watches.add(ONE, id(0), &format!("/{number}"), WatchKind::Data, false);
     }
     for number in 10..50_000 {
-        watches.remove(ONE, None, &format!("/{number}"), None).expect("it is there");
+        watches.remove(ONE, None, &format!("/{number}"), None).expect("the watch exists");
     }
     assert!(watches.paths.capacity() < 2 * ROOMY, "{}", watches.paths.capacity());
     assert!(watches.watchers[&ONE].capacity() < 2 * ROOMY, "{}", watches.watchers[&ONE].capacity());

@@ -40,7 +40,7 @@ pub(super) struct Trigger<'a> {
     /// The kinds of watches that fire on that path. If recursive ones are among them, those on ancestors
     /// fire too.
     pub heard_by: &'static [WatchKind],
-    /// Who must be able to READ.
+    /// The ACL that must grant READ to a recipient of the event.
     pub acl: &'a Arc<[AclEntry]>,
 }
 
@@ -60,7 +60,7 @@ impl Watches {
         }
     }
 
-    /// Puts all watches that match into `hearers`, and the one-shot ones out of the registry.
+    /// Collects all matching watches in `hearers`, and removes the one-shot ones from the registry.
     fn gather(&mut self, trigger: &Trigger<'_>) {
         if let Some(entry) = self.paths.get_mut(trigger.path) {
             let path = entry.path.clone();
@@ -87,7 +87,7 @@ impl Watches {
         }
     }
 
-    /// Delivers one event to all hearers, each connection once.
+    /// Delivers one event for the collected watches, once per connection.
     fn tell(&mut self, trigger: &Trigger<'_>, change: &Change, deliver: &mut Deliver<'_>) {
         let mut hearers = std::mem::take(&mut self.hearers);
         hearers.sort_unstable_by_key(|hearer| (hearer.watcher, hearer.id));
@@ -104,7 +104,7 @@ impl Watches {
     }
 }
 
-/// The events of a change, in order.
+/// Returns the events that a change triggers, in order.
 pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     use WatchKind::{Child, Data, Persistent, Recursive};
     let (event, heard_by): (_, &'static [WatchKind]) = match change.kind {
@@ -127,8 +127,8 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     std::iter::once(on_node).chain(on_parent)
 }
 
-/// Returns the contents of an event. A caller that gets the event of changed children may READ the parent,
-/// but perhaps not the child. So the child's value is left out, and its Stat is zero unless both have the
+/// Returns the contents of an event. A recipient of `NodeChildrenChanged` may READ the parent, but not
+/// necessarily the child. So the child's value is omitted, and its Stat is zeroed unless both nodes have the
 /// same ACL.
 pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
     let is_own = trigger.event != EventKind::NodeChildrenChanged;
@@ -142,7 +142,7 @@ pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
     }
 }
 
-/// The paths above this one, nearest first; none above the root.
+/// Returns the ancestors of `path`, nearest first. The root has none.
 pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     let above = |path: &str| match path::split_last(path) {
         Ok(("", "")) | Err(_) => None,
@@ -160,7 +160,7 @@ fn hearer((&(watcher, id), &with_value): (&(WatcherId, WatchId), &bool)) -> Hear
     Hearer { watcher, id, with_value }
 }
 
-/// Takes one-shot watches that have fired off their watchers' side.
+/// Removes the one-shot watches that have fired from the index by connection.
 fn consume(
     watchers: &mut HashMap<WatcherId, HashSet<Watch>>,
     path: &Arc<str>,
@@ -168,7 +168,7 @@ fn consume(
     fired: &[Hearer],
 ) {
     for hearer in fired {
-        let watches = watchers.get_mut(&hearer.watcher).expect("both sides hold the same watches");
+        let watches = watchers.get_mut(&hearer.watcher).expect("both indexes hold the same watches");
         watches.remove(&Watch { path: path.clone(), kind, id: hearer.id });
         if watches.is_empty() {
             watchers.remove(&hearer.watcher);
