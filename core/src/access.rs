@@ -15,16 +15,16 @@ use crate::roles::{Line, lines};
 pub struct Access {
     /// The identities that hold each role, by role index. Roles without a path are omitted.
     holders: Vec<Vec<AclEntry>>,
-    top: Place,
+    root: TrieNode,
 }
 
 #[derive(Debug, Default)]
-struct Place {
+struct TrieNode {
     /// The permissions that each role (by index) has on this path and its subtree.
     allowed: Vec<(usize, Permissions)>,
-    named: BTreeMap<String, Place>,
+    named: BTreeMap<String, TrieNode>,
     /// The child for the wildcard segment `*`.
-    any: Option<Box<Place>>,
+    any: Option<Box<TrieNode>>,
 }
 
 impl Access {
@@ -38,14 +38,14 @@ impl Access {
                 }
                 Line::Allows { permissions, path } => {
                     has_paths = true;
-                    let mut place = &mut self.top;
+                    let mut node = &mut self.root;
                     for name in names(&path) {
-                        place = match name {
-                            "*" => place.any.get_or_insert_default(),
-                            name => place.named.entry(name.into()).or_default(),
+                        node = match name {
+                            "*" => node.any.get_or_insert_default(),
+                            name => node.named.entry(name.into()).or_default(),
                         };
                     }
-                    place.allowed.push((role, permissions));
+                    node.allowed.push((role, permissions));
                 }
             }
         }
@@ -55,21 +55,21 @@ impl Access {
     }
 
     /// Returns whether no role names a path.
-    pub fn is_silent(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }
 
     /// Returns whether roles grant these identities one of the `wanted` permissions on `path`. A path that no
     /// role covers is open to all callers.
     pub fn permits(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
-        if self.is_silent() || identities.iter().any(|caller| caller.scheme == Identity::SUPER) {
+        if self.is_empty() || identities.iter().any(|caller| caller.scheme == Identity::SUPER) {
             return true;
         }
         let mut is_open = true;
-        let mut places = vec![&self.top];
+        let mut nodes = vec![&self.root];
         let mut names = names(path);
-        while !places.is_empty() {
-            for (role, permissions) in places.iter().flat_map(|place| &place.allowed) {
+        while !nodes.is_empty() {
+            for (role, permissions) in nodes.iter().flat_map(|node| &node.allowed) {
                 is_open = false;
                 let holders = &self.holders[*role];
                 // Check for a role without holders, because an empty ACL would permit every caller.
@@ -81,9 +81,9 @@ impl Access {
                 }
             }
             let Some(name) = names.next() else { break };
-            places = places
+            nodes = nodes
                 .into_iter()
-                .flat_map(|place| place.named.get(name).into_iter().chain(place.any.as_deref()))
+                .flat_map(|node| node.named.get(name).into_iter().chain(node.any.as_deref()))
                 .collect();
         }
         is_open
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_named_path_is_for_its_roles_alone() {
+    fn a_path_named_by_a_role_is_restricted_to_role_holders() {
         let mut access = Access::default();
         let who = |name: &str| [Identity { scheme: "x509".into(), id: format!("CN={name}") }];
         let may = |access: &Access, name: &str, wanted, path: &str| access.permits(path, wanted, &who(name));

@@ -138,7 +138,7 @@ impl Identity {
     fn is_authenticated(&self, rules: Rules) -> bool {
         match self.scheme.as_str() {
             "digest" | "x509" => true,
-            "spiffe" => rules.knows_spiffe(),
+            "spiffe" => rules.supports_spiffe(),
             _ => false,
         }
     }
@@ -199,7 +199,7 @@ pub fn resolve<'a>(
             return Err(Error::new(ErrorKind::InvalidAcl, detail));
         }
     }
-    let has_duplicates = (1..list.len()).any(|place| list[..place].contains(&list[place]));
+    let has_duplicates = (1..list.len()).any(|index| list[..index].contains(&list[index]));
     if !has_duplicates && list.iter().all(|entry| entry.scheme != "auth") {
         return Ok(Cow::Borrowed(list));
     }
@@ -214,11 +214,12 @@ pub fn resolve<'a>(
             add(entry.clone());
             continue;
         }
-        let mut proved = identities.iter().filter(|identity| identity.is_authenticated(rules)).peekable();
-        if proved.peek().is_none() {
+        let mut authenticated =
+            identities.iter().filter(|identity| identity.is_authenticated(rules)).peekable();
+        if authenticated.peek().is_none() {
             return Err(Error::new(ErrorKind::InvalidAcl, "\"auth\" from a caller without an identity"));
         }
-        for identity in proved {
+        for identity in authenticated {
             let Identity { scheme, id } = identity.clone();
             if id.len() > ID_BYTES_MAX {
                 let detail = format!("\"auth\": an identity of {} bytes, at most {ID_BYTES_MAX}", id.len());
@@ -262,7 +263,7 @@ fn is_valid(entry: &AclEntry, rules: Rules) -> bool {
         "digest" => entry.id.split(':').count() == 2 && !entry.id.ends_with(':'),
         "ip" => parse_network(&entry.id).is_some(),
         "x509" => !entry.id.is_empty(),
-        "spiffe" => rules.knows_spiffe() && is_spiffe_pattern(&entry.id),
+        "spiffe" => rules.supports_spiffe() && is_spiffe_pattern(&entry.id),
         _ => false,
     }
 }
@@ -338,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_match_by_their_bits() {
+    fn ip_entries_match_by_prefix_length() {
         let cases = [
             ("10.0.0.0/8", "10.200.3.4", true),
             ("10.0.0.0/8", "11.0.0.1", false),
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn auth_stands_for_every_proved_identity() {
+    fn auth_expands_to_every_authenticated_identity() {
         let callers = [identity("ip", "1.2.3.4"), identity("digest", "u:h"), identity("digest", "v:i")];
         let list = [entry(31, "auth", ""), entry(31, "digest", "u:h"), entry(31, "auth", "")];
         let resolved =
@@ -376,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_lists_are_refused() {
+    fn malformed_acls_are_rejected() {
         assert!(resolve(&[], &[], Rules::FIRST).is_err());
         for (scheme, id) in [
             ("world", "someone"),
@@ -398,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn spiffe_ids_are_known_from_rules_2_on_alone_and_by_all_below_them() {
+    fn spiffe_ids_need_cluster_version_2_and_match_wildcards() {
         let caller = [identity("spiffe", "spiffe://example.org/team/web")];
         for (id, expected) in [
             ("spiffe://example.org/team/web", true),
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_are_masked_behind_the_user() {
+    fn masking_hides_password_hashes_but_keeps_user_names() {
         let list = masked(&[entry(31, "digest", "user:hash="), entry(1, "ip", "1.2.3.4")]);
         assert_eq!(list, [entry(31, "digest", "user:x"), entry(1, "ip", "1.2.3.4")]);
     }

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::codec::{DecodeError, Reader};
 use crate::command::{Command, Stamp};
 use crate::id::Timestamp;
-use crate::rules::{self, UnknownRules};
+use crate::rules::{self, UnsupportedClusterVersion};
 
 /// The payload format version that this code writes, and the only one it reads.
 const VERSION: u8 = 1;
@@ -69,7 +69,7 @@ pub enum Inapplicable {
     Malformed(#[from] DecodeError),
     /// The payload requires a newer release.
     #[error(transparent)]
-    Rules(#[from] UnknownRules),
+    Rules(#[from] UnsupportedClusterVersion),
 }
 
 /// Decodes the payloads of log entries.
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn a_payload_round_trips() {
         let (stamp, commands) = Batch::parse(&payload()).expect("well formed");
         assert_eq!(stamp, Stamp { time: Timestamp(-5), entropy: [9; 16] });
         assert_eq!(commands.collect::<Vec<_>>(), [Ok(command("/a")), Ok(command("/b"))]);
@@ -161,10 +161,10 @@ mod tests {
                 let _ = commands.count();
             }
         }
-        for place in 0..whole.len() {
+        for index in 0..whole.len() {
             for value in [0, 1, 0x7f, 0x80, 0xff] {
                 let mut bytes = whole.to_vec();
-                bytes[place] = value;
+                bytes[index] = value;
                 if let Ok((_, commands)) = Batch::parse(&bytes.into()) {
                     let _ = commands.count();
                 }

@@ -7,7 +7,7 @@
 
 use std::sync::OnceLock;
 
-macro_rules! breaks {
+macro_rules! injected_bugs {
     ($($(#[$doc:meta])+ $bug:ident = $name:tt,)+) => {
         /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ macro_rules! breaks {
     };
 }
 
-breaks! {
+injected_bugs! {
     /// The log is written but never synced.
     SkipFsync = "skip_fsync",
     /// A leader treats entries as replicated as soon as they are sent.
@@ -114,7 +114,7 @@ breaks! {
 const ANY: bool = cfg!(quorate_break = "any");
 
 /// Whether any injected bug is compiled into this build.
-pub const BUILT_BROKEN: bool = ANY || {
+pub const HAS_INJECTED_BUGS: bool = ANY || {
     let mut broken = false;
     let mut index = 0;
     while index < BREAKS.len() {
@@ -125,14 +125,14 @@ pub const BUILT_BROKEN: bool = ANY || {
 };
 
 const _: () = assert!(
-    !BUILT_BROKEN || option_env!("QUORATE_BREAK_RUNNER").is_some(),
+    !HAS_INJECTED_BUGS || option_env!("QUORATE_BREAK_RUNNER").is_some(),
     "quorate_break injects bugs and is only for `jepsen-tests breaks`; never use it for a production build"
 );
 
 /// Returns whether `bug` is enabled in this build.
 #[inline(always)]
 pub fn is_broken(bug: Break) -> bool {
-    BUILT_BROKEN && chosen(bug)
+    HAS_INJECTED_BUGS && chosen(bug)
 }
 
 fn chosen(bug: Break) -> bool {
@@ -147,14 +147,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_list_is_in_the_order_of_the_bugs() {
+    fn the_table_is_indexed_by_discriminant() {
         for (index, (bug, _, _)) in BREAKS.iter().enumerate() {
             assert_eq!(*bug as usize, index);
         }
     }
 
     #[test]
-    fn a_usual_build_has_none() {
-        assert!(BUILT_BROKEN || BREAKS.iter().all(|(bug, _, _)| !is_broken(*bug)));
+    fn a_normal_build_has_no_injected_bugs() {
+        assert!(HAS_INJECTED_BUGS || BREAKS.iter().all(|(bug, _, _)| !is_broken(*bug)));
     }
 }

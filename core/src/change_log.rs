@@ -13,7 +13,7 @@ use bytes::Bytes;
 use crate::acl_table::{AclId, AclTable};
 use crate::breaks::{Break, is_broken};
 use crate::change::{Change, ChangeKind, Value};
-use crate::codec::{DecodeError, Integers, Reader, put_bytes, put_u64};
+use crate::codec::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::path::PATH_BYTES_MAX;
 use crate::record::PART_BYTES;
@@ -43,7 +43,7 @@ pub(crate) struct Block {
 }
 
 /// An ACL id and the estimated size of the ACL in bytes.
-pub(crate) type WeighedAcl = (AclId, u64);
+pub(crate) type SizedAcl = (AclId, u64);
 
 impl Block {
     /// Returns the encoded changes, concatenated.
@@ -56,7 +56,7 @@ impl Block {
         &self.acls
     }
 
-    fn add(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [WeighedAcl; 2]) {
+    fn add(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [SizedAcl; 2]) {
         self.bytes.extend_from_slice(encoded);
         self.hash = self.hash.wrapping_add(hash);
         self.count += 1;
@@ -118,7 +118,7 @@ impl ChangeLog {
     }
 
     /// Appends an encoded change.
-    pub fn append(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [WeighedAcl; 2]) {
+    pub fn append(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [SizedAcl; 2]) {
         let known = self.blocks.back().map_or(0, |block| block.acl_weight);
         let is_at_block_end = self.is_at_block_end();
         match self.blocks.back_mut() {
@@ -179,7 +179,7 @@ impl ChangeLog {
         &self,
         position: Position,
         acls: &AclTable,
-        is_wanted: impl Fn(&str) -> bool,
+        matches_path: impl Fn(&str) -> bool,
     ) -> Option<(Position, Vec<Change>)> {
         let behind = self.blocks.partition_point(|block| block.last < position);
         let block = self.blocks.get(behind.checked_sub(1)?)?;
@@ -187,7 +187,7 @@ impl ChangeLog {
         while !reader.is_empty() {
             let encoded = decode(&mut reader).expect("the log holds what was encoded or checked at load");
             first.get_or_insert(encoded.position);
-            if is_wanted(encoded.path) {
+            if matches_path(encoded.path) {
                 found.push(encoded.open(acls));
             }
         }
@@ -279,7 +279,7 @@ pub(crate) fn encode(change: &Change, acls: [AclId; 2], out: &mut Vec<u8>) {
 /// Appends a delta-encoded Stat: zxids relative to the change's zxid, and mtime relative to ctime. Most
 /// deltas take one or two bytes.
 fn put_stat(out: &mut Vec<u8>, stat: &Stat, zxid: Zxid) {
-    let mut integers = Integers::<90>::new();
+    let mut integers = VarintBuffer::<90>::new();
     for other in [stat.czxid, stat.mzxid, stat.pzxid] {
         integers.put_u64(zxid.0.wrapping_sub(other.0));
     }
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_come_back_as_they_were_from_any_position_that_is_kept() {
+    fn changes_round_trip_from_every_retained_position() {
         let mut acls = AclTable::default();
         let (acl, _) = acls.acquire(&AclEntry::open());
         let (mut log, mut model) = (ChangeLog::default(), Vec::new());
@@ -407,9 +407,9 @@ mod tests {
         assert!(log.bytes() <= 40_000 && log.floor > Position::default());
         let kept = model.iter().filter(|change| change.position > log.floor).count();
         assert_eq!(log.count(), kept as u64);
-        for (place, from) in model.iter().enumerate() {
+        for (index, from) in model.iter().enumerate() {
             if from.position >= log.floor {
-                assert!(log.since(from.position, &acls).eq(model[place + 1..].iter().cloned()));
+                assert!(log.since(from.position, &acls).eq(model[index + 1..].iter().cloned()));
             }
         }
         assert_eq!(log.since(Position::after(Zxid(9_999)), &acls).count(), 0);

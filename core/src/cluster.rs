@@ -1,6 +1,6 @@
 //! Replicated cluster metadata: the cluster version, the cluster id, and each member's boot counter.
 //!
-//! The record is stored as a list of [`Fact`]s, so that a later [cluster version](crate::rules) can add a new
+//! The record is stored as a list of [`ClusterField`]s, so that a later [cluster version](crate::rules) can add a new
 //! kind of entry and older records still load. The record does not exist at cluster version 1.
 
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ pub struct ClusterRecord {
 
 /// One entry of the stored cluster record.
 #[derive(Debug, Serialize, Deserialize)]
-enum Fact {
+enum ClusterField {
     // The order is part of the stored format: append only.
     Rules(u32),
     Id(u128),
@@ -51,27 +51,28 @@ impl Default for ClusterRecord {
 impl ClusterRecord {
     /// Encodes the record. Returns `None` at cluster version 1, which does not store it.
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
-        let mut facts = vec![Fact::Rules(self.rules.0), Fact::Id(self.id)];
-        facts.extend(self.came_from.iter().copied().map(Fact::CameFrom));
-        facts
-            .extend(self.starts.iter().map(|(member, start)| Fact::Start { member: *member, start: *start }));
-        let encode = || postcard::to_stdvec(&facts).expect("the cluster record is always serializable");
+        let mut fields = vec![ClusterField::Rules(self.rules.0), ClusterField::Id(self.id)];
+        fields.extend(self.came_from.iter().copied().map(ClusterField::CameFrom));
+        fields.extend(
+            self.starts.iter().map(|(member, start)| ClusterField::Start { member: *member, start: *start }),
+        );
+        let encode = || postcard::to_stdvec(&fields).expect("the cluster record is always serializable");
         self.rules.keeps_cluster_record().then(encode)
     }
 
     /// Decodes the output of [`ClusterRecord::encode`].
     pub(crate) fn decode(bytes: &[u8]) -> Result<ClusterRecord, DecodeError> {
-        let facts = match postcard::take_from_bytes::<Vec<Fact>>(bytes) {
-            Ok((facts, [])) => facts,
+        let fields = match postcard::take_from_bytes::<Vec<ClusterField>>(bytes) {
+            Ok((fields, [])) => fields,
             _ => return Err(DecodeError::new("cluster record")),
         };
         let mut record = ClusterRecord::default();
-        for fact in facts {
-            match fact {
-                Fact::Rules(rules) => record.rules = Rules(rules),
-                Fact::Id(id) => record.id = id,
-                Fact::CameFrom(id) => record.came_from.push(id),
-                Fact::Start { member, start } => {
+        for field in fields {
+            match field {
+                ClusterField::Rules(rules) => record.rules = Rules(rules),
+                ClusterField::Id(id) => record.id = id,
+                ClusterField::CameFrom(id) => record.came_from.push(id),
+                ClusterField::Start { member, start } => {
                     record.starts.insert(member, start);
                 }
             }
@@ -86,7 +87,7 @@ mod tests {
     use crate::rules::NEWEST;
 
     #[test]
-    fn a_record_reads_back_and_its_bytes_are_those_of_the_format() {
+    fn a_record_round_trips_in_the_documented_format() {
         assert_eq!(ClusterRecord::default().encode(), None);
         let starts = BTreeMap::from([(1, Start { number: 4, mark: 8 }), (3, Start { number: 1, mark: 9 })]);
         let record = ClusterRecord { rules: Rules(2), id: 5, came_from: vec![9], starts };

@@ -27,16 +27,16 @@ impl fmt::Display for DecodeError {
 impl std::error::Error for DecodeError {}
 
 /// A stack buffer of varints, so that several can be appended to the output in one copy.
-pub(crate) struct Integers<const N: usize> {
+pub(crate) struct VarintBuffer<const N: usize> {
     bytes: [u8; N],
     length: usize,
 }
 
-impl<const N: usize> Integers<N> {
+impl<const N: usize> VarintBuffer<N> {
     /// Creates an empty buffer. `N` must cover the worst case: ten bytes per 64-bit integer, five per 32-bit
     /// one.
-    pub fn new() -> Integers<N> {
-        Integers { bytes: [0; N], length: 0 }
+    pub fn new() -> VarintBuffer<N> {
+        VarintBuffer { bytes: [0; N], length: 0 }
     }
 
     /// Adds an unsigned integer.
@@ -69,7 +69,7 @@ pub(crate) fn put_u64(out: &mut Vec<u8>, value: u64) {
         out.push(value as u8);
         return;
     }
-    let mut integers = Integers::<10>::new();
+    let mut integers = VarintBuffer::<10>::new();
     integers.put_u64(value);
     out.extend_from_slice(integers.as_slice());
 }
@@ -136,12 +136,12 @@ impl<'a> Reader<'a> {
     /// Reads an unsigned varint.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         let mut value = 0u64;
-        for place in 0..10 {
+        for index in 0..10 {
             let byte = self.u8()?;
-            if place == 9 && byte > 1 {
+            if index == 9 && byte > 1 {
                 return Err(self.error());
             }
-            value |= u64::from(byte & 0x7f) << (place * 7);
+            value |= u64::from(byte & 0x7f) << (index * 7);
             if byte & 0x80 == 0 {
                 return Ok(value);
             }
@@ -193,7 +193,7 @@ mod tests {
             put_u64(&mut out, value);
             assert_eq!(out, postcard::to_stdvec(&value).expect("integers encode"));
             assert_eq!(Reader::new(&out, "test").u64(), Ok(value));
-            let mut integers = Integers::<10>::new();
+            let mut integers = VarintBuffer::<10>::new();
             integers.put_i64(value as i64);
             signed.extend_from_slice(integers.as_slice());
             assert_eq!(signed, postcard::to_stdvec(&(value as i64)).expect("integers encode"));

@@ -305,13 +305,13 @@ pub fn is_contender(name: &str) -> bool {
 
 /// The name parts that precede a contender's sequence number in known lock recipes: `lock-` in ours,
 /// Curator's and go-zookeeper's; the others in kazoo's lock and in the read-write locks of kazoo and Curator.
-const QUEUED_AS: [&str; 5] = ["lock-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
+const CONTENDER_MARKERS: [&str; 5] = ["lock-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 
 /// Returns a contender's position in the lock queue, or `None` if `name` is not a contender of any known
 /// recipe. All recipes use sequential nodes, so the sequence number orders contenders across recipes.
 pub fn queue_number(name: &str) -> Option<u32> {
     let maker = name.trim_end_matches(|c: char| c.is_ascii_digit());
-    let is_known = |maker: &str| QUEUED_AS.iter().any(|known| maker.ends_with(known));
+    let is_known = |maker: &str| CONTENDER_MARKERS.iter().any(|known| maker.ends_with(known));
     // After 2³¹ creates the sequence number wraps to negative and keeps increasing, as in ZooKeeper.
     let (maker, sign) = match maker.strip_suffix('-') {
         Some(shorter) if is_known(shorter) => (shorter, -1),
@@ -418,7 +418,7 @@ mod tests {
 
     /// Checks the example in docs/formats.md.
     #[test]
-    fn the_documented_bytes_are_the_encoding() {
+    fn the_encoding_matches_the_documented_bytes() {
         let operation = Operation::Delete { path: "/a".into(), version: -1 };
         let command = Command { origin: Origin::House, identities: Vec::new(), operation };
         let mut encoded = Vec::new();
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_beyond_the_input_are_refused_before_anything_is_allocated_for_them() {
+    fn oversized_lengths_are_rejected_before_allocating() {
         // Internal origin, no identities, and a multi that claims 2^32 - 1 operations but has none.
         assert!(Command::decode(&[2, 0, 5, 0xff, 0xff, 0xff, 0xff, 0x0f]).is_err());
         // Internal origin, no identities, and a delete whose path claims 2^32 - 1 bytes.

@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn bad_paths_are_refused() {
+    fn bad_paths_are_rejected() {
         for path in [
             "",
             "a",
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_come_apart_and_together() {
+    fn paths_are_split_and_joined() {
         assert_eq!(split_last("/a/b"), Ok(("/a", "b")));
         assert_eq!(split_last("/a"), Ok(("", "a")));
         assert_eq!(split_last("/"), Ok(("", "")));

@@ -47,8 +47,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_file_is_told_by_name() {
-        for (contents, wanted, said) in [
+    fn each_kind_of_wrong_file_is_diagnosed() {
+        for (contents, wanted, message) in [
             (&b""[..], CERTIFICATE, "empty"),
             (b"\x30\x82\x01", CERTIFICATE, "openssl x509"),
             (b"\x30\x82\x09\x7f\x02\x01\x03\x30", CERTIFICATE, "openssl pkcs12"),
@@ -61,7 +61,7 @@ mod tests {
             (b"hello", CERTIFICATE, "is not a PEM file"),
         ] {
             let reason = why_not("f", contents, wanted);
-            assert!(reason.contains(said), "{said}: {reason}");
+            assert!(reason.contains(message), "{message}: {reason}");
         }
     }
 }

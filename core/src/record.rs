@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_sort_like_their_records_and_come_apart_again() {
+    fn keys_sort_in_record_order_and_round_trip() {
         let keys: Vec<Bytes> = ids().iter().flat_map(|id| [id.key(0), id.key(1), id.key(300)]).collect();
         assert!(keys.is_sorted());
         for id in ids() {

@@ -28,7 +28,7 @@ pub const CHUNK_LIMIT: usize = (1 << 20) + (128 << 10);
 pub const VERSION: u32 = 1;
 
 const MAGIC: [u8; 8] = *b"QUORRECS";
-const GONE: u32 = u32::MAX;
+const TOMBSTONE: u32 = u32::MAX;
 /// The maximum size in bytes of the header's metadata.
 const META_LIMIT: usize = 1 << 20;
 
@@ -265,7 +265,7 @@ pub fn records(body: &[u8]) -> impl Iterator<Item = Result<RecordSlices<'_>, Pie
 pub fn put_record(bytes: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     let key_length = u8::try_from(key.len()).expect("the core's keys are short");
     bytes.push(key_length);
-    bytes.extend_from_slice(&value.map_or(GONE, |value| value.len() as u32).to_le_bytes());
+    bytes.extend_from_slice(&value.map_or(TOMBSTONE, |value| value.len() as u32).to_le_bytes());
     bytes.extend_from_slice(key);
     bytes.extend_from_slice(value.unwrap_or_default());
 }
@@ -276,13 +276,13 @@ fn take_record<'a>(rest: &mut &'a [u8]) -> Result<RecordSlices<'a>, PieceError> 
     }
     let key_end = 5 + rest[0] as usize;
     let length = u32_at(rest, 1);
-    let value_end = key_end + if length == GONE { 0 } else { length as usize };
+    let value_end = key_end + if length == TOMBSTONE { 0 } else { length as usize };
     if rest.len() < value_end {
         return damaged("a record is truncated");
     }
     let (record, behind) = rest.split_at(value_end);
     *rest = behind;
-    Ok((&record[5..key_end], (length != GONE).then(|| &record[key_end..])))
+    Ok((&record[5..key_end], (length != TOMBSTONE).then(|| &record[key_end..])))
 }
 
 fn chunk_crc(chunk: &[u8]) -> u32 {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_tells_its_kind_and_version() {
+    fn a_header_is_checked_for_its_kind_and_for_corruption() {
         let header = encode_header(Kind::Run, b"meta");
         assert_eq!(decode_header(&header, Kind::Run), Ok(&b"meta"[..]));
         assert!(decode_header(&header, Kind::Snapshot).is_err());

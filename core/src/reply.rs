@@ -191,7 +191,7 @@ mod tests {
     use crate::id::Timestamp;
 
     #[test]
-    fn the_stored_form_is_postcards() {
+    fn the_hand_written_encoding_matches_postcard() {
         let stat = Stat {
             czxid: Zxid(300),
             mzxid: Zxid(u64::MAX),

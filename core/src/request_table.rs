@@ -17,7 +17,7 @@ const ENTRY_BYTES: u64 = 64;
 
 /// The cached reply to one write.
 #[derive(Debug)]
-pub(crate) struct Remembered {
+pub(crate) struct CachedRequest {
     /// The encoded reply.
     pub reply: Box<[u8]>,
     /// Whether a checkpoint has to write the entry.
@@ -27,7 +27,7 @@ pub(crate) struct Remembered {
 /// The cached replies by request id, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct RequestTable {
-    entries: BTreeMap<RequestId, Remembered>,
+    entries: BTreeMap<RequestId, CachedRequest>,
     bytes: u64,
     /// Ids issued before this time are outside the window, and may have been evicted.
     pub floor: Timestamp,
@@ -50,23 +50,23 @@ impl RequestTable {
     }
 
     /// Returns the cached reply for a request id.
-    pub fn get(&self, id: &RequestId) -> Option<&Remembered> {
+    pub fn get(&self, id: &RequestId) -> Option<&CachedRequest> {
         self.entries.get(id)
     }
 
     /// Returns the entry for a request id, so that the caller can update its dirty mark.
-    pub fn get_mut(&mut self, id: &RequestId) -> Option<&mut Remembered> {
+    pub fn get_mut(&mut self, id: &RequestId) -> Option<&mut CachedRequest> {
         self.entries.get_mut(id)
     }
 
     /// Inserts the reply for a new request id.
     pub fn insert(&mut self, id: RequestId, reply: Box<[u8]>, mark: Mark) {
         self.bytes += ENTRY_BYTES + reply.len() as u64;
-        self.entries.insert(id, Remembered { reply, mark });
+        self.entries.insert(id, CachedRequest { reply, mark });
     }
 
     /// Removes and returns the oldest entry if it was issued before the floor.
-    pub fn evict(&mut self) -> Option<(RequestId, Remembered)> {
+    pub fn evict(&mut self) -> Option<(RequestId, CachedRequest)> {
         let (oldest, _) = self.entries.first_key_value()?;
         if oldest.issued >= self.floor {
             return None;
@@ -77,7 +77,7 @@ impl RequestTable {
     }
 
     /// Returns all entries, oldest first.
-    pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &Remembered)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &CachedRequest)> {
         self.entries.iter()
     }
 }

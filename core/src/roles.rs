@@ -126,11 +126,11 @@ impl Role {
 
 /// The subtrees that only the role `admin` may write: roles, and links, which determine the hosts that
 /// members connect to.
-const GUARDED: [&str; 2] = [ROOT, LINKS];
+const ADMIN_ONLY: [&str; 2] = [ROOT, LINKS];
 
 /// Returns whether only the role `admin` may write this node.
-pub fn guards(path: &str) -> bool {
-    GUARDED.iter().any(|root| is_within(path, root))
+pub fn is_admin_only(path: &str) -> bool {
+    ADMIN_ONLY.iter().any(|root| is_within(path, root))
 }
 
 /// Returns whether `path` is [`ROOT`] or one of its descendants.
@@ -139,15 +139,17 @@ pub fn holds(path: &str) -> bool {
 }
 
 /// Returns the admin-only subtrees below `path`, which a recursive delete of `path` would remove.
-pub fn guarded_below(path: &str) -> impl Iterator<Item = &'static str> {
-    GUARDED.into_iter().filter(move |root| *root != path && is_within(root, path))
+pub fn admin_only_below(path: &str) -> impl Iterator<Item = &'static str> {
+    ADMIN_ONLY.into_iter().filter(move |root| *root != path && is_within(root, path))
 }
 
-/// Returns whether a write may change an admin-only node (see [`guards`]).
+/// Returns whether a write may change an admin-only node (see [`is_admin_only`]).
 pub fn touches_guarded(operation: &Operation) -> bool {
     match operation {
-        Operation::DeleteRecursive { path, .. } => guards(path) || guarded_below(path).next().is_some(),
-        other => other.paths().any(guards),
+        Operation::DeleteRecursive { path, .. } => {
+            is_admin_only(path) || admin_only_below(path).next().is_some()
+        }
+        other => other.paths().any(is_admin_only),
     }
 }
 
@@ -191,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_role_names_whom_an_acl_could_name() {
+    fn role_holders_match_like_acl_entries() {
         let ann = [Identity { scheme: "x509".into(), id: "CN=ann".into() }];
         for (data, expected) in [
             ("x509:CN=ann", true),
@@ -208,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_with_a_line_that_says_nothing_is_refused() {
+    fn a_role_with_an_invalid_line_is_rejected() {
         let check = |data: &[u8]| check("/quorate/roles/web", data).map_err(|error| error.detail);
         assert_eq!(check("\u{feff}# The shop\r\nx509:CN=a b\r\n\r\nrw /apps/*/web".as_bytes()), Ok(()));
         for (data, expected) in [
@@ -217,15 +219,15 @@ mod tests {
             (b"rw apps", "rw apps"),
             (b"x509:CN=J\xf6rg", "UTF-8"),
         ] {
-            let refused = check(data).expect_err("the line is invalid");
-            assert!(refused.contains(expected), "{refused}");
+            let rejected = check(data).expect_err("the line is invalid");
+            assert!(rejected.contains(expected), "{rejected}");
         }
         assert!(check("ip:10.0.0.1\n".repeat(LINES_MAX + 1).as_bytes()).is_err());
         assert_eq!(super::check("/quorate/roles", b"x"), Ok(()));
     }
 
     #[test]
-    fn all_that_is_below_the_root_is_guarded_and_nothing_else() {
+    fn the_roles_subtree_is_admin_only_but_similar_paths_are_not() {
         for (path, expected) in [
             ("/quorate/roles", true),
             ("/quorate/roles/admin", true),
@@ -233,7 +235,7 @@ mod tests {
             ("/quorate/rolesx", false),
             ("/a/quorate/roles", false),
         ] {
-            assert_eq!(guards(path), expected, "{path}");
+            assert_eq!(is_admin_only(path), expected, "{path}");
         }
     }
 }

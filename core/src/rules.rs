@@ -31,11 +31,11 @@ impl Rules {
     }
 
     /// Returns whether ACLs count towards the change log's size limit. Since version 2.
-    pub fn weighs_acls_of_changes(self) -> bool {
+    pub fn counts_acls_in_change_log(self) -> bool {
         self.0 >= 2
     }
 
-    /// Returns whether roles are enforced, both for admin-only nodes ([`crate::roles::guards`]) and for the
+    /// Returns whether roles are enforced, both for admin-only nodes ([`crate::roles::is_admin_only`]) and for the
     /// paths that roles name. Since version 2.
     pub fn knows_roles(self) -> bool {
         self.0 >= 2
@@ -43,18 +43,18 @@ impl Rules {
 
     /// Returns whether session quotas ([`crate::tenants`]) are enforced and errors name the exceeded quota.
     /// Since version 2.
-    pub fn knows_tenants(self) -> bool {
+    pub fn supports_tenants(self) -> bool {
         self.0 >= 2
     }
 
     /// Returns whether lock guards handle sequence numbers that have wrapped to negative after 2³¹
     /// contenders. Since version 2.
-    pub fn counts_contenders_on(self) -> bool {
+    pub fn handles_wrapped_lock_numbers(self) -> bool {
         self.0 >= 2
     }
 
     /// Returns whether ACLs may contain SPIFFE ids. Since version 2.
-    pub fn knows_spiffe(self) -> bool {
+    pub fn supports_spiffe(self) -> bool {
         self.0 >= 2
     }
 
@@ -82,7 +82,7 @@ impl fmt::Display for Rules {
     "cluster version {rules} requires release {release}, but this build supports versions up to {newest}: install \
      release {release} or later on this host", newest = NEWEST
 )]
-pub struct UnknownRules {
+pub struct UnsupportedClusterVersion {
     /// The unsupported cluster version.
     pub rules: Rules,
     /// The release that introduced the version.
@@ -120,7 +120,7 @@ pub fn decode_stamp(bytes: &[u8]) -> Result<(Rules, &[u8]), StampError> {
     let (release, rest) = rest.split_at_checked(usize::from(*length)).ok_or(StampError::Short)?;
     if rules > NEWEST {
         let release = String::from_utf8_lossy(release).into_owned();
-        return Err(StampError::Rules(UnknownRules { rules, release }));
+        return Err(StampError::Rules(UnsupportedClusterVersion { rules, release }));
     }
     Ok((rules, rest))
 }
@@ -138,18 +138,18 @@ pub enum StampError {
     Format(u32),
     /// The state was written at an unsupported cluster version.
     #[error(transparent)]
-    Rules(UnknownRules),
+    Rules(UnsupportedClusterVersion),
 }
 
 /// Checks that this build can apply `commands`. A member stops rather than apply an entry that it does not
 /// support.
 ///
 /// # Errors
-/// [`UnknownRules`] if a command raises the cluster version above [`NEWEST`].
-pub(crate) fn check(commands: &[Command]) -> Result<(), UnknownRules> {
+/// [`UnsupportedClusterVersion`] if a command raises the cluster version above [`NEWEST`].
+pub(crate) fn check(commands: &[Command]) -> Result<(), UnsupportedClusterVersion> {
     let unknown = commands.iter().find_map(|command| match &command.operation {
         Operation::Upgrade { rules, release, .. } if Rules(*rules) > NEWEST => {
-            Some(UnknownRules { rules: Rules(*rules), release: release.clone() })
+            Some(UnsupportedClusterVersion { rules: Rules(*rules), release: release.clone() })
         }
         _ => None,
     });
@@ -162,7 +162,7 @@ mod tests {
     use crate::command::Origin;
 
     #[test]
-    fn a_stamp_reads_back_and_tells_the_release_that_is_missing() {
+    fn a_version_prefix_round_trips_or_names_the_required_release() {
         for rules in 1..=NEWEST.0 {
             let mut bytes = Vec::new();
             encode_stamp(Rules(rules), &mut bytes);
@@ -170,21 +170,21 @@ mod tests {
             assert_eq!(decode_stamp(&bytes), Ok((Rules(rules), &[7][..])));
         }
         let newer = [&2_u32.to_le_bytes()[..], &99_u32.to_le_bytes(), b"\x059.1.0"].concat();
-        let refused = decode_stamp(&newer).expect_err("the version is unsupported").to_string();
-        assert!(refused.contains("cluster version 99") && refused.contains("release 9.1.0"), "{refused}");
+        let rejected = decode_stamp(&newer).expect_err("the version is unsupported").to_string();
+        assert!(rejected.contains("cluster version 99") && rejected.contains("release 9.1.0"), "{rejected}");
         assert_eq!(decode_stamp(&newer[..11]), Err(StampError::Short));
         assert_eq!(decode_stamp(&3_u32.to_le_bytes()), Err(StampError::Format(3)));
     }
 
     #[test]
-    fn an_entry_that_raises_the_rules_too_far_is_refused_by_the_release_that_knows_them() {
+    fn an_unsupported_upgrade_is_rejected_with_the_required_release() {
         let raise = |rules| Command {
             origin: Origin::House,
             identities: Vec::new(),
             operation: Operation::Upgrade { rules, release: "9.1.0".into(), cluster: 7 },
         };
         assert_eq!(check(&[raise(1), raise(NEWEST.0)]), Ok(()));
-        let refused = check(&[raise(NEWEST.0 + 1)]).expect_err("the version is unsupported").to_string();
-        assert!(refused.contains("release 9.1.0"), "{refused}");
+        let rejected = check(&[raise(NEWEST.0 + 1)]).expect_err("the version is unsupported").to_string();
+        assert!(rejected.contains("release 9.1.0"), "{rejected}");
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct Session {
     pub timeout_ms: u32,
     pub last_applied: WriteNumber,
     /// Encoded replies of the writes up to `last_applied` that the client has not acknowledged.
-    replies: VecDeque<Kept>,
+    replies: VecDeque<CachedReply>,
     reply_bytes: usize,
     reply_weight: usize,
     /// The sum of the cached replies' hashes.
@@ -52,13 +52,13 @@ pub(crate) struct Session {
 
 /// A cached reply.
 #[derive(Debug, PartialEq, Eq)]
-struct Kept {
+struct CachedReply {
     bytes: Box<[u8]>,
     /// The number of results in the reply: one per operation for a multi.
     results: u32,
 }
 
-impl Kept {
+impl CachedReply {
     fn weight(&self) -> usize {
         self.bytes.len() + RESULT_WEIGHT * self.results as usize
     }
@@ -110,8 +110,8 @@ impl Session {
 
     /// Returns the cached reply for a write number, if it is still cached.
     pub fn reply(&self, number: WriteNumber) -> Option<&[u8]> {
-        let place = number.0.checked_sub(self.reply_first())?;
-        self.replies.get(usize::try_from(place).ok()?).map(|reply| &*reply.bytes)
+        let index = number.0.checked_sub(self.reply_first())?;
+        self.replies.get(usize::try_from(index).ok()?).map(|reply| &*reply.bytes)
     }
 
     /// Returns the cached replies with write numbers greater than `after`.
@@ -140,14 +140,14 @@ impl Session {
 
     /// Drops the cached replies up to and including `through`, which the client has received.
     pub fn acknowledge(&mut self, id: SessionId, through: WriteNumber, scratch: &mut Vec<u8>) {
-        while self.reply_first() <= through.0 && self.forget_oldest_reply(id, scratch) {}
+        while self.reply_first() <= through.0 && self.evict_oldest_reply(id, scratch) {}
         if self.replies.is_empty() && self.replies.capacity() > 64 {
             self.replies = VecDeque::new();
         }
     }
 
     /// Drops the oldest cached reply. Returns false if there is none.
-    fn forget_oldest_reply(&mut self, id: SessionId, scratch: &mut Vec<u8>) -> bool {
+    fn evict_oldest_reply(&mut self, id: SessionId, scratch: &mut Vec<u8>) -> bool {
         let number = WriteNumber(self.reply_first());
         let Some(reply) = self.replies.pop_front() else { return false };
         self.reply_bytes -= reply.bytes.len();
@@ -168,7 +168,7 @@ impl Session {
         self.last_applied = self.last_applied.next();
         let head = start_element(id, self.last_applied, scratch);
         encode(scratch);
-        let reply = Kept { bytes: scratch[head..].into(), results };
+        let reply = CachedReply { bytes: scratch[head..].into(), results };
         self.reply_bytes += reply.bytes.len();
         self.reply_weight += reply.weight();
         self.reply_hash = self.reply_hash.wrapping_add(element_hash(scratch));
@@ -176,7 +176,7 @@ impl Session {
         while self.replies.len() > 1
             && (self.replies.len() > REPLIES_MAX || self.reply_weight > REPLY_WEIGHT_MAX)
         {
-            self.forget_oldest_reply(id, scratch);
+            self.evict_oldest_reply(id, scratch);
         }
     }
 
@@ -256,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_kept_until_acknowledged_and_survive_a_record() {
+    fn replies_are_cached_until_acknowledged_and_survive_a_reload() {
         let (id, mut scratch) = (SessionId(7), Vec::new());
         let mut session = Session::new([1; 16], MemberId(2), 4000);
         for reply in [b"one", b"two", b"tri"] {
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_never_acknowledged_is_not_kept_without_bound() {
+    fn the_cache_of_unacknowledged_replies_is_bounded() {
         let (id, mut scratch) = (SessionId(7), Vec::new());
         let mut session = Session::new([1; 16], MemberId(2), 4000);
         let writes = REPLIES_MAX as u64 + 10;

@@ -80,9 +80,9 @@ pub fn deepest<'a, V, T>(
 }
 
 /// Returns the `QuotaExceeded` error for a tenant's limit on the resource `what`.
-pub fn exceeded(path: &str, most: u64, what: &str) -> Error {
+pub fn exceeded(path: &str, max: u64, what: &str) -> Error {
     let path = crate::path::excerpt(path);
-    Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {most} {what}"))
+    Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {max} {what}"))
 }
 
 #[cfg(test)]

@@ -35,7 +35,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
         [0, second, ..] if *second != 0 => utf16(bytes, u16::from_be_bytes)?,
         _ => utf8(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes))?.to_owned(),
     };
-    Ok(with_plain_ends(text))
+    Ok(normalize_line_endings(text))
 }
 
 /// Decodes like [`decode`], but falls back to Latin-1. For file formats that specify Latin-1 but are often
@@ -46,7 +46,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
 pub fn decode_latin1(bytes: &[u8]) -> Result<String, TextError> {
     match decode(bytes) {
         Err(TextError::NotUtf8 { .. }) => {
-            Ok(with_plain_ends(bytes.iter().copied().map(char::from).collect()))
+            Ok(normalize_line_endings(bytes.iter().copied().map(char::from).collect()))
         }
         other => other,
     }
@@ -55,7 +55,8 @@ pub fn decode_latin1(bytes: &[u8]) -> Result<String, TextError> {
 fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
     str::from_utf8(bytes).map_err(|error| {
         let (good, bad) = bytes.split_at(error.valid_up_to());
-        let line = with_plain_ends(String::from_utf8_lossy(good).into_owned()).matches('\n').count() + 1;
+        let line =
+            normalize_line_endings(String::from_utf8_lossy(good).into_owned()).matches('\n').count() + 1;
         TextError::NotUtf8 { line, byte: bad.first().copied().unwrap_or_default() }
     })
 }
@@ -67,7 +68,7 @@ fn utf16(bytes: &[u8], unit: impl Fn([u8; 2]) -> u16) -> Result<String, TextErro
     text.ok().filter(|_| rest.is_empty()).ok_or(TextError::BrokenUtf16)
 }
 
-fn with_plain_ends(text: String) -> String {
+fn normalize_line_endings(text: String) -> String {
     match text.contains('\r') {
         true => text.replace("\r\n", "\n").replace('\r', "\n"),
         false => text,
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_named() {
+    fn invalid_encodings_are_diagnosed() {
         assert_eq!(decode(b"a\r\nb\r\n\xe4"), Err(TextError::NotUtf8 { line: 3, byte: 0xe4 }));
         assert_eq!(decode(b"\xff\xfea"), Err(TextError::BrokenUtf16));
         assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(TextError::Utf32));

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::codec::Integers;
+use crate::codec::VarintBuffer;
 use crate::id::{SessionId, Timestamp, Zxid};
 
 /// The kind of node to create, and whether its name gets a sequence number.
@@ -81,7 +81,7 @@ pub struct Stat {
 impl Stat {
     /// Appends the Stat in postcard encoding.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let mut integers = Integers::<90>::new();
+        let mut integers = VarintBuffer::<90>::new();
         for zxid in [self.czxid, self.mzxid, self.pzxid] {
             integers.put_u64(zxid.0);
         }

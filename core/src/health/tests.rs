@@ -118,7 +118,7 @@ fn a_cut_off_former_leader_is_stale_and_does_not_lead() {
 }
 
 #[test]
-fn a_member_that_reaches_no_other_names_itself() {
+fn an_isolated_reporter_is_reported_as_partitioned() {
     let found = found(3, |view| [2, 3].into_iter().for_each(|id| kill(view, id)));
     let expected =
         [(Severity::Critical, Cause::NoQuorum, None), (Severity::Critical, Cause::Partitioned, Some(1))];

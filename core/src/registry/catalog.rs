@@ -38,7 +38,7 @@ struct Tracked {
     /// Earlier versions, oldest first, each with the zxid that superseded it.
     history: VecDeque<(Arc<Service>, Zxid)>,
     /// Whether the service's node exists.
-    stands: bool,
+    exists: bool,
     /// The nodes that cannot be decoded: instance ids, and the link names of imports prefixed with a dot.
     unreadable: BTreeMap<String, Zxid>,
     /// The state of each import, by link name.
@@ -66,7 +66,7 @@ struct Pending {
     entries: BTreeMap<String, Option<Arc<Entry>>>,
     unreadable: BTreeMap<String, Option<Zxid>>,
     policy: Option<Option<Arc<PolicyEntry>>>,
-    stands: Option<bool>,
+    exists: Option<bool>,
     /// The changed imports by link name, each with whether it is marked stale; `None` for a deleted import.
     imports: BTreeMap<String, Option<(Import, bool)>>,
     stale: BTreeMap<String, Option<Timestamp>>,
@@ -96,7 +96,7 @@ impl Catalog {
         match place(path) {
             Place::Service(name) => {
                 let pending = self.pending(name, stat.pzxid);
-                pending.stands = Some(true);
+                pending.exists = Some(true);
             }
             Place::Instances(name) | Place::Links(name) => {
                 // The creation of this node also changed the pzxid of the service's node.
@@ -140,7 +140,7 @@ impl Catalog {
                 let entry = policy.map(|policy| Arc::new(PolicyEntry { policy, changed, version }));
                 self.pending(name, stat.mzxid).policy = Some(entry);
             }
-            Place::Stray(name) => {
+            Place::Unrecognized(name) => {
                 self.pending(name, stat.czxid);
             }
             Place::Elsewhere => {}
@@ -161,7 +161,7 @@ impl Catalog {
     /// Records that a node was deleted.
     pub fn remove(&mut self, path: &str, zxid: Zxid) {
         match place(path) {
-            Place::Service(name) => self.pending(name, zxid).stands = Some(false),
+            Place::Service(name) => self.pending(name, zxid).exists = Some(false),
             Place::Instance(name, id) => {
                 let pending = self.pending(name, zxid);
                 pending.entries.insert(id.into(), None);
@@ -175,7 +175,7 @@ impl Catalog {
             }
             Place::Stale(name, link) => drop(self.pending(name, zxid).stale.insert(link.into(), None)),
             Place::Export(name, to) => drop(self.pending(name, zxid).exports.insert(to.into(), false)),
-            Place::Instances(name) | Place::Links(name) | Place::Stray(name) => {
+            Place::Instances(name) | Place::Links(name) | Place::Unrecognized(name) => {
                 self.pending(name, zxid);
             }
             Place::Elsewhere => {}
@@ -258,29 +258,29 @@ impl Catalog {
         let tracked = self.services.entry(name.clone()).or_insert_with(|| Tracked {
             current: Arc::new(Service::empty(name.clone(), Zxid(0))),
             history: VecDeque::new(),
-            stands: false,
+            exists: false,
             unreadable: BTreeMap::new(),
             imports: BTreeMap::new(),
             exports: BTreeSet::new(),
         });
         let old = tracked.current.clone();
-        let stands = pending.stands.unwrap_or(tracked.stands);
+        let exists = pending.exists.unwrap_or(tracked.exists);
         let is_idle = pending.entries.is_empty() && pending.policy.is_none() && pending.unreadable.is_empty();
         let is_idle = is_idle && pending.stale.is_empty() && pending.exports.is_empty();
         let version = old.version().max(pending.last);
         // A write to the data of the service's own node does not change the service, so it must not push an
         // earlier version out of the history.
-        if is_idle && stands == tracked.stands && version == old.version() {
+        if is_idle && exists == tracked.exists && version == old.version() {
             return None;
         }
-        tracked.stands = stands;
-        for (to, is_there) in std::mem::take(&mut pending.exports) {
-            match is_there {
+        tracked.exists = exists;
+        for (to, is_exported) in std::mem::take(&mut pending.exports) {
+            match is_exported {
                 true => drop(tracked.exports.insert(to)),
                 false => drop(tracked.exports.remove(&to)),
             }
         }
-        tracked.take_in_imports(&mut pending);
+        tracked.merge_imports(&mut pending);
         for (id, unreadable) in pending.unreadable {
             match unreadable {
                 Some(zxid) => drop(tracked.unreadable.insert(id, zxid)),
@@ -303,7 +303,7 @@ impl Catalog {
             tracked.history.pop_front();
         }
         let is_over = service.entries().is_empty() && service.policy_entry().is_none();
-        if is_over && !tracked.stands && tracked.unreadable.is_empty() {
+        if is_over && !tracked.exists && tracked.unreadable.is_empty() {
             self.services.remove(&name);
         }
         Some(service)
@@ -312,7 +312,7 @@ impl Catalog {
 
 impl Tracked {
     /// Converts the pending changes of imports into pending changes of instance entries.
-    fn take_in_imports(&mut self, pending: &mut Pending) {
+    fn merge_imports(&mut self, pending: &mut Pending) {
         let mut imports = std::mem::take(&mut pending.imports);
         let mut stale = std::mem::take(&mut pending.stale);
         let links: BTreeSet<String> = imports.keys().chain(stale.keys()).cloned().collect();
@@ -321,7 +321,7 @@ impl Tracked {
             let known = self.imports.get(&link);
             let since = known.and_then(|known| known.stale_since);
             let stale_since = match (stale.remove(&link), &import) {
-                (Some(told), _) => told,
+                (Some(marked_since), _) => marked_since,
                 // The import has a `stale` child, but the catalog has not seen its creation, so the time may
                 // be unknown.
                 (None, Some(Some((_, true)))) => since.or(Some(Timestamp(0))),

@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_names_and_large_values_are_refused() {
+    fn invalid_names_and_large_values_are_rejected() {
         for name in ["", ".", "a..b", "a/b", "../x", "A", "a.", &"x".repeat(300)] {
             assert!(path(name).is_err(), "{name:?}");
         }

@@ -27,7 +27,7 @@ pub const DRAIN_MS_MAX: u32 = 3_600_000;
 /// The minimum and maximum interval between health checks, in milliseconds.
 pub const INTERVAL_MS: (u32, u32) = (100, 3_600_000);
 /// The maximum value of [`Check::rise`] and [`Check::fall`].
-pub const STREAK_MAX: u32 = 100;
+pub const CONSECUTIVE_RESULTS_MAX: u32 = 100;
 
 /// The initial status reason of an instance with a health check. This text is stored in the tree.
 const UNCHECKED: &str = "has not passed a check yet";
@@ -190,18 +190,24 @@ impl Instance {
     /// Sets the initial health for a registration. An instance with a health check starts as critical. If the
     /// existing registration is also checked and has the same generation, address and ports, its health is
     /// inherited instead.
-    pub fn begin(&mut self, standing: Option<&Instance>) {
+    pub fn init_health(&mut self, existing: Option<&Instance>) {
         if self.check.is_none() {
             return;
         }
-        let is_same = |standing: &&Instance| {
-            let place = (self.generation, &self.address, &self.ports);
-            standing.check.is_some() && place == (standing.generation, &standing.address, &standing.ports)
+        let is_same = |existing: &&Instance| {
+            let key = (self.generation, &self.address, &self.ports);
+            existing.check.is_some() && key == (existing.generation, &existing.address, &existing.ports)
         };
-        (self.health, self.reason) = match standing.filter(is_same) {
-            Some(standing) => (standing.health, standing.reason.clone()),
+        (self.health, self.reason) = match existing.filter(is_same) {
+            Some(existing) => (existing.health, existing.reason.clone()),
             None => (Health::Critical, UNCHECKED.into()),
         };
+    }
+
+    /// Sets the initial health for a registration. Deprecated name of [`Instance::init_health`].
+    #[deprecated(note = "renamed to `init_health`")]
+    pub fn begin(&mut self, existing: Option<&Instance>) {
+        self.init_health(existing);
     }
 
     /// Checks that all fields are valid and within their limits.
@@ -325,16 +331,16 @@ impl Check {
     }
 
     fn validate(&self, instance: &Instance) -> Result<(), Error> {
-        let (least, most) = INTERVAL_MS;
-        check_range("instance.check.interval_ms", self.interval_ms.into(), least.into(), most.into())?;
+        let (min, max) = INTERVAL_MS;
+        check_range("instance.check.interval_ms", self.interval_ms.into(), min.into(), max.into())?;
         check_range(
             "instance.check.timeout_ms",
             self.timeout_ms.into(),
             10,
             self.interval_ms.max(1000).into(),
         )?;
-        check_range("instance.check.rise", self.rise.into(), 1, STREAK_MAX.into())?;
-        check_range("instance.check.fall", self.fall.into(), 1, STREAK_MAX.into())?;
+        check_range("instance.check.rise", self.rise.into(), 1, CONSECUTIVE_RESULTS_MAX.into())?;
+        check_range("instance.check.fall", self.fall.into(), 1, CONSECUTIVE_RESULTS_MAX.into())?;
         if instance.port(&self.port).is_none() {
             return Err(bad("instance.check.port", "does not match any port of the instance"));
         }
@@ -358,7 +364,7 @@ impl Check {
 mod tests {
     use super::*;
 
-    fn refused(change: impl FnOnce(&mut Instance)) -> Error {
+    fn rejected(change: impl FnOnce(&mut Instance)) -> Error {
         let mut instance = Instance::new("a-1", "10.0.0.1", 80);
         instance.validate().expect("the unmodified instance is valid");
         change(&mut instance);
@@ -375,50 +381,50 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_is_refused_by_name() {
-        let weight = refused(|instance| instance.weight = 0);
+    fn invalid_fields_are_rejected_and_named_in_the_error() {
+        let weight = rejected(|instance| instance.weight = 0);
         assert_eq!(weight.detail, "instance.weight is 0, must be between 1 and 65535");
-        assert_eq!(refused(|instance| instance.weight = u32::MAX).kind, ErrorKind::BadArguments);
-        let large = refused(|instance| {
+        assert_eq!(rejected(|instance| instance.weight = u32::MAX).kind, ErrorKind::BadArguments);
+        let large = rejected(|instance| {
             instance.metadata.insert("blob".into(), "x".repeat(1 << 20));
         });
         assert_eq!(large.kind, ErrorKind::TooLarge);
         assert_eq!(large.detail, "bytes of instance.metadata: 1048580, at most 16384");
-        let many = refused(|instance| {
+        let many = rejected(|instance| {
             instance.metadata = (0..65).map(|key| (key.to_string(), String::new())).collect();
         });
         assert_eq!(many.detail, "instance.metadata: 65 entries, at most 64");
-        refused(|instance| instance.id = "../x".into());
-        refused(|instance| instance.address = "10.0.0.1:80".into());
-        refused(|instance| instance.ports = BTreeMap::from([("x".into(), 0)]));
-        refused(|instance| instance.version = "v1\n".into());
-        refused(|instance| instance.mode = Mode::Draining { window_ms: u32::MAX });
+        rejected(|instance| instance.id = "../x".into());
+        rejected(|instance| instance.address = "10.0.0.1:80".into());
+        rejected(|instance| instance.ports = BTreeMap::from([("x".into(), 0)]));
+        rejected(|instance| instance.version = "v1\n".into());
+        rejected(|instance| instance.mode = Mode::Draining { window_ms: u32::MAX });
         let check = |kind| Some(Check::new(kind));
-        refused(|instance| instance.check = check(CheckKind::Http { path: "x".into() }));
-        refused(|instance| instance.check = check(CheckKind::Http { path: "/ HTTP/1.1\r\nX: y".into() }));
-        refused(|instance| {
+        rejected(|instance| instance.check = check(CheckKind::Http { path: "x".into() }));
+        rejected(|instance| instance.check = check(CheckKind::Http { path: "/ HTTP/1.1\r\nX: y".into() }));
+        rejected(|instance| {
             instance.check = Some(Check { port: "no".into(), ..Check::new(CheckKind::Tcp) });
         });
-        refused(|instance| {
+        rejected(|instance| {
             instance.check = Some(Check { interval_ms: 1, ..Check::new(CheckKind::Tcp) });
         });
     }
 
     #[test]
-    fn what_is_checked_begins_critical_or_as_it_stands() {
+    fn a_checked_instance_starts_critical_or_inherits_its_health() {
         let mut plain = Instance::new("a", "10.0.0.1", 80);
-        plain.begin(None);
+        plain.init_health(None);
         assert_eq!(plain.health, Health::Passing);
         let mut checked = Instance { check: Some(Check::new(CheckKind::Tcp)), ..plain.clone() };
         let again = checked.clone();
-        checked.begin(Some(&plain));
+        checked.init_health(Some(&plain));
         assert_eq!((checked.health, checked.reason.as_str()), (Health::Critical, UNCHECKED));
         checked.health = Health::Warning;
         let mut again = Instance { weight: 2, ..again };
-        again.begin(Some(&checked));
+        again.init_health(Some(&checked));
         assert_eq!((again.health, again.weight), (Health::Warning, 2));
         let mut newer = Instance { generation: 1, ..again };
-        newer.begin(Some(&checked));
+        newer.init_health(Some(&checked));
         assert_eq!(newer.health, Health::Critical, "a new generation does not inherit health");
     }
 

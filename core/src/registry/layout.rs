@@ -141,7 +141,7 @@ pub enum Place<'a> {
     /// The marker that allows the named cluster to import the service.
     Export(ServiceName, &'a str),
     /// An unrecognised child of a service's node or of its `instances` node.
-    Stray(ServiceName),
+    Unrecognized(ServiceName),
     /// A path that does not belong to any service.
     Elsewhere,
 }
@@ -165,7 +165,7 @@ pub fn place(path: &str) -> Place<'_> {
         ["imports", link] if is_label(link) => Place::Import(name, link),
         ["imports", link, "stale"] if is_label(link) => Place::Stale(name, link),
         ["exports", to] if is_label(to) => Place::Export(name, to),
-        ["instances", _] | [_] => Place::Stray(name),
+        ["instances", _] | [_] => Place::Unrecognized(name),
         _ => Place::Elsewhere,
     }
 }
@@ -183,8 +183,8 @@ mod tests {
         assert_eq!(place(&name.instances_path()), Place::Instances(name.clone()));
         assert_eq!(place(&name.instance_path("a-1")), Place::Instance(name.clone(), "a-1"));
         assert_eq!(place(&name.policy_path()), Place::Policy(name.clone()));
-        assert_eq!(place(&format!("{}/instances/X_Y", name.path())), Place::Stray(name.clone()));
-        assert_eq!(place(&format!("{}/notes", name.path())), Place::Stray(name.clone()));
+        assert_eq!(place(&format!("{}/instances/X_Y", name.path())), Place::Unrecognized(name.clone()));
+        assert_eq!(place(&format!("{}/notes", name.path())), Place::Unrecognized(name.clone()));
         assert_eq!(place(&name.import_path("west")), Place::Import(name.clone(), "west"));
         assert_eq!(place(&format!("{}/stale", name.import_path("west"))), Place::Stale(name.clone(), "west"));
         assert_eq!(place(&name.export_path("east")), Place::Export(name.clone(), "east"));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_names_are_refused() {
+    fn invalid_names_are_rejected() {
         for text in ["", "/", "a/b/c", "../x", "a/", "Orders", "a b", "x/..", "a\0b"] {
             assert!(text.parse::<ServiceName>().is_err(), "{text:?}");
         }

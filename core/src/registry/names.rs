@@ -62,10 +62,10 @@ pub fn check_text(field: &str, text: &str, bytes_max: usize) -> Result<(), Error
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`], naming the field and the bounds.
-pub fn check_range(field: &str, value: u64, least: u64, most: u64) -> Result<(), Error> {
-    match (least..=most).contains(&value) {
+pub fn check_range(field: &str, value: u64, min: u64, max: u64) -> Result<(), Error> {
+    match (min..=max).contains(&value) {
         true => Ok(()),
-        false => Err(bad(field, &format!("is {value}, must be between {least} and {most}"))),
+        false => Err(bad(field, &format!("is {value}, must be between {min} and {max}"))),
     }
 }
 
@@ -73,18 +73,18 @@ pub fn check_range(field: &str, value: u64, least: u64, most: u64) -> Result<(),
 ///
 /// # Errors
 /// [`ErrorKind::TooLarge`], naming the field and the limit.
-pub fn check_count(field: &str, count: usize, most: usize) -> Result<(), Error> {
-    match count <= most {
+pub fn check_count(field: &str, count: usize, max: usize) -> Result<(), Error> {
+    match count <= max {
         true => Ok(()),
-        false => Err(Error::new(ErrorKind::TooLarge, format!("{field}: {count} entries, at most {most}"))),
+        false => Err(Error::new(ErrorKind::TooLarge, format!("{field}: {count} entries, at most {max}"))),
     }
 }
 
-fn check_bytes(field: &str, text: &str, most: usize) -> Result<(), Error> {
-    match text.len() <= most {
+fn check_bytes(field: &str, text: &str, max: usize) -> Result<(), Error> {
+    match text.len() <= max {
         true => Ok(()),
         false => {
-            Err(Error::new(ErrorKind::TooLarge, format!("bytes of {field}: {}, at most {most}", text.len())))
+            Err(Error::new(ErrorKind::TooLarge, format!("bytes of {field}: {}, at most {max}", text.len())))
         }
     }
 }

@@ -176,17 +176,17 @@ impl Policy {
             check_text("policy.split.version", &part.version, super::instance::TEXT_BYTES_MAX)?;
             check_range("policy.split.weight", part.weight.into(), 0, SPLIT_WEIGHT_MAX.into())?;
         }
-        let most = u64::from(u32::MAX);
+        let max = u64::from(u32::MAX);
         if !self.split.is_empty() {
             let total = self.split.iter().map(|part| u64::from(part.weight)).sum();
-            check_range("the sum of policy.split weights", total, 1, most)?;
+            check_range("the sum of policy.split weights", total, 1, max)?;
         }
         if let Some(limit) = self.rate_limit {
-            check_range("policy.rate_limit.per_second", limit.per_second.into(), 1, most)?;
-            check_range("policy.rate_limit.burst", limit.burst.into(), 1, most)?;
+            check_range("policy.rate_limit.per_second", limit.per_second.into(), 1, max)?;
+            check_range("policy.rate_limit.burst", limit.burst.into(), 1, max)?;
         }
         if let Some(breaker) = self.circuit_breaker {
-            check_range("policy.circuit_breaker.requests", breaker.requests.into(), 1, most)?;
+            check_range("policy.circuit_breaker.requests", breaker.requests.into(), 1, max)?;
         }
         check_range("policy.retry_budget.permille", self.retry_budget.permille.into(), 0, 10_000)?;
         check_range("policy.retry_budget.attempts_max", self.retry_budget.attempts_max.into(), 1, 10)?;
@@ -252,7 +252,7 @@ mod tests {
     use crate::error::ErrorKind;
 
     #[test]
-    fn a_policy_asks_for_no_ring_that_is_large_whatever_the_instances_are() {
+    fn the_minimum_ring_size_of_a_policy_is_bounded() {
         let policy = |min, max| Policy { ring_points_min: min, ring_points_max: max, ..Policy::default() };
         // Envoy's default, gRPC's cap, and the largest allowed sizes.
         for (min, max) in [(1024, RING_POINTS_MAX), (4096, 4096), (RING_POINTS_MIN_MAX, RING_POINTS_MAX)] {
@@ -261,8 +261,8 @@ mod tests {
         for (min, max) in [(RING_POINTS_MIN_MAX + 1, RING_POINTS_MAX), (RING_POINTS_MAX, RING_POINTS_MAX)] {
             let error = policy(min, max).validate().expect_err("the minimum is too large");
             assert_eq!(error.kind, ErrorKind::BadArguments);
-            let said = error.to_string();
-            assert!(said.contains("policy.ring_points_min") && said.contains("131072"), "{said}");
+            let message = error.to_string();
+            assert!(message.contains("policy.ring_points_min") && message.contains("131072"), "{message}");
         }
         assert!(policy(5000, 4096).validate().expect_err("min exceeds max").to_string().contains("4096"));
     }

@@ -75,15 +75,15 @@ fn encode(record: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &str, bytes_max: usize) -> Result<T, Error> {
-    let refused = |why: &str| Err(Error::new(ErrorKind::MarshallingError, format!("{what} record {why}")));
+    let rejected = |why: &str| Err(Error::new(ErrorKind::MarshallingError, format!("{what} record {why}")));
     match bytes {
-        [] => refused("is empty"),
-        bytes if bytes.len() > bytes_max => refused("is too large"),
+        [] => rejected("is empty"),
+        bytes if bytes.len() > bytes_max => rejected("is too large"),
         [FORMAT, rest @ ..] => match postcard::take_from_bytes(rest) {
             Ok((record, [])) => Ok(record),
-            _ => refused("cannot be decoded"),
+            _ => rejected("cannot be decoded"),
         },
-        [format, ..] => refused(&format!("has the unknown format {format}")),
+        [format, ..] => rejected(&format!("has the unknown format {format}")),
     }
 }
 
@@ -110,7 +110,7 @@ mod tests {
 
     /// Checks the example in docs/formats.md.
     #[test]
-    fn the_documented_bytes_are_the_encoding() {
+    fn the_encoding_matches_the_documented_bytes() {
         let encoded = Instance::new("a", "::1", 80).encode();
         let expected = [
             1, // the format

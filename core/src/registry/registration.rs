@@ -62,7 +62,7 @@ pub fn replace(
     let create = creation(service, instance, session);
     let path = create.path.clone();
     let delete = MultiOperation::Delete { path: path.clone(), version: existing.version };
-    Ok(judged(path, existing, [delete, MultiOperation::Create(create)]))
+    Ok(guarded(path, existing, [delete, MultiOperation::Create(create)]))
 }
 
 fn creation(service: &ServiceName, instance: &Instance, session: Option<SessionId>) -> Create {
@@ -83,7 +83,7 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
     let path = service.instance_path(&instance.id);
     let data = Some(instance.encode());
     let set = MultiOperation::SetData { path: path.clone(), data, version: existing.version };
-    Ok(judged(path, existing, [set]))
+    Ok(guarded(path, existing, [set]))
 }
 
 /// Builds the write that removes the `existing` registration. The write fails if the registration has changed
@@ -91,12 +91,16 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
 pub fn deregister(service: &ServiceName, existing: &Entry) -> Operation {
     let path = service.instance_path(&existing.instance.id);
     let delete = MultiOperation::Delete { path: path.clone(), version: existing.version };
-    judged(path, existing, [delete])
+    guarded(path, existing, [delete])
 }
 
 /// Wraps `operations` in a multi that fails if the instance's node has been deleted or recreated since
 /// `existing` was read.
-fn judged(path: String, existing: &Entry, operations: impl IntoIterator<Item = MultiOperation>) -> Operation {
+fn guarded(
+    path: String,
+    existing: &Entry,
+    operations: impl IntoIterator<Item = MultiOperation>,
+) -> Operation {
     let guard = MultiOperation::Guard(Guard::Created { path, zxid: existing.registered });
     Operation::Multi(std::iter::once(guard).chain(operations).collect())
 }

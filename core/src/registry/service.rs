@@ -167,7 +167,7 @@ impl Service {
     /// Instances of linked clusters are included only while too few nearer ones are usable.
     pub fn serving(&self) -> (Vec<Arc<Entry>>, bool) {
         let policy = self.policy();
-        let (farthest, is_panicking) = self.reach(&policy);
+        let (farthest, is_panicking) = self.failover_limit(&policy);
         let serves = |entry: &&Arc<Entry>| {
             may_serve(entry, is_panicking)
                 && farthest.is_none_or(|farthest| cluster(entry, &policy) <= farthest)
@@ -178,13 +178,13 @@ impl Service {
     /// Returns the instances in all clusters that may receive requests, for a caller that cannot reach the
     /// nearer ones.
     pub fn candidates(&self) -> Vec<Arc<Entry>> {
-        let is_panicking = self.reach(&self.policy()).1;
+        let is_panicking = self.failover_limit(&self.policy()).1;
         self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
     }
 
     /// Returns the rank of the farthest cluster that serves (`None` if all do), and whether the service is in
     /// panic mode.
-    fn reach(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
+    fn failover_limit(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
         // Count the usable and the eligible instances of each cluster. Instances that are draining or in
         // maintenance are not unhealthy, so they count as neither.

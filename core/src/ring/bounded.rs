@@ -44,14 +44,14 @@ pub fn pick(
     held: impl Fn(usize) -> u64,
 ) -> Option<usize> {
     let members = placement.members();
-    let has_room =
+    let has_capacity =
         |member: usize| held(member) < slack.capacity(held_by_all + 1, members[member].weight, total_weight);
     let owner = placement.owner(hash)?;
-    if has_room(owner) {
+    if has_capacity(owner) {
         return Some(owner);
     }
     // Loads can change concurrently, so every member may appear full. Fall back to the owner in that case.
-    Some(placement.walk(hash).find(|member| has_room(*member)).unwrap_or(owner))
+    Some(placement.walk(hash).find(|member| has_capacity(*member)).unwrap_or(owner))
 }
 
 /// Returns the sum of the members' weights.

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
-use super::{Member, Named, Placement, RingSize, Sizing, sorted};
+use super::{Member, Placement, RingSize, Sizing, Visited, sorted};
 
 /// A consistent ring. Immutable: share it behind an `Arc`.
 #[derive(Clone, Debug)]
@@ -61,11 +61,11 @@ impl Ring {
         let counts = size.points(&weights);
         // Map each old member index to its new index, and collect the points to remove and to add.
         let mut moved = vec![u32::MAX; self.members.len()];
-        let (mut gone, mut come): (Vec<Point>, Vec<Point>) = (Vec::new(), Vec::new());
+        let (mut removed, mut added): (Vec<Point>, Vec<Point>) = (Vec::new(), Vec::new());
         let mut old = 0;
         for (new, (member, count)) in members.iter().zip(&counts).enumerate() {
             while old < self.members.len() && self.members[old].id < member.id {
-                self.push_all(&mut gone, old);
+                self.push_all(&mut removed, old);
                 old += 1;
             }
             let mut from = 0;
@@ -73,20 +73,20 @@ impl Ring {
                 if self.members[old].key == member.key {
                     from = *count.min(&self.points[old]);
                     moved[old] = new as u32;
-                    push_points(&mut gone, &member.key, from..self.points[old], old as u32);
+                    push_points(&mut removed, &member.key, from..self.points[old], old as u32);
                 } else {
-                    self.push_all(&mut gone, old);
+                    self.push_all(&mut removed, old);
                 }
                 old += 1;
             }
-            push_points(&mut come, &member.key, from..*count, new as u32);
+            push_points(&mut added, &member.key, from..*count, new as u32);
         }
         for old in old..self.members.len() {
-            self.push_all(&mut gone, old);
+            self.push_all(&mut removed, old);
         }
-        gone.sort_unstable();
-        come.sort_unstable();
-        let (hashes, owners) = self.merge(&moved, &gone, &come);
+        removed.sort_unstable();
+        added.sort_unstable();
+        let (hashes, owners) = self.merge(&moved, &removed, &added);
         Ring::of_points(members, self.sizing, size, counts, hashes, owners)
     }
 
@@ -139,7 +139,7 @@ impl Ring {
         let (from, to) = (self.buckets[bucket] as usize, self.buckets[bucket + 1] as usize);
         let mut point = from;
         if to - from > 16 {
-            point += self.hashes[from..to].partition_point(|place| *place < hash);
+            point += self.hashes[from..to].partition_point(|point_hash| *point_hash < hash);
         } else {
             while point < to && self.hashes[point] < hash {
                 point += 1;
@@ -154,23 +154,23 @@ impl Ring {
 
     /// Returns the new ring's hashes and owners: drops the removed points, renumbers the owners through
     /// `moved`, and merges in the added points.
-    fn merge(&self, moved: &[u32], gone: &[Point], come: &[Point]) -> (Vec<u64>, Vec<u32>) {
-        let length = self.hashes.len() - gone.len() + come.len();
+    fn merge(&self, moved: &[u32], removed: &[Point], added: &[Point]) -> (Vec<u64>, Vec<u32>) {
+        let length = self.hashes.len() - removed.len() + added.len();
         let (mut hashes, mut owners) = (Vec::with_capacity(length), Vec::with_capacity(length));
-        let (mut gone, mut come) = (gone.iter().peekable(), come.iter().peekable());
+        let (mut removed, mut added) = (removed.iter().peekable(), added.iter().peekable());
         for (hash, owner) in self.hashes.iter().copied().zip(self.owners.iter().copied()) {
-            if gone.next_if(|point| **point == (hash, owner)).is_some() {
+            if removed.next_if(|point| **point == (hash, owner)).is_some() {
                 continue;
             }
             let point = (hash, moved[owner as usize]);
-            while let Some((hash, owner)) = come.next_if(|other| **other < point) {
+            while let Some((hash, owner)) = added.next_if(|other| **other < point) {
                 hashes.push(*hash);
                 owners.push(*owner);
             }
             hashes.push(point.0);
             owners.push(point.1);
         }
-        for (hash, owner) in come {
+        for (hash, owner) in added {
             hashes.push(*hash);
             owners.push(*owner);
         }
@@ -220,12 +220,12 @@ impl Placement for Ring {
         }
         let start = self.point_of(hash);
         let mut points = self.owners[start..].iter().chain(&self.owners[..start]);
-        let mut named = Named::none_of(self.members.len());
+        let mut visited = Visited::with_members(self.members.len());
         Box::new(std::iter::from_fn(move || {
-            if named.left == 0 {
+            if visited.left == 0 {
                 return None;
             }
-            points.find(|owner| named.is_new(**owner as usize)).map(|owner| *owner as usize)
+            points.find(|owner| visited.is_new(**owner as usize)).map(|owner| *owner as usize)
         }))
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::rendezvous::mix;
-use super::{Member, Named, Placement, sorted};
+use super::{Member, Placement, Visited, sorted};
 
 /// A jump hash placement over members numbered in id order.
 #[derive(Clone, Debug)]
@@ -43,23 +43,23 @@ impl Placement for Jump {
 
     fn walk(&self, hash: u64) -> Box<dyn Iterator<Item = usize> + '_> {
         let count = self.members.len();
-        let mut named = Named::none_of(count);
+        let mut visited = Visited::with_members(count);
         let mut hash = hash;
         let mut tries = 0;
         // Rehash to pick fallback members. After 4 × count attempts, yield the remaining members in index
         // order.
-        let throws = std::iter::from_fn(move || {
-            while named.left > 0 {
+        let candidates = std::iter::from_fn(move || {
+            while visited.left > 0 {
                 let member = if tries < 4 * count { jump(hash, count) } else { tries - 4 * count };
                 hash = mix(hash);
                 tries += 1;
-                if named.is_new(member) {
+                if visited.is_new(member) {
                     return Some(member);
                 }
             }
             None
         });
-        Box::new(throws)
+        Box::new(candidates)
     }
 }
 

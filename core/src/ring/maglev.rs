@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh64::xxh64;
 
-use super::{Member, Named, Placement, sorted};
+use super::{Member, Placement, Visited, sorted};
 
 /// The table size for up to about 650 members. The permutations require a prime.
 const SLOTS_SMALL: u64 = 65_537;
@@ -30,17 +30,17 @@ impl Maglev {
         }
         let count = if members.len() * 100 < SLOTS_SMALL as usize { SLOTS_SMALL } else { SLOTS_LARGE };
         let mut slots = vec![u32::MAX; count as usize];
-        let mut turns: Vec<Turn> = members.iter().map(|member| Turn::new(member, count)).collect();
+        let mut cursors: Vec<Cursor> = members.iter().map(|member| Cursor::new(member, count)).collect();
         let heaviest = members.iter().map(|member| u64::from(member.weight)).max().unwrap_or(1);
         let mut left = count;
         'rounds: loop {
-            for (index, (member, turn)) in members.iter().zip(&mut turns).enumerate() {
-                turn.credit += u64::from(member.weight);
-                if turn.credit < heaviest {
+            for (index, (member, cursor)) in members.iter().zip(&mut cursors).enumerate() {
+                cursor.credit += u64::from(member.weight);
+                if cursor.credit < heaviest {
                     continue;
                 }
-                turn.credit -= heaviest;
-                turn.take(&mut slots, index as u32);
+                cursor.credit -= heaviest;
+                cursor.take(&mut slots, index as u32);
                 left -= 1;
                 if left == 0 {
                     break 'rounds;
@@ -61,17 +61,17 @@ impl Maglev {
 }
 
 /// A member's cursor into its permutation of the slots.
-struct Turn {
+struct Cursor {
     next: u64,
     skip: u64,
     credit: u64,
 }
 
-impl Turn {
-    fn new(member: &Member, slots: u64) -> Turn {
+impl Cursor {
+    fn new(member: &Member, slots: u64) -> Cursor {
         let next = xxh64(member.key.as_bytes(), 0) % slots;
         let skip = xxh64(member.key.as_bytes(), 1) % (slots - 1) + 1;
-        Turn { next, skip, credit: 0 }
+        Cursor { next, skip, credit: 0 }
     }
 
     /// Claims the next free slot in the permutation for `member`. The table must not be full.
@@ -105,12 +105,12 @@ impl Placement for Maglev {
         }
         let start = self.slot(hash);
         let mut slots = self.slots[start..].iter().chain(&self.slots[..start]);
-        let mut named = Named::none_of(self.members.len());
+        let mut visited = Visited::with_members(self.members.len());
         Box::new(std::iter::from_fn(move || {
-            if named.left == 0 {
+            if visited.left == 0 {
                 return None;
             }
-            slots.find(|owner| named.is_new(**owner as usize)).map(|owner| *owner as usize)
+            slots.find(|owner| visited.is_new(**owner as usize)).map(|owner| *owner as usize)
         }))
     }
 }

@@ -129,14 +129,14 @@ impl Algorithm {
 
 /// A bit set of the members that a walk has already returned.
 #[derive(Debug)]
-struct Named {
+struct Visited {
     words: Vec<u64>,
     left: usize,
 }
 
-impl Named {
-    fn none_of(members: usize) -> Named {
-        Named { words: vec![0; members.div_ceil(64)], left: members }
+impl Visited {
+    fn with_members(members: usize) -> Visited {
+        Visited { words: vec![0; members.div_ceil(64)], left: members }
     }
 
     /// Marks a member as visited, and returns whether this is its first visit.

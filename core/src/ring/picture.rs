@@ -21,7 +21,7 @@ pub fn svg(ring: &Ring, title: &str) -> String {
          <text x=\"20\" y=\"28\" font-size=\"16\">{title}</text>\n",
         title = escaped(title)
     );
-    for (from, to, owner) in stretches(ring) {
+    for (from, to, owner) in arcs(ring) {
         arc(&mut out, from, to, owner, members.len());
     }
     let _ = writeln!(
@@ -54,21 +54,21 @@ pub fn svg(ring: &Ring, title: &str) -> String {
 
 /// Returns the arcs as (start, end, owner), with positions from 0 to 1. Adjacent arcs with the same owner are
 /// merged.
-fn stretches(ring: &Ring) -> Vec<(f64, f64, usize)> {
+fn arcs(ring: &Ring) -> Vec<(f64, f64, usize)> {
     let turn = |hash: u64| hash as f64 / u64::MAX as f64;
     let Some((_, first)) = ring.points().next() else { return Vec::new() };
-    let mut stretches: Vec<(f64, f64, usize)> = Vec::new();
+    let mut arcs: Vec<(f64, f64, usize)> = Vec::new();
     let mut from = 0.0;
     let thinnest = 1.0 / ARCS_MAX as f64;
     for (hash, owner) in ring.points().chain([(u64::MAX, first)]) {
         let to = turn(hash);
-        match stretches.last_mut() {
+        match arcs.last_mut() {
             Some(last) if last.2 == owner || to - from < thinnest && ring.len() > ARCS_MAX => last.1 = to,
-            _ => stretches.push((from, to, owner)),
+            _ => arcs.push((from, to, owner)),
         }
         from = to;
     }
-    stretches
+    arcs
 }
 
 fn arc(out: &mut String, from: f64, to: f64, owner: usize, members: usize) {

@@ -26,7 +26,7 @@ impl Rendezvous {
         Rendezvous { members, seeds }
     }
 
-    fn bid(&self, member: usize, hash: u64) -> f64 {
+    fn score(&self, member: usize, hash: u64) -> f64 {
         let mixed = mix(hash ^ self.seeds[member]);
         // Take 53 bits and add one half, to keep the value away from 0.
         let unit = ((mixed >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
@@ -42,19 +42,19 @@ impl Placement for Rendezvous {
     fn owner(&self, hash: u64) -> Option<usize> {
         let mut best: Option<(f64, usize)> = None;
         for member in 0..self.members.len() {
-            let bid = self.bid(member, hash);
-            if best.is_none_or(|(highest, _)| bid > highest) {
-                best = Some((bid, member));
+            let score = self.score(member, hash);
+            if best.is_none_or(|(highest, _)| score > highest) {
+                best = Some((score, member));
             }
         }
         best.map(|(_, member)| member)
     }
 
     fn walk(&self, hash: u64) -> Box<dyn Iterator<Item = usize> + '_> {
-        let mut bids: Vec<(f64, usize)> =
-            (0..self.members.len()).map(|member| (self.bid(member, hash), member)).collect();
-        bids.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
-        Box::new(bids.into_iter().map(|(_, member)| member))
+        let mut scores: Vec<(f64, usize)> =
+            (0..self.members.len()).map(|member| (self.score(member, hash), member)).collect();
+        scores.sort_by(|a, b| b.0.total_cmp(&a.0).then(a.1.cmp(&b.1)));
+        Box::new(scores.into_iter().map(|(_, member)| member))
     }
 }
 

@@ -38,7 +38,7 @@ pub(super) struct Frozen {
     pub sessions: Marked<SessionId, Box<[u8]>>,
     pub requests: Marked<RequestId, Box<[u8]>>,
     /// Stored change blocks that were evicted before the freeze, and whose deletion is yet to be emitted.
-    blocks_gone: Range<u64>,
+    blocks_deleted: Range<u64>,
     /// Change blocks that are yet to be emitted.
     blocks: Range<u64>,
     /// The length of the last block at the freeze. The live block may have grown since.
@@ -59,13 +59,13 @@ type SavedNode = Saved<Box<[u8]>>;
 pub(super) struct Marked<Id, Value> {
     /// The record ids, each with the number of parts that may already be stored.
     ids: Vec<(Id, u16)>,
-    given: usize,
+    emitted: usize,
     saved: BTreeMap<Id, Saved<Value>>,
 }
 
 impl<Id: Ord + Clone, Value> Marked<Id, Value> {
     fn new(ids: Vec<(Id, u16)>) -> Marked<Id, Value> {
-        Marked { ids, given: 0, saved: BTreeMap::new() }
+        Marked { ids, emitted: 0, saved: BTreeMap::new() }
     }
 
     /// Saves the old value of a record that is about to change. The caller has checked by its mark that it
@@ -77,8 +77,8 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
     /// Returns the next record to emit: its id, the number of parts that may be stored, and its saved value,
     /// if any.
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
-        let (id, parts) = self.ids.get(self.given)?.clone();
-        self.given += 1;
+        let (id, parts) = self.ids.get(self.emitted)?.clone();
+        self.emitted += 1;
         let saved = self.saved.remove(&id);
         Some((id, parts, saved))
     }
@@ -112,31 +112,31 @@ impl Nodes {
 pub(super) struct Unmarked<Id, Value> {
     /// The record ids, each with the number of parts that may already be stored.
     ids: BTreeMap<Id, u16>,
-    given: Option<Id>,
+    emitted: Option<Id>,
     saved: BTreeMap<Id, Saved<Value>>,
 }
 
 impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
     fn new(ids: BTreeMap<Id, u16>) -> Unmarked<Id, Value> {
-        Unmarked { ids, given: None, saved: BTreeMap::new() }
+        Unmarked { ids, emitted: None, saved: BTreeMap::new() }
     }
 
     /// Saves the old value of a record that is about to change, if the view has yet to emit it.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
-        let is_given = self.given.as_ref().is_some_and(|given| id <= *given);
-        if !is_given && self.ids.contains_key(&id) {
+        let is_emitted = self.emitted.as_ref().is_some_and(|emitted| id <= *emitted);
+        if !is_emitted && self.ids.contains_key(&id) {
             self.saved.entry(id).or_insert_with(value);
         }
     }
 
     /// Returns the next record to emit, like [`Marked::next`].
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
-        let (id, parts) = match &self.given {
+        let (id, parts) = match &self.emitted {
             None => self.ids.first_key_value()?,
-            Some(given) => self.ids.range((Bound::Excluded(given), Bound::Unbounded)).next()?,
+            Some(emitted) => self.ids.range((Bound::Excluded(emitted), Bound::Unbounded)).next()?,
         };
         let (id, parts) = (id.clone(), *parts);
-        self.given = Some(id.clone());
+        self.emitted = Some(id.clone());
         let saved = self.saved.remove(&id);
         Some((id, parts, saved))
     }
@@ -169,7 +169,7 @@ impl State {
             data: Unmarked::new(dirty.data),
             sessions: Marked::new(dirty.sessions),
             requests: Marked::new(dirty.requests),
-            blocks_gone: stored.start..numbers.start.clamp(stored.start, stored.end.max(stored.start)),
+            blocks_deleted: stored.start..numbers.start.clamp(stored.start, stored.end.max(stored.start)),
             blocks: dirty.blocks_from.max(numbers.start)..numbers.end,
             tail_length: last.map_or(0, |block| block.bytes().len()),
             blocks_saved: BTreeMap::new(),
@@ -190,7 +190,7 @@ impl State {
         let Some(mut frozen) = self.journal.frozen.take() else { return Vec::new() };
         let (mut chunk, mut bytes) = (Vec::new(), 0);
         while bytes < max_bytes || chunk.is_empty() {
-            if frozen.pending.is_empty() && !self.give_next(&mut frozen) {
+            if frozen.pending.is_empty() && !self.emit_next(&mut frozen) {
                 break;
             }
             if let Some(write) = frozen.pending.pop_front() {
@@ -243,17 +243,17 @@ impl State {
     }
 
     /// Queues the view's next record in `pending`. Returns false if no record is left.
-    fn give_next(&mut self, frozen: &mut Frozen) -> bool {
+    fn emit_next(&mut self, frozen: &mut Frozen) -> bool {
         if let Some(meta) = frozen.meta.take() {
-            frozen.give(RecordId::Meta, 0, Some(meta));
+            frozen.emit(RecordId::Meta, 0, Some(meta));
         } else if let Some(settings) = frozen.settings.take() {
-            frozen.give(RecordId::Settings, 0, Some(settings));
+            frozen.emit(RecordId::Settings, 0, Some(settings));
         } else if let Some(cluster) = frozen.cluster.take() {
-            frozen.give(RecordId::Cluster, 0, Some(cluster));
+            frozen.emit(RecordId::Cluster, 0, Some(cluster));
         } else if let Some((id, parts, saved)) = frozen.acls.next() {
             let live = || self.acls.contains(id).then(|| self.acls.list(id).clone());
             let list = saved.unwrap_or_else(live);
-            frozen.give(RecordId::Acl(id), parts, list.map(|list| encode_acl(&list).into()));
+            frozen.emit(RecordId::Acl(id), parts, list.map(|list| encode_acl(&list).into()));
         } else if let Some((slot, saved)) = frozen.nodes.next() {
             let value = match saved {
                 Some(saved) => saved.map(Bytes::from),
@@ -263,18 +263,18 @@ impl State {
                     encode_node(&self.tree, slot, &mut value).then(|| value.into())
                 }
             };
-            frozen.give(RecordId::Node(slot), 1, value);
+            frozen.emit(RecordId::Node(slot), 1, value);
         } else if let Some((slot, parts, saved)) = frozen.data.next() {
             let live = || self.tree.large(slot).map(|large| large.data.clone());
-            frozen.give(RecordId::Data(slot), parts, saved.unwrap_or_else(live));
+            frozen.emit(RecordId::Data(slot), parts, saved.unwrap_or_else(live));
         } else if let Some((id, parts, saved)) = frozen.sessions.next() {
             let value = saved.unwrap_or_else(|| self.clean_session(id));
-            frozen.give(RecordId::Session(id), parts, value.map(Bytes::from));
+            frozen.emit(RecordId::Session(id), parts, value.map(Bytes::from));
         } else if let Some((id, parts, saved)) = frozen.requests.next() {
             let value = saved.unwrap_or_else(|| self.clean_request(&id));
-            frozen.give(RecordId::Request(id), parts, value.map(Bytes::from));
-        } else if let Some(number) = frozen.blocks_gone.next() {
-            frozen.give(RecordId::Changes(number), 1, None);
+            frozen.emit(RecordId::Request(id), parts, value.map(Bytes::from));
+        } else if let Some(number) = frozen.blocks_deleted.next() {
+            frozen.emit(RecordId::Changes(number), 1, None);
         } else if let Some(number) = frozen.blocks.next() {
             let saved = frozen.blocks_saved.remove(&number);
             let is_tail = frozen.blocks.is_empty();
@@ -282,7 +282,7 @@ impl State {
                 let length = if is_tail { frozen.tail_length } else { block.bytes().len() };
                 Bytes::copy_from_slice(&block.bytes()[..length])
             });
-            frozen.give(RecordId::Changes(number), 0, value);
+            frozen.emit(RecordId::Changes(number), 0, value);
         } else {
             return false;
         }
@@ -339,18 +339,18 @@ impl Frozen {
         }
     }
 
-    fn give(&mut self, id: RecordId, parts_stored: u16, value: Option<Bytes>) {
+    fn emit(&mut self, id: RecordId, parts_stored: u16, value: Option<Bytes>) {
         if value.is_none() && is_broken(Break::DeletedRecordsStay) {
             return;
         }
-        let mut given = 0;
+        let mut emitted = 0;
         for record in value.into_iter().flat_map(|value| id.parts(value)) {
             self.pending.push_back(RecordWrite { key: record.key, value: Some(record.value) });
-            given += 1;
+            emitted += 1;
         }
         // Delete the parts that are no longer used. A deleted record always emits at least one deletion.
-        let stored = if given == 0 { parts_stored.max(1) } else { parts_stored };
-        for part in given..stored {
+        let stored = if emitted == 0 { parts_stored.max(1) } else { parts_stored };
+        for part in emitted..stored {
             self.pending.push_back(RecordWrite { key: id.key(part), value: None });
         }
     }

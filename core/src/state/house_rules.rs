@@ -61,7 +61,7 @@ impl State {
 
     /// Applies a command that updates the cluster record and takes no zxid. Returns false for any other
     /// command.
-    pub(super) fn note_about_cluster(&mut self, operation: &Operation) -> bool {
+    pub(super) fn update_cluster_record(&mut self, operation: &Operation) -> bool {
         match *operation {
             Operation::Upgrade { rules, cluster, .. } => {
                 // A version above `NEWEST` stops the member before the entry is applied.
@@ -94,11 +94,11 @@ impl State {
 
     /// Clears the published membership for a restore. The new cluster's versions are not comparable with the
     /// old cluster's, and it may reuse the old member ids.
-    pub(super) fn forget_members(&mut self) {
+    pub(super) fn clear_published_members(&mut self) {
         self.touch_node(CONFIG);
         self.touch_data(CONFIG, None);
         self.tree.set_data(CONFIG, None);
-        self.settle();
+        self.finish_command();
     }
 
     pub(super) fn publish_config(&mut self, transaction: &mut Transaction<'_>, text: &Bytes) -> WriteResult {

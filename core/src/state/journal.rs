@@ -2,7 +2,7 @@
 //!
 //! Before a record changes, its `touch` hook subtracts its old hash from the digest (once per transaction),
 //! saves its old value in a frozen view that still needs it (once per view), and marks it dirty (once per
-//! generation; each freeze starts a new generation). [`State::settle`] adds the new hashes at the end of the
+//! generation; each freeze starts a new generation). [`State::finish_command`] adds the new hashes at the end of the
 //! command.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use crate::record::{ELEMENT_CHANGE, RecordId, element_hash, part_count};
 use crate::reply::WriteReply;
 use crate::request_table::request_element;
 use crate::sessions::Session;
-use crate::tree::node::{DataPlace, INLINE_DATA_MAX, Mark, Slot};
+use crate::tree::node::{DataStorage, INLINE_DATA_MAX, Mark, Slot};
 use crate::tree::slab::SlotSet;
 
 /// Change tracking for the digest and for checkpoints. None of it is stored in records.
@@ -111,28 +111,28 @@ impl State {
     pub(super) fn touch_node(&mut self, slot: Slot) {
         let node = self.tree.node(slot);
         let mark = node.mark();
-        let is_noted = mark == self.journal.mark;
-        if node.is_touched() && is_noted {
+        let is_dirty = mark == self.journal.mark;
+        if node.is_touched() && is_dirty {
             return;
         }
         let mut scratch = std::mem::take(&mut self.journal.scratch);
         scratch.clear();
         RecordId::Node(slot).put_prefix(&mut scratch);
         let prefix = scratch.len();
-        let is_there = encode_node(&self.tree, slot, &mut scratch);
+        let exists = encode_node(&self.tree, slot, &mut scratch);
         if !node.is_touched() {
             self.journal.touched.push(slot);
-            if is_there {
+            if exists {
                 self.journal.subtract(element_hash(&scratch));
             }
         }
-        if !is_noted {
+        if !is_dirty {
             self.journal.dirty.nodes.insert(slot);
             if mark != Mark::Clean
                 && let Some(frozen) = &mut self.journal.frozen
                 && !is_broken(Break::FrozenViewMoves)
             {
-                frozen.nodes.save(slot, || is_there.then(|| scratch[prefix..].into()));
+                frozen.nodes.save(slot, || exists.then(|| scratch[prefix..].into()));
             }
         }
         self.journal.scratch = scratch;
@@ -145,7 +145,7 @@ impl State {
     /// Must be called before a node's data is set to `data`. Tracks the separate record for large data.
     pub(super) fn touch_data(&mut self, slot: Slot, data: Option<&[u8]>) {
         let node = self.tree.node(slot);
-        let was_large = !node.is_vacant() && node.data_place() == DataPlace::Large;
+        let was_large = !node.is_vacant() && node.data_storage() == DataStorage::Large;
         if !was_large && data.is_none_or(|data| data.len() <= INLINE_DATA_MAX) {
             return;
         }
@@ -198,7 +198,7 @@ impl State {
 
     /// Applies `edit` to a session, if it exists, and updates the digest.
     pub(super) fn edit_session(&mut self, id: SessionId, edit: impl FnOnce(&mut Session, &mut Vec<u8>)) {
-        self.note_session(id);
+        self.touch_session(id);
         if let Some(session) = self.sessions.get_mut(&id) {
             let old = session.hash();
             edit(session, &mut self.journal.scratch);
@@ -211,7 +211,7 @@ impl State {
 
     /// Removes a session whose ephemeral nodes have already been deleted.
     pub(super) fn remove_session(&mut self, id: SessionId) {
-        self.note_session(id);
+        self.touch_session(id);
         if let Some(session) = self.sessions.remove(&id) {
             debug_assert!(session.ephemerals.is_empty());
             self.journal.subtract(session.hash());
@@ -219,7 +219,7 @@ impl State {
     }
 
     /// Caches the reply for a request id.
-    pub(super) fn remember_request(&mut self, id: &RequestId, reply: &WriteReply) {
+    pub(super) fn cache_request(&mut self, id: &RequestId, reply: &WriteReply) {
         let mut encoded = Vec::with_capacity(128);
         reply.encode(&mut encoded);
         let hash = request_element(id, &encoded, &mut self.journal.scratch);
@@ -229,7 +229,7 @@ impl State {
     }
 
     /// Evicts the oldest request id if it is outside the window. Returns whether one was evicted.
-    pub(super) fn forget_oldest_request(&mut self) -> bool {
+    pub(super) fn evict_oldest_request(&mut self) -> bool {
         let Some((id, entry)) = self.requests.evict() else { return false };
         let hash = request_element(&id, &entry.reply, &mut self.journal.scratch);
         self.journal.subtract(hash);
@@ -265,7 +265,7 @@ impl State {
 
     /// Evicts the oldest blocks while the change log exceeds its size limit.
     pub(super) fn trim_change_log(&mut self) {
-        let with_acls = self.rules().weighs_acls_of_changes();
+        let with_acls = self.rules().counts_acls_in_change_log();
         while let Some((number, block)) = self.changes.evict(self.settings.change_log_bytes, with_acls) {
             self.journal.subtract(block.hash);
             for (acl, uses) in block.acls() {
@@ -280,7 +280,7 @@ impl State {
     }
 
     /// Finishes a command by adding the new hashes of all modified records to the digest.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn finish_command(&mut self) {
         let mut scratch = std::mem::take(&mut self.journal.scratch);
         let mut touched = std::mem::take(&mut self.journal.touched);
         for slot in touched.drain(..) {
@@ -332,11 +332,11 @@ impl State {
         self.journal.dirty.blocks_from = numbers.end.saturating_sub(1);
         self.journal.dirty.blocks_stored = numbers;
         self.journal.start();
-        self.settle();
+        self.finish_command();
         self.journal.digest = self.recompute_digest().0;
     }
 
-    fn note_session(&mut self, id: SessionId) {
+    fn touch_session(&mut self, id: SessionId) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         if session.mark == self.journal.mark {
             return;

@@ -39,13 +39,13 @@ pub struct StateLoader {
     has_meta: bool,
     has_settings: bool,
     /// The record whose parts are being collected.
-    arriving: Option<Arriving>,
+    partial: Option<PartialRecord>,
     /// One past the number of the last change block, according to the meta record.
     blocks_end: u64,
 }
 
 #[derive(Debug)]
-struct Arriving {
+struct PartialRecord {
     id: RecordId,
     key: Vec<u8>,
     part: u16,
@@ -70,7 +70,7 @@ impl StateLoader {
             state: State::empty(seed),
             has_meta: false,
             has_settings: false,
-            arriving: None,
+            partial: None,
             blocks_end: 0,
         }
     }
@@ -81,18 +81,18 @@ impl StateLoader {
     /// [`LoadError`] if the record is malformed, out of order, or inconsistent with earlier records.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
         let (id, part) = RecordId::parse(key)?;
-        match &mut self.arriving {
-            Some(arriving) if arriving.id == id => {
-                if arriving.part.checked_add(1) != Some(part)
-                    || arriving.value.len() != PART_BYTES * usize::from(part)
+        match &mut self.partial {
+            Some(partial) if partial.id == id => {
+                if partial.part.checked_add(1) != Some(part)
+                    || partial.value.len() != PART_BYTES * usize::from(part)
                 {
                     return Err(LoadError::Inconsistent("a part of a record is missing"));
                 }
-                arriving.part = part;
-                arriving.value.extend_from_slice(value);
+                partial.part = part;
+                partial.value.extend_from_slice(value);
                 return Ok(());
             }
-            Some(arriving) if *arriving.key >= *key => {
+            Some(partial) if *partial.key >= *key => {
                 return Err(LoadError::Inconsistent("the keys are not in order"));
             }
             _ => {}
@@ -100,8 +100,8 @@ impl StateLoader {
         if part != 0 {
             return Err(LoadError::Inconsistent("a record does not begin with its first part"));
         }
-        self.accept_arrived()?;
-        self.arriving = Some(Arriving { id, key: key.into(), part, value: value.into() });
+        self.accept_partial()?;
+        self.partial = Some(PartialRecord { id, key: key.into(), part, value: value.into() });
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl StateLoader {
     /// # Errors
     /// [`LoadError`] if a record is missing or they contradict each other.
     pub fn finish(mut self) -> Result<State, LoadError> {
-        self.accept_arrived()?;
+        self.accept_partial()?;
         if !self.has_meta || !self.has_settings {
             return Err(LoadError::Inconsistent("the meta or settings record is missing"));
         }
@@ -153,14 +153,14 @@ impl StateLoader {
             let session = session.ok_or(LoadError::Inconsistent("an ephemeral node has no session"))?;
             session.ephemerals.insert(slot);
         }
-        state.learn_roles();
-        state.learn_tenants();
+        state.reload_roles();
+        state.reload_tenants();
         state.start_clean();
         Ok(state)
     }
 
-    fn accept_arrived(&mut self) -> Result<(), LoadError> {
-        let Some(Arriving { id, value, .. }) = self.arriving.take() else { return Ok(()) };
+    fn accept_partial(&mut self) -> Result<(), LoadError> {
+        let Some(PartialRecord { id, value, .. }) = self.partial.take() else { return Ok(()) };
         // The meta record must come first, because later records are validated against it.
         if !self.has_meta && id != RecordId::Meta {
             return Err(LoadError::Inconsistent("the first record is not the meta record"));

@@ -68,7 +68,7 @@ const QUOTA: Slot = 2;
 /// The slot of `/zookeeper/config`.
 const CONFIG: Slot = 3;
 /// The maximum number of expired request ids evicted per command, which bounds the latency of apply.
-const FORGOTTEN_AT_ONCE: usize = 64;
+const EVICTIONS_PER_APPLY_MAX: usize = 64;
 
 /// The complete replicated state, held in memory.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ impl State {
             };
             state.tree.insert(slot, &new);
         }
-        state.settle();
+        state.finish_command();
         state
     }
 
@@ -183,7 +183,7 @@ impl State {
             Origin::Call { request: Some(request), .. } => self.apply_request(stamp, command, request),
             Origin::Call { request: None, .. } | Origin::House => Ok(self.execute(stamp, command)),
         };
-        self.settle();
+        self.finish_command();
         let zxid = self.zxid;
         match outcome {
             Ok(Executed { reply, changes, ended_session }) => {
@@ -236,9 +236,9 @@ impl State {
     pub fn changes_before(
         &self,
         position: Position,
-        is_wanted: impl Fn(&str) -> bool,
+        matches_path: impl Fn(&str) -> bool,
     ) -> Option<(Position, Vec<Change>)> {
-        self.changes.block_before(position, &self.acls, is_wanted)
+        self.changes.block_before(position, &self.acls, matches_path)
     }
 
     /// Returns all TTL and container nodes.
@@ -279,8 +279,8 @@ impl State {
         let window = self.settings.request_window_ms.max(0);
         let floor = Timestamp(self.time.0.saturating_sub(window));
         self.requests.floor = self.requests.floor.max(floor);
-        for _ in 0..FORGOTTEN_AT_ONCE {
-            if !self.forget_oldest_request() {
+        for _ in 0..EVICTIONS_PER_APPLY_MAX {
+            if !self.evict_oldest_request() {
                 break;
             }
         }
@@ -297,7 +297,7 @@ impl State {
         if let Some(known) = self.requests.get(request) {
             return Err(Answer::Repeat(decode_reply(&known.reply)));
         }
-        let refused = if request.issued < self.requests.floor {
+        let rejected = if request.issued < self.requests.floor {
             Some(Error::new(ErrorKind::OutcomeUnknown, "the request id is older than the window"))
         } else if request.issued.0 > self.time.0.saturating_add(self.settings.request_window_ms.max(0)) {
             Some(Error::new(ErrorKind::BadArguments, "the request id was issued in the future"))
@@ -310,11 +310,11 @@ impl State {
                 _ => None,
             }
         };
-        if let Some(error) = refused {
+        if let Some(error) = rejected {
             return Err(Answer::Stale(error));
         }
         let executed = self.execute(stamp, command);
-        self.remember_request(request, &executed.reply);
+        self.cache_request(request, &executed.reply);
         Ok(executed)
     }
 
@@ -341,7 +341,7 @@ impl State {
                 let result = self.attach(*session, password, *member, *timeout_ms);
                 return self.without_transaction(result);
             }
-            if self.note_about_cluster(operation) || self.is_idle(operation) {
+            if self.update_cluster_record(operation) || self.is_noop(operation) {
                 return self.without_transaction(Ok(WriteResult::Done));
             }
         }
@@ -349,7 +349,7 @@ impl State {
             zxid: Zxid(self.zxid.0 + 1),
             time: self.time,
             identities: &command.identities,
-            judged: Default::default(),
+            acl_cache: Default::default(),
             session,
             changes: Vec::new(),
             change_acls: std::mem::take(&mut self.journal.change_acls),

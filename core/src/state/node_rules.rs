@@ -35,10 +35,10 @@ const FIRST_POSITIVE: &str = "lock-/";
 const TTL_END_MS: i64 = 1 << 40;
 
 /// Cached results of ACL checks for one caller, by ACL and requested permissions.
-pub(super) type Judged = BTreeMap<(AclId, Permissions), bool>;
+pub(super) type AclCache = BTreeMap<(AclId, Permissions), bool>;
 
 /// The number of ACL entries from which a cache lookup is cheaper than evaluating the ACL again.
-const LONG_LIST: usize = 8;
+const ACL_CACHE_ENTRIES_MIN: usize = 8;
 
 impl State {
     /// Creates a node of any mode.
@@ -58,7 +58,7 @@ impl State {
         let (parent_path, _) = path::split_last(&create.path)?;
         let acl = acl::resolve(&create.acl, transaction.identities, self.cluster.rules)?;
         let parent = self.find(parent_path, &create.path)?;
-        self.demand(parent, Permissions::CREATE, transaction, &create.path)?;
+        self.require(parent, Permissions::CREATE, transaction, &create.path)?;
         let numbered;
         let path = if create.mode.is_sequential() {
             numbered = format!("{}{:010}", create.path, self.tree.node(parent).creates);
@@ -117,9 +117,9 @@ impl State {
         limit: u32,
     ) -> Result<WriteResult, Error> {
         let top = self.find_to_delete(transaction, path, version)?;
-        let (mut doomed, mut path_bytes) = (Vec::new(), 0);
+        let (mut to_delete, mut path_bytes) = (Vec::new(), 0);
         for slot in std::iter::once(top).chain(self.tree.descendants(top)) {
-            if doomed.len() as u64 >= u64::from(limit) {
+            if to_delete.len() as u64 >= u64::from(limit) {
                 let detail = format!("more than {limit} nodes would be deleted");
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
@@ -129,27 +129,27 @@ impl State {
                     format!("nodes with more than {DELETE_PATH_BYTES_MAX} bytes of paths would be deleted");
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
-            doomed.push(slot);
+            to_delete.push(slot);
         }
-        for slot in &doomed {
+        for slot in &to_delete {
             if self.tree.children_count(*slot) > 0 {
-                self.demand(*slot, Permissions::DELETE, transaction, path)?;
+                self.require(*slot, Permissions::DELETE, transaction, path)?;
             } else if !self.roles_permit(*slot, Permissions::DELETE, transaction.identities) {
                 return Err(at(ErrorKind::NoAuth, path));
             }
         }
-        let mut guarded = roles::guarded_below(path).filter(|root| self.tree.lookup(root).is_some());
+        let mut guarded = roles::admin_only_below(path).filter(|root| self.tree.lookup(root).is_some());
         if self.cluster.rules.knows_roles()
             && let Some(root) = guarded.next()
         {
-            self.demand_role(Role::Admin, transaction.identities, root)?;
+            self.require_role(Role::Admin, transaction.identities, root)?;
         }
         // Reverse pre-order deletes each node after all its descendants.
-        for slot in doomed.iter().rev() {
+        for slot in to_delete.iter().rev() {
             let path = self.tree.path(*slot);
             self.remove_node(transaction, *slot, &path);
         }
-        Ok(WriteResult::DeletedRecursive { count: doomed.len() as u32 })
+        Ok(WriteResult::DeletedRecursive { count: to_delete.len() as u32 })
     }
 
     /// Sets a node's data.
@@ -162,7 +162,7 @@ impl State {
     ) -> Result<WriteResult, Error> {
         path::validate(path)?;
         let slot = self.find(path, path)?;
-        self.demand(slot, Permissions::WRITE, transaction, path)?;
+        self.require(slot, Permissions::WRITE, transaction, path)?;
         self.check_role(path, data)?;
         self.check_limits(path, data)?;
         let growth = data.map_or(0, Bytes::len) as i64 - self.tree.data_length(slot) as i64;
@@ -182,7 +182,7 @@ impl State {
         path::validate(path)?;
         let list = acl::resolve(list, transaction.identities, self.cluster.rules)?;
         let slot = self.find(path, path)?;
-        self.demand(slot, Permissions::ADMIN, transaction, path)?;
+        self.require(slot, Permissions::ADMIN, transaction, path)?;
         expect_version(version, self.tree.node(slot).aversion, path)?;
         self.touch_node(slot);
         let acl = self.acquire_acl(&list);
@@ -201,7 +201,7 @@ impl State {
     ) -> Result<WriteResult, Error> {
         path::validate(path)?;
         let slot = self.find(path, path)?;
-        self.demand(slot, Permissions::READ, transaction, path)?;
+        self.require(slot, Permissions::READ, transaction, path)?;
         expect_version(version, self.tree.node(slot).version, path)?;
         Ok(WriteResult::Checked)
     }
@@ -215,7 +215,7 @@ impl State {
         path::validate(path)?;
         let slot = self.tree.lookup(path);
         if let Some(slot) = slot {
-            self.demand(slot, Permissions::READ, transaction, path)?;
+            self.require(slot, Permissions::READ, transaction, path)?;
         }
         let holds = match (guard, slot) {
             (Guard::Absent { .. }, slot) => slot.is_none(),
@@ -234,7 +234,7 @@ impl State {
     /// Returns the holder of a lock: the first contender, or the first child if no child is named like a
     /// contender.
     fn holder(&self, lock: Slot) -> Option<Slot> {
-        if self.cluster.rules.counts_contenders_on() {
+        if self.cluster.rules.handles_wrapped_lock_numbers() {
             let number = |child: &Slot| {
                 Some(self.tree.node(*child).name())
                     .filter(|name| name.starts_with(CONTENDER))
@@ -257,8 +257,8 @@ impl State {
     }
 
     /// Returns the node at `path`, or a `NoNode` error that names the path from the request.
-    pub(super) fn find(&self, path: &str, asked: &str) -> Result<Slot, Error> {
-        self.tree.lookup(path).ok_or_else(|| at(ErrorKind::NoNode, asked))
+    pub(super) fn find(&self, path: &str, requested: &str) -> Result<Slot, Error> {
+        self.tree.lookup(path).ok_or_else(|| at(ErrorKind::NoNode, requested))
     }
 
     /// Returns whether both the node's ACL and the roles grant these identities one of the permissions.
@@ -274,34 +274,34 @@ impl State {
 
     /// Like [`State::permits`], but caches the results for long ACLs. ACL ids must not be reassigned while
     /// the cache is in use.
-    pub(super) fn permits_again(
+    pub(super) fn permits_cached(
         &self,
         slot: Slot,
         wanted: Permissions,
         identities: &[crate::acl::Identity],
-        judged: &RefCell<Judged>,
+        acl_cache: &RefCell<AclCache>,
     ) -> bool {
         let id = self.tree.node(slot).acl;
         let list = self.acls.list(id);
-        let ask = || acl::permits(list, wanted, identities);
-        let is_permitted = match list.len() < LONG_LIST {
-            true => ask(),
-            false => *judged.borrow_mut().entry((id, wanted)).or_insert_with(ask),
+        let evaluate = || acl::permits(list, wanted, identities);
+        let is_permitted = match list.len() < ACL_CACHE_ENTRIES_MIN {
+            true => evaluate(),
+            false => *acl_cache.borrow_mut().entry((id, wanted)).or_insert_with(evaluate),
         };
         is_permitted && self.roles_permit(slot, wanted, identities)
     }
 
-    fn demand(
+    fn require(
         &self,
         slot: Slot,
         wanted: Permissions,
         transaction: &Transaction<'_>,
         path: &str,
     ) -> Result<(), Error> {
-        if wanted != Permissions::READ && roles::guards(path) && self.cluster.rules.knows_roles() {
-            return self.demand_role(Role::Admin, transaction.identities, path);
+        if wanted != Permissions::READ && roles::is_admin_only(path) && self.cluster.rules.knows_roles() {
+            return self.require_role(Role::Admin, transaction.identities, path);
         }
-        if self.permits_again(slot, wanted, transaction.identities, &transaction.judged) {
+        if self.permits_cached(slot, wanted, transaction.identities, &transaction.acl_cache) {
             Ok(())
         } else {
             Err(at(ErrorKind::NoAuth, path))
@@ -315,7 +315,7 @@ impl State {
         let (parent_path, _) = path::split_last(path)?;
         let parent = self.find(parent_path, path)?;
         // Check permissions first, so that a caller without DELETE cannot learn whether the node exists.
-        self.demand(parent, Permissions::DELETE, transaction, path)?;
+        self.require(parent, Permissions::DELETE, transaction, path)?;
         self.demand_of_roles(path, Permissions::DELETE, transaction.identities)?;
         // Look up the full path instead of a child of `parent`, so that "//a" does not resolve to "/a".
         let slot = self.find(path, path)?;
@@ -369,7 +369,7 @@ mod tests {
         let slot = state.tree.lookup("/p").expect("just created");
         state.touch_node(slot);
         state.tree.node_mut(slot).creates = i32::MAX;
-        state.settle();
+        state.finish_command();
         for expected in ["/p/n-2147483647", "/p/n--2147483648", "/p/n--2147483647"] {
             match write(&mut state, create("/p/n-", CreateMode::PersistentSequential)) {
                 WriteResult::Created { path, .. } => assert_eq!(path, expected),
@@ -379,7 +379,7 @@ mod tests {
         for (version, expected) in [(i32::MAX, i32::MIN), (-3, -2), (-2, 0)] {
             state.touch_node(slot);
             state.tree.node_mut(slot).version = version;
-            state.settle();
+            state.finish_command();
             match write(&mut state, MultiOperation::SetData { path: "/p".into(), data: None, version: -1 }) {
                 WriteResult::DataSet(stat) => assert_eq!(stat.version, expected),
                 other => panic!("unexpected result of a set: {other:?}"),
@@ -398,7 +398,7 @@ mod tests {
         let slot = state.tree.lookup("/l").expect("just created");
         state.touch_node(slot);
         state.tree.node_mut(slot).creates = i32::MAX;
-        state.settle();
+        state.finish_command();
         let mut contenders: Vec<String> = (0..3)
             .map(|_| match write(&mut state, create("/l/lock-", CreateMode::PersistentSequential)) {
                 WriteResult::Created { path, .. } => path,

@@ -47,17 +47,17 @@ impl State {
         let exceeds = |used: i64, growth: i64, limit: i64| {
             growth > 0 && limit > -1 && used.saturating_add(growth) > limit
         };
-        let (kind, most) = if exceeds(used.count, count, limits.count_hard) {
+        let (kind, max) = if exceeds(used.count, count, limits.count_hard) {
             ("nodes", limits.count_hard)
         } else if exceeds(used.bytes, bytes, limits.bytes_hard) {
             ("bytes", limits.bytes_hard)
         } else {
             return Ok(());
         };
-        if !self.cluster.rules.knows_tenants() {
+        if !self.cluster.rules.supports_tenants() {
             return Err(Error::new(ErrorKind::QuotaExceeded, path::excerpt(path)));
         }
-        Err(exceeded(&self.limited_path(quota.limits), most.unsigned_abs(), kind))
+        Err(exceeded(&self.limited_path(quota.limits), max.unsigned_abs(), kind))
     }
 
     /// Returns the path of the subtree that a limits node applies to.
@@ -68,10 +68,10 @@ impl State {
 
     /// Returns (usage, hard limit) for the nodes and for the bytes of the subtree at `path`, if it has a
     /// ZooKeeper quota.
-    pub(super) fn counted_quota(&self, path: &str) -> Option<[(Option<u64>, Option<u64>); 2]> {
-        let room = format!("{ROOM}{}", path.trim_end_matches('/'));
-        let limits = self.amounts(self.tree.lookup(&format!("{room}/{LIMITS}"))?);
-        let used = self.tree.lookup(&format!("{room}/{STATS}")).map(|stats| self.amounts(stats));
+    pub(super) fn quota_usage(&self, path: &str) -> Option<[(Option<u64>, Option<u64>); 2]> {
+        let quota_path = format!("{ROOM}{}", path.trim_end_matches('/'));
+        let limits = self.amounts(self.tree.lookup(&format!("{quota_path}/{LIMITS}"))?);
+        let used = self.tree.lookup(&format!("{quota_path}/{STATS}")).map(|stats| self.amounts(stats));
         let amount = |amount: i64| u64::try_from(amount).ok();
         Some([
             (used.and_then(|used| amount(used.count)), amount(limits.count_hard)),
@@ -99,7 +99,7 @@ impl State {
 
     /// Rejects the creation of a stats node if the transaction has already counted [`COUNTED_MAX`] nodes.
     pub(super) fn check_quota_fill(&self, transaction: &Transaction<'_>, path: &str) -> Result<(), Error> {
-        if transaction.counted >= COUNTED_MAX && filled_top(path).is_some() {
+        if transaction.counted >= COUNTED_MAX && stats_subtree(path).is_some() {
             let detail =
                 "the transaction has filled zookeeper_stats of large subtrees: create this in another";
             return Err(Error::new(ErrorKind::TooLarge, detail));
@@ -115,7 +115,7 @@ impl State {
         path: &str,
         slot: Slot,
     ) -> bool {
-        let Some(top) = filled_top(path) else { return false };
+        let Some(top) = stats_subtree(path) else { return false };
         let (mut count, mut bytes) = (0, 0);
         if !top.is_empty()
             && let Some(top) = self.tree.lookup(top)
@@ -159,7 +159,7 @@ impl State {
 }
 
 /// Returns the root of the subtree that a stats node describes, or `None` if `path` is not a stats node.
-fn filled_top(path: &str) -> Option<&str> {
+fn stats_subtree(path: &str) -> Option<&str> {
     match path.strip_prefix(ROOM)?.rsplit_once('/')? {
         (top, STATS) => Some(top),
         _ => None,

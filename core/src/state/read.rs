@@ -32,19 +32,19 @@ impl State {
     /// The read's own error, such as `NoNode` or `NoAuth`; [`ErrorKind::TooLarge`] for a response above
     /// [`ANSWER_BYTES_MAX`]; [`ErrorKind::Unimplemented`] for watch requests.
     pub fn read(&self, request: &ReadRequest, caller: &Caller<'_>) -> Result<ReadResult, Error> {
-        self.read_within(request, caller, &mut Room { bytes: ANSWER_BYTES_MAX, is_exceeded: false })
+        self.read_within(request, caller, &mut ResponseBudget { bytes: ANSWER_BYTES_MAX, is_exceeded: false })
     }
 
     fn read_within(
         &self,
         request: &ReadRequest,
         caller: &Caller<'_>,
-        room: &mut Room,
+        budget: &mut ResponseBudget,
     ) -> Result<ReadResult, Error> {
         match request {
             ReadRequest::Get { path, .. } => {
                 let slot = self.readable(path, Permissions::READ, caller)?;
-                room.take(self.tree.data_length(slot))?;
+                budget.take(self.tree.data_length(slot))?;
                 Ok(ReadResult::Data { data: self.tree.data(slot), stat: self.tree.stat(slot) })
             }
             ReadRequest::Exists { path, .. } => {
@@ -58,9 +58,9 @@ impl State {
             ReadRequest::List { path, after, limit, with_stat, with_data, .. } => {
                 let slot = self.readable(path, Permissions::READ, caller)?;
                 let page = (after.as_deref(), *limit);
-                self.list(slot, page, (*with_stat, *with_data), caller, room)
+                self.list(slot, page, (*with_stat, *with_data), caller, budget)
             }
-            ReadRequest::Ephemerals { prefix } => self.ephemerals_of(prefix, caller, room),
+            ReadRequest::Ephemerals { prefix } => self.ephemerals_of(prefix, caller, budget),
             ReadRequest::CountDescendants { path } => {
                 let slot = self.readable(path, Permissions::READ, caller)?;
                 let count = if slot == ROOT {
@@ -75,7 +75,7 @@ impl State {
                 for request in requests {
                     let result = match request {
                         ReadRequest::Get { .. } | ReadRequest::List { .. } => {
-                            self.read_within(request, caller, room)
+                            self.read_within(request, caller, budget)
                         }
                         _ => {
                             let detail = "a multi-read may contain only get and list requests";
@@ -83,7 +83,7 @@ impl State {
                         }
                     };
                     // Exceeding the size limit fails the whole multi-read, not just this operation.
-                    if room.is_exceeded {
+                    if budget.is_exceeded {
                         return result;
                     }
                     results.push(result);
@@ -137,17 +137,17 @@ impl State {
         (after, limit): (Option<&str>, u32),
         (with_stat, with_data): (bool, bool),
         caller: &Caller<'_>,
-        room: &mut Room,
+        budget: &mut ResponseBudget,
     ) -> Result<ReadResult, Error> {
         let (limit, page_bytes) =
             if limit == 0 { (usize::MAX, usize::MAX) } else { (limit as usize, PAGE_DATA_BYTES) };
         let (mut children, mut more, mut data_bytes) = (Vec::new(), false, 0);
-        let judged = RefCell::default();
+        let acl_cache = RefCell::default();
         let [with, without] = CHILD_BYTES;
         let child_bytes = if with_stat { with } else { without };
         for slot in self.tree.children(parent, after) {
             let is_shown = (with_stat || with_data)
-                && self.permits_again(slot, Permissions::READ, caller.identities, &judged);
+                && self.permits_cached(slot, Permissions::READ, caller.identities, &acl_cache);
             let length = if with_data && is_shown { self.tree.data_length(slot) } else { 0 };
             data_bytes += length;
             if children.len() == limit || (!children.is_empty() && data_bytes > page_bytes) {
@@ -157,7 +157,7 @@ impl State {
             let data: Option<Bytes> = if with_data && is_shown { self.tree.data(slot) } else { None };
             let stat = (with_stat && is_shown).then(|| self.tree.stat(slot));
             let name = self.tree.node(slot).name();
-            room.take(child_bytes + name.len() + length)?;
+            budget.take(child_bytes + name.len() + length)?;
             children.push(Child { name: name.into(), stat, data });
         }
         if children.len() > 20 && is_broken(Break::ListsEndEarly) {
@@ -166,7 +166,12 @@ impl State {
         Ok(ReadResult::Children { children, stat: self.tree.stat(parent), more })
     }
 
-    fn ephemerals_of(&self, prefix: &str, caller: &Caller<'_>, room: &mut Room) -> Result<ReadResult, Error> {
+    fn ephemerals_of(
+        &self,
+        prefix: &str,
+        caller: &Caller<'_>,
+        budget: &mut ResponseBudget,
+    ) -> Result<ReadResult, Error> {
         let Some(id) = caller.session else {
             return Err(Error::new(ErrorKind::BadArguments, "listing ephemeral nodes requires a session"));
         };
@@ -175,7 +180,7 @@ impl State {
         let mut paths = Vec::new();
         for path in slots.map(|slot| self.tree.path(*slot)) {
             if is_all || path.starts_with(prefix) {
-                room.take(path.len())?;
+                budget.take(path.len())?;
                 paths.push(path);
             }
         }
@@ -185,12 +190,12 @@ impl State {
 }
 
 /// The remaining size budget of a response, in bytes.
-struct Room {
+struct ResponseBudget {
     bytes: usize,
     is_exceeded: bool,
 }
 
-impl Room {
+impl ResponseBudget {
     /// Deducts `bytes` from the budget, or fails if the response would become too large.
     fn take(&mut self, bytes: usize) -> Result<(), Error> {
         match self.bytes.checked_sub(bytes) {
@@ -215,7 +220,7 @@ mod tests {
     use crate::znode::CreateMode;
 
     #[test]
-    fn an_answer_too_large_is_refused_before_it_is_gathered() {
+    fn an_oversized_response_is_rejected_before_it_is_built() {
         let mut state = State::new();
         let create = |path: String, mode| Create { path, data: None, acl: AclEntry::open(), mode };
         let children = (0..2_000).map(|number| format!("/many/{number:04}{}", "x".repeat(100)));
@@ -235,8 +240,8 @@ mod tests {
         };
         assert!(read(&list).is_ok());
         assert!(read(&ReadRequest::Multi(vec![list.clone(); 90])).is_ok(), "90 × 2,000 × 168 bytes");
-        let refused =
+        let rejected =
             read(&ReadRequest::Multi(vec![list; 10_000])).expect_err("the response would take gigabytes");
-        assert_eq!(refused.kind, ErrorKind::TooLarge);
+        assert_eq!(rejected.kind, ErrorKind::TooLarge);
     }
 }

@@ -8,7 +8,7 @@ use crate::record::{ELEMENT_CHANGE, Record, RecordId, element_hash, part_count};
 use crate::request_table::request_element;
 use crate::settings::Settings;
 use crate::tree::Tree;
-use crate::tree::node::{DataPlace, NODE_HEAD_BYTES, Slot};
+use crate::tree::node::{DataStorage, NODE_HEAD_BYTES, Slot};
 
 /// The version of the record format, stored as the first byte of the meta record.
 pub(super) const RECORDS_VERSION: u8 = 1;
@@ -33,11 +33,11 @@ pub(super) fn encode_node(tree: &Tree, slot: Slot, out: &mut Vec<u8>) -> bool {
     fields.put(node.version.to_le_bytes());
     fields.put(node.aversion.to_le_bytes());
     fields.put(node.creates.to_le_bytes());
-    fields.put([kind, node.data_place() as u8]);
+    fields.put([kind, node.data_storage() as u8]);
     fields.put(node.name_length().to_le_bytes());
     out.extend_from_slice(&head);
     out.extend_from_slice(node.text());
-    if let Some(large) = tree.large(slot).filter(|_| node.data_place() == DataPlace::Large) {
+    if let Some(large) = tree.large(slot).filter(|_| node.data_storage() == DataStorage::Large) {
         out.extend_from_slice(&(large.data.len() as u64).to_le_bytes());
         out.extend_from_slice(&large.hash.to_le_bytes());
     }

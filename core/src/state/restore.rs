@@ -40,7 +40,7 @@ impl State {
         self.trim_change_log();
         self.settings.change_log_bytes = bytes_max;
         self.changes = ChangeLog::starting_at(0, Position::after(self.zxid));
-        self.forget_members();
+        self.clear_published_members();
         // The outcome of the old cluster's requests is lost, so their retries must get `OutcomeUnknown`
         // instead of being applied.
         self.requests = RequestTable::with_floor(Timestamp(self.time.0.saturating_add(1)));
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restored_state_keeps_the_tree_and_nothing_of_connections() {
+    fn a_restored_state_keeps_the_tree_and_drops_client_state() {
         let mut state = State::new();
         let stamp = Stamp::default();
         let call = |ticket| Origin::Call { member: MemberId(1), ticket, request: None };

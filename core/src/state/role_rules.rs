@@ -26,7 +26,7 @@ impl State {
     fn roles_permit_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
         !self.cluster.rules.knows_roles() || self.access.permits(path, wanted, identities)
             // An admin who has restricted `/` must still be able to edit the roles to undo that.
-            || roles::guards(path) && self.has_role(identities, Role::Admin)
+            || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
     }
 
     /// Returns whether roles let these identities read `path`. Only operators may read the roles themselves,
@@ -47,7 +47,7 @@ impl State {
 
     /// Returns whether roles grant these identities one of the `wanted` permissions on the node in `slot`.
     pub(super) fn roles_permit(&self, slot: Slot, wanted: Permissions, identities: &[Identity]) -> bool {
-        self.access.is_silent() || self.roles_permit_path(&self.tree.path(slot), wanted, identities)
+        self.access.is_empty() || self.roles_permit_path(&self.tree.path(slot), wanted, identities)
     }
 
     /// Checks that roles grant these identities one of the `wanted` permissions on a path.
@@ -66,7 +66,7 @@ impl State {
         }
     }
 
-    pub(super) fn demand_role(&self, role: Role, identities: &[Identity], path: &str) -> Result<(), Error> {
+    pub(super) fn require_role(&self, role: Role, identities: &[Identity], path: &str) -> Result<(), Error> {
         match self.has_role(identities, role) {
             true => Ok(()),
             false => Err(at(ErrorKind::NoAuth, path)),
@@ -82,7 +82,7 @@ impl State {
     }
 
     /// Rebuilds the index of path permissions from the role nodes.
-    pub(super) fn learn_roles(&mut self) {
+    pub(super) fn reload_roles(&mut self) {
         let mut access = Access::default();
         if let Some(root) = self.tree.lookup(roles::ROOT) {
             for role in self.tree.children(root, None) {

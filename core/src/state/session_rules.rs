@@ -126,7 +126,7 @@ impl State {
 
     /// Returns whether this close is an outdated expiry: the session has already ended, or has reconnected
     /// since.
-    pub(super) fn is_idle_close(&self, id: SessionId, reason: CloseReason) -> bool {
+    pub(super) fn is_outdated_close(&self, id: SessionId, reason: CloseReason) -> bool {
         match reason {
             CloseReason::Expired { epoch } => {
                 self.sessions.get(&id).is_none_or(|session| session.epoch != epoch)
@@ -162,12 +162,12 @@ impl State {
         };
         // Delete in path order, so that watchers see the events in a meaningful order.
         let slots = session.ephemerals.iter().copied();
-        let mut doomed: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
-        doomed.sort_unstable();
+        let mut to_delete: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
+        to_delete.sort_unstable();
         if is_broken(Break::EphemeralsStay) {
-            doomed.clear();
+            to_delete.clear();
         }
-        for (path, slot) in doomed {
+        for (path, slot) in to_delete {
             self.remove_node(transaction, slot, &path);
         }
         self.remove_session(id);
@@ -176,9 +176,9 @@ impl State {
     }
 
     /// Returns whether the operation would change nothing, in which case it takes no zxid.
-    pub(super) fn is_idle(&self, operation: &Operation) -> bool {
+    pub(super) fn is_noop(&self, operation: &Operation) -> bool {
         match operation {
-            Operation::CloseSession { session, reason } => self.is_idle_close(*session, *reason),
+            Operation::CloseSession { session, reason } => self.is_outdated_close(*session, *reason),
             Operation::ExpireNode { path, czxid, mzxid, pzxid } => {
                 !self.is_expired(path, *czxid, *mzxid, *pzxid)
             }

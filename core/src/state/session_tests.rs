@@ -28,7 +28,7 @@ fn ephemeral(number: usize) -> Create {
 }
 
 #[test]
-fn a_session_owns_no_more_ephemerals_than_the_bound_and_they_all_go_at_once() {
+fn ephemerals_are_limited_per_session_and_deleted_in_one_transaction() {
     let mut state = State::new();
     let origin = Origin::Call { member: MemberId(1), ticket: 0, request: None };
     apply(&mut state, origin, Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) });

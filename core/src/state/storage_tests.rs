@@ -251,15 +251,15 @@ fn load(disk: &Disk) -> State {
 
 #[test]
 fn the_digest_follows_every_change() {
-    let (mut replies, mut refusals, mut repeats, mut refused_whole) = (0, 0, 0, 0);
+    let (mut replies, mut rejections, mut repeats, mut not_executed) = (0, 0, 0, 0);
     for seed in 0..4 {
         let mut world = World::new(seed);
         for step in 0..1500 {
             match world.step().answer {
                 Answer::Reply(reply) if reply.result.is_ok() => replies += 1,
-                Answer::Reply(_) => refusals += 1,
+                Answer::Reply(_) => rejections += 1,
                 Answer::Repeat(_) => repeats += 1,
-                Answer::Forgotten | Answer::Gap { .. } | Answer::Stale(_) => refused_whole += 1,
+                Answer::Forgotten | Answer::Gap { .. } | Answer::Stale(_) => not_executed += 1,
             }
             if step % 8 == 0 {
                 assert_eq!(world.state.digest(), world.state.recompute_digest(), "seed {seed} step {step}");
@@ -267,12 +267,12 @@ fn the_digest_follows_every_change() {
         }
     }
     // Check that the random commands covered every kind of outcome.
-    let counts = [replies, refusals, repeats, refused_whole];
+    let counts = [replies, rejections, repeats, not_executed];
     assert!(counts.iter().all(|count| *count > 100), "{counts:?}");
 }
 
 #[test]
-fn a_state_reloaded_from_its_records_is_the_same_and_goes_on_the_same() {
+fn a_reloaded_state_is_identical_and_behaves_identically() {
     for seed in 10..14 {
         let mut world = World::new(seed);
         for _ in 0..25 {
@@ -291,7 +291,7 @@ fn a_state_reloaded_from_its_records_is_the_same_and_goes_on_the_same() {
 }
 
 #[test]
-fn a_frozen_view_drained_between_commands_shows_the_moment_of_the_freeze() {
+fn a_frozen_view_is_unaffected_by_later_commands() {
     for seed in 20..32 {
         let mut world = World::new(seed);
         let mut disk = Disk::new();
@@ -340,21 +340,21 @@ fn a_frozen_view_drained_between_commands_shows_the_moment_of_the_freeze() {
 }
 
 #[test]
-fn a_change_block_with_the_highest_number_of_all_is_refused() {
+fn a_change_block_with_the_maximum_number_is_rejected() {
     let mut world = World::new(1);
     while all(&world.state).keys().all(|key| key[0] != 8) {
         world.step();
     }
     let mut loader = StateLoader::new();
-    let refused = all(&world.state).into_iter().find_map(|(key, value)| {
+    let rejected = all(&world.state).into_iter().find_map(|(key, value)| {
         let mut key = key.to_vec();
         if key[0] == 8 {
             key[1..9].fill(0xff);
         }
         loader.push(&key, &value).err()
     });
-    let refused = refused.or_else(|| loader.finish().err()).expect("the block number is out of range");
-    assert!(refused.to_string().contains("more change blocks"), "{refused}");
+    let rejected = rejected.or_else(|| loader.finish().err()).expect("the block number is out of range");
+    assert!(rejected.to_string().contains("more change blocks"), "{rejected}");
 }
 
 #[test]
@@ -381,33 +381,33 @@ fn a_view_after_a_reload_holds_what_changed_since() {
 }
 
 #[test]
-fn damaged_records_are_refused_and_never_panic() {
+fn damaged_records_are_rejected_and_never_panic() {
     let mut world = World::new(40);
     for _ in 0..300 {
         world.step();
     }
     let records = all(&world.state);
     let digest = world.state.digest();
-    let mut refused = 0;
+    let mut rejected = 0;
     for damaged in 0..records.len() {
         for kind in 0..4 {
             let mut loader = StateLoader::new();
             let mut result = Ok(());
-            for (place, (key, value)) in records.iter().enumerate() {
+            for (index, (key, value)) in records.iter().enumerate() {
                 let (mut key, mut value) = (key.to_vec(), value.to_vec());
-                if place == damaged {
+                if index == damaged {
                     match kind {
                         0 => continue,
                         1 => value.truncate(value.len() / 2),
                         2 => {
-                            let place = world.random.below(value.len().max(1) as u64) as usize;
-                            if let Some(byte) = value.get_mut(place) {
+                            let index = world.random.below(value.len().max(1) as u64) as usize;
+                            if let Some(byte) = value.get_mut(index) {
                                 *byte ^= 1 << world.random.below(8);
                             }
                         }
                         _ => {
-                            let place = 1.min(key.len() - 1);
-                            key[place] ^= 0x80;
+                            let index = 1.min(key.len() - 1);
+                            key[index] ^= 0x80;
                         }
                     }
                 }
@@ -417,7 +417,7 @@ fn damaged_records_are_refused_and_never_panic() {
                 }
             }
             match result.and_then(|()| loader.finish()) {
-                Err(_) => refused += 1,
+                Err(_) => rejected += 1,
                 // If the damaged records still load, the digest must reveal the difference.
                 Ok(state) => {
                     let is_same = all(&state) == records;
@@ -426,11 +426,11 @@ fn damaged_records_are_refused_and_never_panic() {
             }
         }
     }
-    assert!(refused > records.len());
+    assert!(rejected > records.len());
 }
 
 #[test]
-fn a_long_transaction_trims_the_change_log_as_it_files_and_leaves_what_trimming_at_its_end_would() {
+fn trimming_during_a_transaction_equals_trimming_at_its_end() {
     const BYTES_MAX: u64 = 100_000;
     let mut trimmed: Vec<State> = Vec::new();
     for bytes_max in [BYTES_MAX, u64::MAX] {
@@ -450,7 +450,7 @@ fn a_long_transaction_trims_the_change_log_as_it_files_and_leaves_what_trimming_
         state.settings.change_log_bytes = BYTES_MAX;
         state.trim_change_log();
         state.rehash_settings();
-        state.settle();
+        state.finish_command();
         assert_eq!(state.digest(), state.recompute_digest());
         trimmed.push(state);
     }
@@ -460,7 +460,7 @@ fn a_long_transaction_trims_the_change_log_as_it_files_and_leaves_what_trimming_
 }
 
 #[test]
-fn the_acls_that_kept_changes_refer_to_count_as_the_changes_do() {
+fn referenced_acls_count_towards_the_change_log_limit() {
     const BYTES_MAX: u64 = 1 << 20;
     const ACL_BYTES: usize = 50_000;
     let mut state = State::new();

@@ -47,7 +47,7 @@ impl State {
 
     /// Rejects data for a `quorate_limits` node if it cannot be parsed.
     pub(super) fn check_limits(&self, path: &str, data: Option<&Bytes>) -> Result<(), Error> {
-        let is_ours = is_quota(path) && path.ends_with(LIMITS) && self.cluster.rules.knows_tenants();
+        let is_ours = is_quota(path) && path.ends_with(LIMITS) && self.cluster.rules.supports_tenants();
         match data.filter(|_| is_ours) {
             Some(data) => String::from_utf8_lossy(data).parse::<Limits>().map(drop),
             None => Ok(()),
@@ -65,29 +65,29 @@ impl State {
         let Some((tenant, most)) = deepest(&self.tenants.tenants, path, |limits| limits.sessions) else {
             return Ok(());
         };
-        let is_one_more = self
+        let exceeds_limit = self
             .tenants
             .sessions
             .get(tenant)
-            .is_some_and(|there| !there.contains_key(&session) && there.len() as u64 >= most);
-        if is_one_more && self.cluster.rules.knows_tenants() {
+            .is_some_and(|counts| !counts.contains_key(&session) && counts.len() as u64 >= most);
+        if exceeds_limit && self.cluster.rules.supports_tenants() {
             return Err(exceeded(tenant, most, "sessions with ephemeral nodes"));
         }
         Ok(())
     }
 
     /// Updates the per-subtree session counts after a node is created or deleted.
-    pub(super) fn count_session(&mut self, path: &str, kind: Kind, has_come: bool) {
+    pub(super) fn count_session(&mut self, path: &str, kind: Kind, is_created: bool) {
         let Kind::Ephemeral(owner) = kind else { return };
         let Some((tenant, _)) = deepest(&self.tenants.sessions, path, Some) else { return };
         let tenant = tenant.to_owned();
-        let Some(there) = self.tenants.sessions.get_mut(&tenant) else { return };
-        if has_come {
-            *there.entry(owner).or_default() += 1;
-        } else if let Some(count) = there.get_mut(&owner) {
+        let Some(counts) = self.tenants.sessions.get_mut(&tenant) else { return };
+        if is_created {
+            *counts.entry(owner).or_default() += 1;
+        } else if let Some(count) = counts.get_mut(&owner) {
             *count -= 1;
             if *count == 0 {
-                there.remove(&owner);
+                counts.remove(&owner);
             }
         }
     }
@@ -98,7 +98,7 @@ impl State {
     }
 
     /// Rebuilds the tenant table from the quota nodes.
-    pub(super) fn learn_tenants(&mut self) {
+    pub(super) fn reload_tenants(&mut self) {
         let mut tenants = Tenants::new();
         for slot in self.tree.descendants(QUOTA) {
             let name = self.tree.node(slot).name();
@@ -131,11 +131,11 @@ impl State {
         let mut all = Vec::new();
         for (path, limits) in self.tenants.tenants.iter() {
             let mut add = |kind, used, most| all.push(QuotaUse { path: path.clone(), kind, used, most });
-            if let Some([nodes, bytes]) = self.counted_quota(path) {
+            if let Some([nodes, bytes]) = self.quota_usage(path) {
                 add("nodes", nodes.0, nodes.1);
                 add("bytes", bytes.0, bytes.1);
             }
-            let sessions = self.tenants.sessions.get(path).map(|there| there.len() as u64);
+            let sessions = self.tenants.sessions.get(path).map(|counts| counts.len() as u64);
             for (kind, used, most) in [
                 ("sessions", sessions, limits.sessions),
                 ("watches", None, limits.watches),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::State;
-use super::node_rules::Judged;
+use super::node_rules::AclCache;
 use super::tenant_rules::is_quota;
 use crate::acl::Identity;
 use crate::acl_table::AclId;
@@ -28,7 +28,7 @@ pub(super) struct Transaction<'a> {
     pub time: Timestamp,
     pub identities: &'a [Identity],
     /// Cached results of ACL checks for `identities`.
-    pub judged: RefCell<Judged>,
+    pub acl_cache: RefCell<AclCache>,
     /// The session that submitted the write, if any.
     pub session: Option<SessionId>,
     pub changes: Vec<Change>,
@@ -52,7 +52,7 @@ pub(super) enum Undo {
 }
 
 impl Transaction<'_> {
-    fn note_undo(&mut self, undo: impl FnOnce() -> Undo) {
+    fn push_undo(&mut self, undo: impl FnOnce() -> Undo) {
         if let Some(list) = &mut self.undo {
             list.push(undo());
         }
@@ -91,14 +91,14 @@ impl State {
         }
         self.own(kind, slot);
         self.count_session(path, kind, true);
-        transaction.note_undo(|| Undo::Created { slot, parent_pzxid });
+        transaction.push_undo(|| Undo::Created { slot, parent_pzxid });
         self.count_quota(transaction, path, 1, data.map_or(0, <[u8]>::len) as i64);
         // A quota stats node gets computed data instead of the data that the client supplied.
         let value = match self.fill_quota_stats(transaction, path, slot) {
             true => self.value_to_keep(self.tree.data(slot).as_ref()),
             false => self.value_to_keep(create.data.as_ref()),
         };
-        self.note_change(transaction, ChangeKind::Created, slot, path, value);
+        self.record_change(transaction, ChangeKind::Created, slot, path, value);
         slot
     }
 
@@ -108,7 +108,7 @@ impl State {
         self.touch_node(parent);
         self.touch_node(slot);
         self.touch_data(slot, None);
-        self.note_change(transaction, ChangeKind::Deleted, slot, path, Value::Kept(None));
+        self.record_change(transaction, ChangeKind::Deleted, slot, path, Value::Kept(None));
         let data_length = self.tree.data_length(slot) as i64;
         let removed = self.tree.remove(slot);
         self.disown(removed.kind(), slot);
@@ -116,7 +116,7 @@ impl State {
         let node = self.tree.node_mut(parent);
         let parent_pzxid = std::mem::replace(&mut node.pzxid, transaction.zxid);
         transaction.released_acls.push(removed.acl());
-        transaction.note_undo(|| Undo::Removed { removed, parent, parent_pzxid });
+        transaction.push_undo(|| Undo::Removed { removed, parent, parent_pzxid });
         self.count_quota(transaction, path, -1, -data_length);
     }
 
@@ -135,7 +135,7 @@ impl State {
         node.version = next_version(node.version);
         self.count_quota(transaction, path, 0, growth);
         let value = self.value_to_keep(data);
-        self.note_change(transaction, ChangeKind::DataChanged, slot, path, value)
+        self.record_change(transaction, ChangeKind::DataChanged, slot, path, value)
     }
 
     /// Replaces a node's data without updating its Stat or recording a change.
@@ -144,7 +144,7 @@ impl State {
         self.touch_data(slot, data);
         let (tree, node) = (&self.tree, self.tree.node(slot));
         let (mzxid, mtime, version) = (node.mzxid, node.mtime, node.version);
-        transaction.note_undo(|| Undo::Data { slot, data: tree.data(slot), mzxid, mtime, version });
+        transaction.push_undo(|| Undo::Data { slot, data: tree.data(slot), mzxid, mtime, version });
         self.tree.set_data(slot, data);
     }
 
@@ -202,11 +202,11 @@ impl State {
         change_acls.clear();
         self.journal.change_acls = change_acls;
         self.trim_change_log();
-        if changes.iter().any(|change| roles::guards(&change.path)) {
-            self.learn_roles();
+        if changes.iter().any(|change| roles::is_admin_only(&change.path)) {
+            self.reload_roles();
         }
         if changes.iter().any(|change| is_quota(&change.path)) {
-            self.learn_tenants();
+            self.reload_tenants();
         }
         for acl in released_acls {
             self.release_acl(acl);
@@ -215,7 +215,7 @@ impl State {
     }
 
     /// Records a change to a node that is currently in the tree. Returns the Stat recorded with the change.
-    fn note_change(
+    fn record_change(
         &mut self,
         transaction: &mut Transaction<'_>,
         kind: ChangeKind,

@@ -68,8 +68,8 @@ impl Children {
             Handle::List(list) => {
                 match &mut self.lists[list] {
                     List::Small(slots) if slots.len() < SMALL_MAX => {
-                        let place = place_of(slab, slots, slab[child].name_bytes());
-                        slots.insert(place, child);
+                        let index = position_of(slab, slots, slab[child].name_bytes());
+                        slots.insert(index, child);
                     }
                     List::Small(slots) => {
                         let mut large = ManyChildren::new(slab, std::mem::take(slots));
@@ -89,9 +89,9 @@ impl Children {
         let Handle::List(list) = open(handle) else { return 0 };
         let left = match &mut self.lists[list] {
             List::Small(slots) => {
-                let place = place_of(slab, slots, slab[child].name_bytes());
-                debug_assert_eq!(slots.get(place), Some(&child));
-                slots.remove(place);
+                let index = position_of(slab, slots, slab[child].name_bytes());
+                debug_assert_eq!(slots.get(index), Some(&child));
+                slots.remove(index);
                 if slots.len() * 4 < slots.capacity() {
                     slots.shrink_to(slots.len() * 2);
                 }
@@ -151,7 +151,7 @@ impl Children {
 }
 
 /// Returns the index of `name` in a sorted list, or the index at which to insert it.
-fn place_of(slab: &Slab, slots: &[Slot], name: &[u8]) -> usize {
+fn position_of(slab: &Slab, slots: &[Slot], name: &[u8]) -> usize {
     match slots.last() {
         Some(last) if slab[*last].name_bytes() < name => slots.len(),
         _ => slots.partition_point(|slot| slab[*slot].name_bytes() < name),
@@ -206,7 +206,7 @@ mod tests {
                 Some(slot) if (random >> 20) % 10 >= grow => {
                     handle = children.remove(&slab, handle, slot);
                     slab[slot].take();
-                    slab.give_back(slot);
+                    slab.free(slot);
                 }
                 Some(slot) => {
                     model.insert(name, slot);
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn names_with_long_common_beginnings_stay_in_order() {
+    fn names_with_long_common_prefixes_stay_in_order() {
         check_names(4_000, 30_000, 7, |number| format!("a-rather-long-beginning-{number:010}"));
         check_names(4_000, 30_000, 7, |number| {
             format!("{}x", "long".repeat(1 + number as usize % 40)) + &number.to_string()

@@ -16,7 +16,7 @@ const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
 /// The number of buckets whose nodes are prefetched together before they are split. It divides the bucket
 /// count of every round.
-const AHEAD: usize = MASK_FIRST as usize + 1;
+const PREFETCH_BUCKETS: usize = MASK_FIRST as usize + 1;
 
 /// A hash table from (parent, name) to slot.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl NameIndex {
     }
 
     /// Creates an empty table that holds `count` nodes without growing.
-    pub fn with_room(seed: u64, count: u32) -> NameIndex {
+    pub fn with_capacity(seed: u64, count: u32) -> NameIndex {
         let buckets = count.max(MASK_FIRST + 1);
         let first = 1 << buckets.ilog2();
         let heads = vec![vec![NO_SLOT; BLOCK].into_boxed_slice(); (buckets as usize).div_ceil(BLOCK)];
@@ -105,21 +105,21 @@ impl NameIndex {
     pub fn remove(&mut self, slab: &mut Slab, slot: Slot) {
         let bucket = self.bucket(self.hash(slab[slot].parent, slab[slot].name_bytes()));
         let next = slab[slot].next;
-        let mut place = *self.head(bucket);
-        if place == slot {
+        let mut current = *self.head(bucket);
+        if current == slot {
             *self.head_mut(bucket) = next;
         } else {
-            while slab[place].next != slot {
-                place = slab[place].next;
+            while slab[current].next != slot {
+                current = slab[current].next;
             }
-            slab[place].next = next;
+            slab[current].next = next;
         }
         self.count -= 1;
     }
 
     fn split_one(&mut self, slab: &mut Slab) {
         let bucket = self.split;
-        if (bucket as usize).is_multiple_of(AHEAD) {
+        if (bucket as usize).is_multiple_of(PREFETCH_BUCKETS) {
             self.prefetch_from(slab, bucket);
         }
         let added = self.mask + 1 + self.split;
@@ -145,9 +145,10 @@ impl NameIndex {
     /// Loads the nodes and names of the next buckets into the CPU cache, interleaving the loads as
     /// [`super::prefetch`] does.
     fn prefetch_from(&self, slab: &Slab, first: u32) {
-        let mut chains: [Slot; AHEAD] = std::array::from_fn(|ahead| *self.head(first + ahead as u32));
+        let mut chains: [Slot; PREFETCH_BUCKETS] =
+            std::array::from_fn(|ahead| *self.head(first + ahead as u32));
         let mut seen = 0;
-        while chains != [NO_SLOT; AHEAD] {
+        while chains != [NO_SLOT; PREFETCH_BUCKETS] {
             for slot in chains.iter_mut().filter(|slot| **slot != NO_SLOT) {
                 let node = &slab[*slot];
                 seen ^= node.text().first().copied().unwrap_or_default();
@@ -195,7 +196,7 @@ mod tests {
     fn every_name_is_found_through_growth_and_removal() {
         // The preallocated table fills up halfway through the second case, and then has to grow.
         grow_and_shrink(NameIndex::new(5));
-        grow_and_shrink(NameIndex::with_room(5, 9_001));
+        grow_and_shrink(NameIndex::with_capacity(5, 9_001));
     }
 
     fn grow_and_shrink(mut index: NameIndex) {

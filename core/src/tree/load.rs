@@ -4,7 +4,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::index::NameIndex;
-use super::node::{DataPlace, INLINE_DATA_MAX, Kind, NO_SLOT, Slot};
+use super::node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Slot};
 use super::{Large, ROOT, Tree};
 use crate::codec::{DecodeError, Reader};
 use crate::id::{SessionId, Timestamp, Zxid};
@@ -25,7 +25,7 @@ impl Tree {
         let extra = long()?;
         let mut int = || reader.array().map(i32::from_le_bytes);
         let (version, aversion, creates) = (int()?, int()?, int()?);
-        let [kind, place] = reader.array()?;
+        let [kind, storage] = reader.array()?;
         let name_length = u16::from_le_bytes(reader.array()?);
         let name = reader.take(name_length.into())?;
         let name = std::str::from_utf8(name).map_err(|_| reader.error())?;
@@ -49,7 +49,7 @@ impl Tree {
         (node.czxid, node.mzxid, node.pzxid) = (czxid, mzxid, pzxid);
         (node.ctime, node.mtime) = (ctime, mtime);
         (node.version, node.aversion, node.creates) = (version, aversion, creates);
-        match place {
+        match storage {
             0 => {}
             1 => {
                 let data = reader.take(reader.rest().len())?;
@@ -63,8 +63,8 @@ impl Tree {
                 let length = u64::from_le_bytes(reader.array()?);
                 let hash = u128::from_le_bytes(reader.array()?);
                 let length = usize::try_from(length).map_err(|_| reader.error())?;
-                node.put_elsewhere(DataPlace::Large);
-                self.large_awaited.insert(slot, (length, hash));
+                node.clear_inline(DataStorage::Large);
+                self.large_expected.insert(slot, (length, hash));
             }
             _ => return Err(reader.error()),
         }
@@ -79,7 +79,7 @@ impl Tree {
     /// Attaches large data to a loaded node, after verifying its length and hash.
     pub fn load_data(&mut self, slot: Slot, data: Bytes) -> Result<(), &'static str> {
         let large = Large { hash: xxh3_128(&data), data };
-        if self.large_awaited.remove(&slot) != Some((large.data.len(), large.hash)) {
+        if self.large_expected.remove(&slot) != Some((large.data.len(), large.hash)) {
             return Err("a node's data does not match its recorded length and hash");
         }
         self.data_bytes += large.data.len() as u64;
@@ -89,11 +89,11 @@ impl Tree {
 
     /// Links all loaded nodes to their parents, and checks that they form a single tree.
     pub fn link_all(&mut self) -> Result<(), &'static str> {
-        if !self.large_awaited.is_empty() {
+        if !self.large_expected.is_empty() {
             return Err("a node's data is missing");
         }
         let count = u32::try_from(self.count).map_err(|_| "there are more nodes than slots")?;
-        self.index = NameIndex::with_room(self.index.seed(), count);
+        self.index = NameIndex::with_capacity(self.index.seed(), count);
         for slot in 0..self.slab.length() {
             let Some(node) = self.slab.get(slot) else { continue };
             if node.parent == NO_SLOT {

@@ -79,11 +79,11 @@ impl ManyChildren {
         let Some(after) = after.map(str::as_bytes) else { return self.iter() };
         let number = self.chunk_of(slab, after);
         let chunk = &self.chunks[number];
-        let mut place = chunk.place_of(slab, after);
-        if chunk.slots.get(place).is_some_and(|slot| slab[*slot].name_bytes() == after) {
-            place += 1;
+        let mut index = chunk.position_of(slab, after);
+        if chunk.slots.get(index).is_some_and(|slot| slab[*slot].name_bytes() == after) {
+            index += 1;
         }
-        ManyWalk { chunks: &self.chunks[number + 1..], slots: chunk.slots[place..].iter() }
+        ManyWalk { chunks: &self.chunks[number + 1..], slots: chunk.slots[index..].iter() }
     }
 
     /// Adds a child that is not in the list yet.
@@ -94,25 +94,25 @@ impl ManyChildren {
         let is_last = self.chunks[last].is_before(slab, name);
         let number = if is_last { last } else { self.chunk_of(slab, name) };
         let chunk = &mut self.chunks[number];
-        let place = if is_last { chunk.slots.len() } else { chunk.place_of(slab, name) };
+        let index = if is_last { chunk.slots.len() } else { chunk.position_of(slab, name) };
         if chunk.slots.len() < CHUNK {
-            chunk.insert(slab, place, child);
-        } else if place == CHUNK {
+            chunk.insert(slab, index, child);
+        } else if index == CHUNK {
             // Start a new chunk instead of splitting, so that ascending names (sequential nodes, bulk loads)
             // fill chunks completely.
             self.heads.insert(number + 1, head(name, self.prefix));
             self.chunks.insert(number + 1, Chunk::new(slab, vec![child]));
         } else {
             let mut upper = chunk.split(slab);
-            match place.checked_sub(CHUNK / 2) {
-                Some(place) if place > 0 => upper.insert(slab, place, child),
-                _ => chunk.insert(slab, place, child),
+            match index.checked_sub(CHUNK / 2) {
+                Some(index) if index > 0 => upper.insert(slab, index, child),
+                _ => chunk.insert(slab, index, child),
             }
             self.heads.insert(number + 1, head(slab[upper.slots[0]].name_bytes(), self.prefix));
             self.chunks.insert(number + 1, upper);
         }
         // Only a new first or last name can shorten the list's common prefix.
-        let is_first = number == 0 && place == 0;
+        let is_first = number == 0 && index == 0;
         if is_first {
             self.heads[0] = head(name, self.prefix);
         }
@@ -127,10 +127,10 @@ impl ManyChildren {
         self.total -= 1;
         let number = self.chunk_of(slab, name);
         let chunk = &mut self.chunks[number];
-        let place = chunk.place_of(slab, name);
-        debug_assert_eq!(chunk.slots.get(place), Some(&child));
-        chunk.slots.remove(place);
-        chunk.hints.remove(place);
+        let index = chunk.position_of(slab, name);
+        debug_assert_eq!(chunk.slots.get(index), Some(&child));
+        chunk.slots.remove(index);
+        chunk.hints.remove(index);
         let left = chunk.slots.len();
         // Merge with the next chunk once both are sparse, to keep the number of chunks low.
         let next = self.chunks.get(number + 1).map_or(CHUNK, |next| next.slots.len());
@@ -143,7 +143,7 @@ impl ManyChildren {
             self.heads.remove(number + 1);
             self.chunks[number] = Chunk::new(slab, slots);
         }
-        if place == 0
+        if index == 0
             && let Some(first) = self.chunks.get(number).and_then(|chunk| chunk.slots.first())
         {
             self.heads[number] = head(slab[*first].name_bytes(), self.prefix);
@@ -168,14 +168,14 @@ impl ManyChildren {
 
     /// Shortens the common prefix if a new first or last name does not share it.
     fn shorten_prefix(&mut self, slab: &Slab) {
-        if self.common_beginning(slab) < self.prefix {
+        if self.common_prefix_length(slab) < self.prefix {
             self.rebuild_heads(slab);
         }
     }
 
     /// Returns the length of the common prefix of the first and last names, which all names between them
     /// share.
-    fn common_beginning(&self, slab: &Slab) -> usize {
+    fn common_prefix_length(&self, slab: &Slab) -> usize {
         let first = self.chunks.first().and_then(|chunk| chunk.slots.first());
         let last = self.chunks.last().and_then(|chunk| chunk.slots.last());
         match (first, last) {
@@ -185,7 +185,7 @@ impl ManyChildren {
     }
 
     fn rebuild_heads(&mut self, slab: &Slab) {
-        self.prefix = self.common_beginning(slab);
+        self.prefix = self.common_prefix_length(slab);
         let prefix = self.prefix;
         self.heads.clear();
         self.heads.extend(self.chunks.iter().map(|chunk| head(slab[chunk.slots[0]].name_bytes(), prefix)));
@@ -206,7 +206,7 @@ impl Chunk {
     }
 
     /// Returns the index of `name` in this chunk, or the index at which to insert it.
-    fn place_of(&self, slab: &Slab, name: &[u8]) -> usize {
+    fn position_of(&self, slab: &Slab, name: &[u8]) -> usize {
         let Some(first) = self.slots.first() else { return 0 };
         let start = &slab[*first].name_bytes()[..self.prefix];
         if !name.starts_with(start) {
@@ -218,13 +218,13 @@ impl Chunk {
         equal + self.slots[equal..above].partition_point(|slot| slab[*slot].name_bytes() < name)
     }
 
-    fn insert(&mut self, slab: &Slab, place: usize, child: Slot) {
+    fn insert(&mut self, slab: &Slab, index: usize, child: Slot) {
         let name = slab[child].name_bytes();
         let any = self.slots.first().map_or(name, |slot| slab[*slot].name_bytes());
         let is_prefixed = name.len() >= self.prefix && name[..self.prefix] == any[..self.prefix];
-        self.slots.insert(place, child);
+        self.slots.insert(index, child);
         if is_prefixed {
-            self.hints.insert(place, hint(name, self.prefix));
+            self.hints.insert(index, hint(name, self.prefix));
         } else {
             self.rebuild_hints(slab);
         }

@@ -23,7 +23,7 @@ use crate::znode::Stat;
 use children::Children;
 pub(crate) use children::Walk;
 use index::NameIndex;
-use node::{DataPlace, INLINE_DATA_MAX, Kind, NO_SLOT, Node, Slot};
+use node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Node, Slot};
 use slab::Slab;
 
 /// The slot of the root node, `/`.
@@ -89,7 +89,7 @@ pub(crate) struct Tree {
     count: u64,
     data_bytes: u64,
     /// The expected lengths and hashes of large data that has not been loaded yet.
-    large_awaited: BTreeMap<Slot, (usize, u128)>,
+    large_expected: BTreeMap<Slot, (usize, u128)>,
 }
 
 impl Tree {
@@ -108,7 +108,7 @@ impl Tree {
             expirable: BTreeSet::new(),
             count: 0,
             data_bytes: 0,
-            large_awaited: BTreeMap::new(),
+            large_expected: BTreeMap::new(),
         }
     }
 
@@ -240,30 +240,30 @@ impl Tree {
     /// Returns the length of a node's data in bytes.
     pub fn data_length(&self, slot: Slot) -> usize {
         let node = &self.slab[slot];
-        match node.data_place() {
-            DataPlace::Null => 0,
-            DataPlace::Inline => node.inline_data().len(),
-            DataPlace::Large => self.large(slot).map_or(0, |large| large.data.len()),
+        match node.data_storage() {
+            DataStorage::Null => 0,
+            DataStorage::Inline => node.inline_data().len(),
+            DataStorage::Large => self.large(slot).map_or(0, |large| large.data.len()),
         }
     }
 
     /// Returns a node's data without copying it.
     pub fn data_ref(&self, slot: Slot) -> Option<&[u8]> {
         let node = &self.slab[slot];
-        match node.data_place() {
-            DataPlace::Null => None,
-            DataPlace::Inline => Some(node.inline_data()),
-            DataPlace::Large => self.large(slot).map(|large| &large.data[..]),
+        match node.data_storage() {
+            DataStorage::Null => None,
+            DataStorage::Inline => Some(node.inline_data()),
+            DataStorage::Large => self.large(slot).map(|large| &large.data[..]),
         }
     }
 
     /// Returns a node's data. Large data is shared, and inline data is copied.
     pub fn data(&self, slot: Slot) -> Option<Bytes> {
         let node = &self.slab[slot];
-        match node.data_place() {
-            DataPlace::Null => None,
-            DataPlace::Inline => Some(Bytes::copy_from_slice(node.inline_data())),
-            DataPlace::Large => self.large(slot).map(|large| large.data.clone()),
+        match node.data_storage() {
+            DataStorage::Null => None,
+            DataStorage::Inline => Some(Bytes::copy_from_slice(node.inline_data())),
+            DataStorage::Large => self.large(slot).map(|large| large.data.clone()),
         }
     }
 
@@ -305,12 +305,12 @@ impl Tree {
         self.count -= 1;
         self.data_bytes -= self.data_length(slot) as u64;
         self.expirable.remove(&slot);
-        let large = match self.slab[slot].data_place() {
-            DataPlace::Large => self.large.remove(&slot),
+        let large = match self.slab[slot].data_storage() {
+            DataStorage::Large => self.large.remove(&slot),
             _ => None,
         };
         let node = self.slab[slot].take();
-        self.slab.give_back(slot);
+        self.slab.free(slot);
         Removed { slot, node, large }
     }
 
@@ -335,14 +335,14 @@ impl Tree {
     /// Replaces a node's data without updating its metadata.
     pub fn set_data(&mut self, slot: Slot, data: Option<&[u8]>) {
         self.data_bytes -= self.data_length(slot) as u64;
-        if self.slab[slot].data_place() == DataPlace::Large {
+        if self.slab[slot].data_storage() == DataStorage::Large {
             self.large.remove(&slot);
         }
         match data {
-            None => self.slab[slot].put_elsewhere(DataPlace::Null),
+            None => self.slab[slot].clear_inline(DataStorage::Null),
             Some(data) if data.len() <= INLINE_DATA_MAX => self.slab[slot].put_inline(data),
             Some(data) => {
-                self.slab[slot].put_elsewhere(DataPlace::Large);
+                self.slab[slot].clear_inline(DataStorage::Large);
                 self.large.insert(slot, Large::new(data));
             }
         }

@@ -54,7 +54,7 @@ const TOUCHED: u8 = 0b0100_0000;
 
 /// Where a node's data is stored. The discriminants are part of the record format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DataPlace {
+pub(crate) enum DataStorage {
     /// The data is null, which differs from empty data.
     Null = 0,
     /// The data follows the name in the same allocation.
@@ -142,8 +142,8 @@ impl Node {
         text.extend_from_slice(data.unwrap_or_default());
         self.text = text.into_boxed_slice();
         self.name_length = u16::try_from(name.len()).expect("names are bounded by the path's limit");
-        let place = if data.is_some() { DATA_INLINE } else { DATA_NULL };
-        self.flags = (self.flags & (MARK_MASK | TOUCHED)) | place | bits;
+        let storage = if data.is_some() { DATA_INLINE } else { DATA_NULL };
+        self.flags = (self.flags & (MARK_MASK | TOUCHED)) | storage | bits;
     }
 
     /// Moves the node out and leaves the slot vacant. Preserves the slot's dirty and touched flags.
@@ -188,11 +188,11 @@ impl Node {
     }
 
     /// Returns where the node's data is stored.
-    pub fn data_place(&self) -> DataPlace {
+    pub fn data_storage(&self) -> DataStorage {
         match self.flags & DATA_MASK {
-            DATA_INLINE => DataPlace::Inline,
-            DATA_LARGE => DataPlace::Large,
-            _ => DataPlace::Null,
+            DATA_INLINE => DataStorage::Inline,
+            DATA_LARGE => DataStorage::Large,
+            _ => DataStorage::Null,
         }
     }
 
@@ -231,15 +231,15 @@ impl Node {
     }
 
     /// Drops the inline data, and records where the data is stored now.
-    pub fn put_elsewhere(&mut self, place: DataPlace) {
+    pub fn clear_inline(&mut self, storage: DataStorage) {
         let name_length = usize::from(self.name_length);
         if self.text.len() != name_length {
             self.text = self.text[..name_length].into();
         }
-        let bits = match place {
-            DataPlace::Null => DATA_NULL,
-            DataPlace::Inline => DATA_INLINE,
-            DataPlace::Large => DATA_LARGE,
+        let bits = match storage {
+            DataStorage::Null => DATA_NULL,
+            DataStorage::Inline => DATA_INLINE,
+            DataStorage::Large => DATA_LARGE,
         };
         self.flags = (self.flags & !DATA_MASK) | bits;
     }
@@ -289,14 +289,17 @@ mod tests {
         node.set_mark(Mark::Odd);
         node.set_touched(true);
         node.occupy("naïve", Kind::Ttl(7));
-        assert_eq!((node.data_place(), node.inline_data()), (DataPlace::Null, &b""[..]));
+        assert_eq!((node.data_storage(), node.inline_data()), (DataStorage::Null, &b""[..]));
         node.put_inline(b"");
-        assert_eq!((node.data_place(), node.inline_data()), (DataPlace::Inline, &b""[..]));
+        assert_eq!((node.data_storage(), node.inline_data()), (DataStorage::Inline, &b""[..]));
         node.put_inline(b"abc");
         node.put_inline(b"xyz");
         assert_eq!((node.name(), node.inline_data()), ("naïve", &b"xyz"[..]));
-        node.put_elsewhere(DataPlace::Large);
-        assert_eq!((node.name(), node.data_place(), node.kind()), ("naïve", DataPlace::Large, Kind::Ttl(7)));
+        node.clear_inline(DataStorage::Large);
+        assert_eq!(
+            (node.name(), node.data_storage(), node.kind()),
+            ("naïve", DataStorage::Large, Kind::Ttl(7))
+        );
         node.take();
         assert!(node.is_vacant() && node.is_touched() && node.mark() == Mark::Odd);
     }

@@ -12,10 +12,10 @@ use super::{ROOT, Tree};
 /// The number of nodes below which prefetching is skipped, because the tree fits in the CPU caches.
 const NODES_MIN: u64 = 1 << 15;
 /// The number of paths prefetched in one batch. A larger batch would evict its own cache lines.
-const TOGETHER: usize = 512;
+const BATCH_SIZE: usize = 512;
 
 /// The size of a cache line in bytes.
-const LINE: usize = 64;
+const CACHE_LINE_BYTES: usize = 64;
 
 /// The state of one path lookup.
 struct Walker<'a> {
@@ -34,7 +34,7 @@ impl Tree {
         if self.count < NODES_MIN || paths.len() < 2 {
             return;
         }
-        for paths in paths.chunks(TOGETHER) {
+        for paths in paths.chunks(BATCH_SIZE) {
             let below_root = paths.iter().filter_map(|path| path.strip_prefix('/'));
             let start = |rest| Walker { at: ROOT, candidate: NO_SLOT, tag: 0, rest };
             let mut walkers: Vec<Walker<'_>> = below_root.map(start).collect();
@@ -77,7 +77,7 @@ impl Tree {
         }
         for walker in walkers.iter().filter(|walker| walker.at != NO_SLOT) {
             let text = self.slab[walker.at].text();
-            for byte in text.iter().step_by(LINE).chain(text.last()) {
+            for byte in text.iter().step_by(CACHE_LINE_BYTES).chain(text.last()) {
                 seen ^= u32::from(*byte);
             }
         }
@@ -93,7 +93,7 @@ mod tests {
     use crate::id::{Timestamp, Zxid};
 
     #[test]
-    fn what_is_looked_at_is_what_a_lookup_finds() {
+    fn prefetch_visits_the_node_that_a_lookup_finds() {
         let mut tree = Tree::new(3);
         let mut paths = vec!["no".to_owned(), String::new(), "/".into(), "/0/".into(), "//x".into()];
         for number in 0..NODES_MIN + 100 {

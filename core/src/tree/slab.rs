@@ -37,7 +37,7 @@ impl Slab {
             self.grow_to(slot + 1);
             slot
         });
-        self.furnish(slot);
+        self.entry_mut(slot);
         self.free.remove(slot);
         slot
     }
@@ -50,13 +50,13 @@ impl Slab {
         if !self[slot].is_vacant() {
             return false;
         }
-        self.furnish(slot);
+        self.entry_mut(slot);
         self.free.remove(slot);
         true
     }
 
     /// Frees a slot that the caller has vacated.
-    pub fn give_back(&mut self, slot: Slot) {
+    pub fn free(&mut self, slot: Slot) {
         debug_assert!(self[slot].is_vacant());
         self.free.insert(slot);
     }
@@ -90,7 +90,7 @@ impl Slab {
     }
 
     /// Returns the entry for `slot`, allocating its chunk if necessary.
-    fn furnish(&mut self, slot: Slot) -> &mut Node {
+    fn entry_mut(&mut self, slot: Slot) -> &mut Node {
         let chunk = &mut self.chunks[slot as usize / CHUNK];
         let chunk = chunk.get_or_insert_with(|| (0..CHUNK).map(|_| Node::vacant()).collect());
         &mut chunk[slot as usize % CHUNK]
@@ -110,7 +110,7 @@ impl Index<Slot> for Slab {
 
 impl IndexMut<Slot> for Slab {
     fn index_mut(&mut self, slot: Slot) -> &mut Node {
-        self.furnish(slot)
+        self.entry_mut(slot)
     }
 }
 
@@ -155,9 +155,9 @@ impl FreeSlots {
                 words.resize(last / 64 + 1, 0);
             }
             let touched = words[first / 64..=last / 64].iter_mut().zip(first / 64..);
-            for (word, place) in touched {
-                let from = if place == first / 64 { first % 64 } else { 0 };
-                let to = if place == last / 64 { last % 64 } else { 63 };
+            for (word, index) in touched {
+                let from = if index == first / 64 { first % 64 } else { 0 };
+                let to = if index == last / 64 { last % 64 } else { 63 };
                 *word |= (u64::MAX << from) & (u64::MAX >> (63 - to));
             }
             (first, last) = (first / 64, last / 64);
@@ -170,14 +170,14 @@ impl FreeSlots {
 
     /// Marks a slot as in use.
     pub fn remove(&mut self, slot: Slot) {
-        let mut place = slot as usize;
+        let mut index = slot as usize;
         for level in &mut self.levels {
-            let Some(word) = level.get_mut(place / 64) else { return };
-            *word &= !(1 << (place % 64));
+            let Some(word) = level.get_mut(index / 64) else { return };
+            *word &= !(1 << (index % 64));
             if *word != 0 {
                 return;
             }
-            place /= 64;
+            index /= 64;
         }
     }
 
@@ -189,7 +189,7 @@ impl FreeSlots {
                 .iter()
                 .take(64)
                 .enumerate()
-                .fold(0, |bits, (place, word)| if *word == 0 { bits } else { bits | 1 << place }),
+                .fold(0, |bits, (index, word)| if *word == 0 { bits } else { bits | 1 << index }),
         };
         self.levels.push(vec![summary]);
     }
@@ -240,7 +240,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_free_place_is_found_like_in_a_sorted_set() {
+    fn the_lowest_free_slot_matches_a_sorted_set() {
         let (mut fast, mut model) = (FreeSlots::default(), BTreeSet::new());
         let mut random = 1u64;
         for step in 0..200_000u32 {
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_of_places_is_walked_in_order() {
+    fn a_slot_set_iterates_in_order() {
         let mut set = SlotSet::default();
         assert_eq!(set.next(0), None);
         for slot in [700, 0, 63, 64, 700, 5] {
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_far_behind_all_others_takes_no_room_for_those_between() {
+    fn a_high_slot_allocates_no_chunks_for_the_gap() {
         let mut slab = Slab::default();
         assert!(slab.take(0) && slab.take(1 << 28));
         assert_eq!(slab.chunks.iter().flatten().count(), 2);
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_place_is_not_given_twice() {
+    fn an_occupied_slot_is_not_allocated_again() {
         let mut slab = Slab::default();
         assert!(slab.take(3));
         slab[3].occupy("three", super::super::node::Kind::Persistent);

@@ -45,9 +45,9 @@ pub struct Watches {
     /// The number of recursive watches. While it is 0, triggering skips the lookup of ancestors.
     recursive: usize,
     /// The watch count and limit of each subtree that has a watch quota.
-    below: BTreeMap<String, quotas::Below>,
+    below: BTreeMap<String, quotas::SubtreeQuota>,
     /// A buffer for the watches that match an event, reused for each event.
-    hearers: Vec<trigger::Hearer>,
+    matched: Vec<trigger::MatchedWatch>,
 }
 
 /// The maximum number of watches per connection, which bounds memory use. [`Watches::check_room`] rejects
@@ -55,7 +55,7 @@ pub struct Watches {
 pub const WATCHES_MAX: usize = 100_000;
 
 /// Maps with at most this capacity are never shrunk.
-const ROOMY: usize = 1024;
+const SHRINK_CAPACITY_MIN: usize = 1024;
 
 /// A watch, as stored in the index by connection.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -187,7 +187,7 @@ impl Watches {
     /// Removes all watches of a connection.
     pub fn remove_watcher(&mut self, watcher: WatcherId) {
         for watch in self.watchers.remove(&watcher).into_iter().flatten() {
-            self.forget_on_path(watcher, &watch);
+            self.remove_from_path_index(watcher, &watch);
         }
     }
 
@@ -200,18 +200,18 @@ impl Watches {
     fn remove_one(&mut self, watcher: WatcherId, id: WatchId, path: &str, kind: WatchKind) -> bool {
         let Some(entry) = self.paths.get(path) else { return false };
         let watch = Watch { path: entry.path.clone(), kind, id };
-        let is_known = self.forget_on_watcher(watcher, &watch);
+        let is_known = self.remove_from_watcher_index(watcher, &watch);
         if is_known {
-            self.forget_on_path(watcher, &watch);
+            self.remove_from_path_index(watcher, &watch);
         }
         is_known
     }
 
     /// Removes a watch from the index by connection. Returns whether it was present.
-    fn forget_on_watcher(&mut self, watcher: WatcherId, watch: &Watch) -> bool {
+    fn remove_from_watcher_index(&mut self, watcher: WatcherId, watch: &Watch) -> bool {
         let Some(watches) = self.watchers.get_mut(&watcher) else { return false };
         let was_there = watches.remove(watch);
-        if is_mostly_room(watches.capacity(), watches.len()) {
+        if should_shrink(watches.capacity(), watches.len()) {
             watches.shrink_to(2 * watches.len());
         }
         if watches.is_empty() {
@@ -221,12 +221,12 @@ impl Watches {
     }
 
     /// Removes a watch from the index by path, and updates the counts.
-    fn forget_on_path(&mut self, watcher: WatcherId, watch: &Watch) {
+    fn remove_from_path_index(&mut self, watcher: WatcherId, watch: &Watch) {
         let entry = self.paths.get_mut(&watch.path).expect("both indexes hold the same watches");
         entry.list_mut(watch.kind).remove(&(watcher, watch.id));
         if entry.is_empty() {
             self.paths.remove(&watch.path);
-            if is_mostly_room(self.paths.capacity(), self.paths.len()) {
+            if should_shrink(self.paths.capacity(), self.paths.len()) {
                 self.paths.shrink_to(2 * self.paths.len());
             }
         }
@@ -238,8 +238,8 @@ impl Watches {
 
 /// Returns whether a map or set is sparse enough to shrink. This happens rarely, so the amortised cost per
 /// removal is negligible.
-fn is_mostly_room(capacity: usize, length: usize) -> bool {
-    capacity > ROOMY && length < capacity / 8
+fn should_shrink(capacity: usize, length: usize) -> bool {
+    capacity > SHRINK_CAPACITY_MIN && length < capacity / 8
 }
 
 impl PathWatches {
@@ -248,11 +248,11 @@ impl PathWatches {
     }
 
     fn list(&self, kind: WatchKind) -> &List {
-        &self.lists[place(kind)]
+        &self.lists[list_index(kind)]
     }
 
     fn list_mut(&mut self, kind: WatchKind) -> &mut List {
-        &mut self.lists[place(kind)]
+        &mut self.lists[list_index(kind)]
     }
 
     fn is_empty(&self) -> bool {
@@ -261,7 +261,7 @@ impl PathWatches {
 }
 
 /// Returns the index of a kind's list in [`LISTS`].
-fn place(kind: WatchKind) -> usize {
+fn list_index(kind: WatchKind) -> usize {
     match kind {
         WatchKind::Data | WatchKind::Exists => 0,
         WatchKind::Child => 1,

@@ -5,9 +5,9 @@ use crate::error::Error;
 use crate::tenants::{Tenants, deepest, exceeded};
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Below {
+pub(super) struct SubtreeQuota {
     count: u64,
-    most: u64,
+    max: u64,
 }
 
 impl Watches {
@@ -15,7 +15,7 @@ impl Watches {
     /// limit.
     pub fn limit(&mut self, tenants: &Tenants) {
         let limited = tenants.iter().filter_map(|(path, limits)| Some((path.clone(), limits.watches?)));
-        self.below = limited.map(|(path, most)| (path, Below { count: 0, most })).collect();
+        self.below = limited.map(|(path, max)| (path, SubtreeQuota { count: 0, max })).collect();
         if self.below.is_empty() {
             return;
         }
@@ -34,8 +34,8 @@ impl Watches {
     /// [`ErrorKind::QuotaExceeded`](crate::error::ErrorKind::QuotaExceeded) if the subtree is at its limit.
     pub fn check_quota(&self, path: &str) -> Result<(), Error> {
         match deepest(&self.below, path, Some) {
-            Some((tenant, below)) if below.count >= below.most => {
-                Err(exceeded(tenant, below.most, "watches on a member"))
+            Some((tenant, below)) if below.count >= below.max => {
+                Err(exceeded(tenant, below.max, "watches on a member"))
             }
             _ => Ok(()),
         }

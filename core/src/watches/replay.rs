@@ -29,7 +29,7 @@ impl Watches {
     ) -> Vec<(WatchEvent, Arc<[AclEntry]>)> {
         let list = kind.list();
         triggers(change)
-            .filter(|trigger| trigger.heard_by.contains(&list))
+            .filter(|trigger| trigger.watch_kinds.contains(&list))
             .filter(|trigger| {
                 trigger.path == path
                     || list == WatchKind::Recursive && ancestors(trigger.path).any(|above| above == path)

@@ -35,13 +35,13 @@ fn change(kind: ChangeKind, path: &str) -> Change {
 
 /// Triggers a change and returns the delivered events, each formatted as "watcher event path [watch ids]".
 fn fire(watches: &mut Watches, kind: ChangeKind, path: &str) -> Vec<String> {
-    let mut heard = Vec::new();
+    let mut events = Vec::new();
     watches.trigger(&change(kind, path), &mut |watcher, event, _| {
         let ids: Vec<u64> = event.watches.iter().map(|id| id.0).collect();
-        heard.push(format!("{} {:?} {} {ids:?}", watcher.0, event.body.kind, event.body.path));
+        events.push(format!("{} {:?} {} {ids:?}", watcher.0, event.body.kind, event.body.path));
     });
     check(watches);
-    heard
+    events
 }
 
 /// Asserts that both indexes hold the same watches, and that the counts are correct.
@@ -78,7 +78,7 @@ fn data_and_exists_watches_share_one_list() {
 }
 
 #[test]
-fn delete_with_a_data_and_a_child_watch_tells_once() {
+fn a_delete_fires_one_event_for_a_data_and_a_child_watch() {
     let mut watches = Watches::new();
     watches.add(ONE, id(1), "/a", WatchKind::Data, false);
     watches.add(ONE, id(2), "/a", WatchKind::Child, false);
@@ -92,7 +92,7 @@ fn delete_with_a_data_and_a_child_watch_tells_once() {
 }
 
 #[test]
-fn a_child_watch_hears_creations_and_deletions_only() {
+fn a_child_watch_fires_on_creations_and_deletions_only() {
     let mut watches = Watches::new();
     watches.add(ONE, id(1), "/a", WatchKind::Child, false);
     assert!(fire(&mut watches, ChangeKind::DataChanged, "/a").is_empty());
@@ -104,7 +104,7 @@ fn a_child_watch_hears_creations_and_deletions_only() {
 }
 
 #[test]
-fn a_persistent_watch_hears_all_four_and_stays() {
+fn a_persistent_watch_fires_repeatedly_on_all_event_types() {
     let mut watches = Watches::new();
     watches.add(ONE, id(1), "/a", WatchKind::Persistent, false);
     assert_eq!(fire(&mut watches, ChangeKind::Created, "/a"), ["1 NodeCreated /a [1]"]);
@@ -116,14 +116,14 @@ fn a_persistent_watch_hears_all_four_and_stays() {
 }
 
 #[test]
-fn a_recursive_watch_hears_the_subtree_but_no_children_changed() {
+fn a_recursive_watch_covers_the_subtree_without_children_changed() {
     for top in ["/", "/a"] {
         let mut watches = Watches::new();
         watches.add(ONE, id(1), top, WatchKind::Recursive, false);
         for path in ["/a", "/a/b", "/a/b/c"] {
             assert_eq!(fire(&mut watches, ChangeKind::Created, path), [format!("1 NodeCreated {path} [1]")]);
-            let heard = fire(&mut watches, ChangeKind::DataChanged, path);
-            assert_eq!(heard, [format!("1 NodeDataChanged {path} [1]")]);
+            let events = fire(&mut watches, ChangeKind::DataChanged, path);
+            assert_eq!(events, [format!("1 NodeDataChanged {path} [1]")]);
             assert_eq!(fire(&mut watches, ChangeKind::Deleted, path), [format!("1 NodeDeleted {path} [1]")]);
         }
         assert_eq!(fire(&mut watches, ChangeKind::Created, "/ab").len(), usize::from(top == "/"));
@@ -131,7 +131,7 @@ fn a_recursive_watch_hears_the_subtree_but_no_children_changed() {
 }
 
 #[test]
-fn overlapping_watches_of_one_connection_tell_once_each_event() {
+fn overlapping_watches_of_one_connection_get_each_event_once() {
     let mut watches = Watches::new();
     watches.add(ONE, id(5), "/", WatchKind::Recursive, false);
     watches.add(ONE, id(4), "/a", WatchKind::Recursive, true);
@@ -163,24 +163,24 @@ fn removing_a_persistent_watch_leaves_one_shot_ones() {
 }
 
 #[test]
-fn removing_what_is_not_there_is_refused() {
+fn removing_a_missing_watch_is_rejected() {
     let mut watches = Watches::new();
     watches.add(ONE, id(1), "/a", WatchKind::Data, false);
-    let refusals = [
+    let rejections = [
         watches.remove(TWO, None, "/a", None),
         watches.remove(ONE, None, "/b", None),
         watches.remove(ONE, Some(id(2)), "/a", None),
         watches.remove(ONE, Some(id(1)), "/a", Some(WatchKind::Child)),
     ];
-    for refusal in refusals {
-        assert_eq!(refusal.map_err(|error| error.kind), Err(ErrorKind::NoWatcher));
+    for rejection in rejections {
+        assert_eq!(rejection.map_err(|error| error.kind), Err(ErrorKind::NoWatcher));
     }
     assert_eq!(watches.remove(ONE, Some(id(1)), "/a", Some(WatchKind::Exists)), Ok(()));
     check(&watches);
 }
 
 #[test]
-fn a_connection_takes_its_watches_with_it() {
+fn removing_a_connection_removes_its_watches() {
     let mut watches = Watches::new();
     for watcher in [ONE, TWO] {
         watches.add(watcher, id(1), "/a", WatchKind::Recursive, false);
@@ -194,24 +194,24 @@ fn a_connection_takes_its_watches_with_it() {
 }
 
 #[test]
-fn the_readers_list_is_the_nodes_or_for_children_changed_the_parents() {
+fn children_changed_uses_the_parent_acl_and_other_events_the_node_acl() {
     let mut watches = Watches::new();
     watches.add(ONE, id(1), "/a/b", WatchKind::Persistent, true);
     watches.add(ONE, id(2), "/a", WatchKind::Persistent, true);
-    let mut heard = Vec::new();
+    let mut events = Vec::new();
     let mut change = change(ChangeKind::Created, "/a/b");
     for _ in 0..2 {
         watches.trigger(&change, &mut |_, event, acl| {
             assert!(event.with_value);
             let EventBody { kind, stat, value, .. } = &*event.body;
-            heard.push((*kind, acl[0].id.clone(), stat.version, value.clone()));
+            events.push((*kind, acl[0].id.clone(), stat.version, value.clone()));
         });
         change.acl = list("parent:x");
     }
     let secret = Value::Kept(Some(Bytes::from_static(b"secret")));
     let (created, children) = (EventKind::NodeCreated, EventKind::NodeChildrenChanged);
     assert_eq!(
-        heard,
+        events,
         [
             (created, "node:x".to_owned(), 5, secret.clone()),
             (children, "parent:x".to_owned(), 0, Value::NotKept),
@@ -222,22 +222,22 @@ fn the_readers_list_is_the_nodes_or_for_children_changed_the_parents() {
 }
 
 #[test]
-fn a_fan_out_shares_one_body_and_goes_by_watcher() {
+fn a_fan_out_shares_one_body_and_is_ordered_by_watcher() {
     let mut watches = Watches::new();
     for watcher in (0..1000).rev() {
         watches.add(WatcherId(watcher), id(0), "/a", WatchKind::Data, false);
     }
-    let mut heard = Vec::new();
+    let mut events = Vec::new();
     watches.trigger(&change(ChangeKind::DataChanged, "/a"), &mut |watcher, event, _| {
-        heard.push((watcher, event.body));
+        events.push((watcher, event.body));
     });
-    assert!(heard.iter().map(|(watcher, _)| watcher.0).eq(0..1000));
-    assert!(heard.iter().all(|(_, body)| Arc::ptr_eq(body, &heard[0].1)));
+    assert!(events.iter().map(|(watcher, _)| watcher.0).eq(0..1000));
+    assert!(events.iter().all(|(_, body)| Arc::ptr_eq(body, &events[0].1)));
     check(&watches);
 }
 
 #[test]
-fn replay_tells_what_a_live_watch_would_have_heard() {
+fn replay_returns_the_same_events_as_a_live_watch() {
     let kinds = [ChangeKind::Created, ChangeKind::Deleted, ChangeKind::DataChanged];
     let watched =
         [WatchKind::Data, WatchKind::Exists, WatchKind::Child, WatchKind::Persistent, WatchKind::Recursive];
@@ -259,7 +259,7 @@ fn replay_tells_what_a_live_watch_would_have_heard() {
 }
 
 #[test]
-fn rearming_tells_what_the_node_shows() {
+fn rearming_derives_the_event_from_the_stat() {
     let stat = Stat { mzxid: Zxid(5), pzxid: Zxid(8), ..Stat::default() };
     let table = [
         (WatchKind::Data, None, 9, Some(EventKind::NodeDeleted)),
@@ -279,7 +279,7 @@ fn rearming_tells_what_the_node_shows() {
 }
 
 #[test]
-fn listings_are_sorted_and_name_each_once() {
+fn listings_are_sorted_and_have_no_duplicates() {
     let mut watches = Watches::new();
     watches.add(TWO, id(1), "/b", WatchKind::Data, false);
     watches.add(TWO, id(1), "/a", WatchKind::Data, false);
@@ -303,22 +303,22 @@ fn listings_are_sorted_and_name_each_once() {
 }
 
 #[test]
-fn a_connection_has_room_for_so_many_watches() {
+fn watches_are_limited_per_connection() {
     let mut watches = Watches::new();
     let (greedy, other) = (WatcherId(1), WatcherId(2));
     for number in 0..WATCHES_MAX {
         watches.check_room(greedy, 1).expect("the connection is below the limit");
         watches.add(greedy, WatchId(0), &format!("/{number}"), WatchKind::Exists, false);
     }
-    let refused = watches.check_room(greedy, 1).expect_err("the connection is at the limit");
-    assert_eq!(refused.kind, ErrorKind::TooLarge);
+    let rejected = watches.check_room(greedy, 1).expect_err("the connection is at the limit");
+    assert_eq!(rejected.kind, ErrorKind::TooLarge);
     watches.check_room(other, WATCHES_MAX).expect("the limit is per connection");
     watches.remove(greedy, None, "/0", None).expect("the watch exists");
     watches.check_room(greedy, 1).expect("the connection is below the limit again");
 }
 
 #[test]
-fn watches_that_have_gone_leave_no_room_behind() {
+fn removing_watches_shrinks_the_maps() {
     let mut watches = Watches::new();
     for number in 0..50_000 {
         watches.add(ONE, id(0), &format!("/{number}"), WatchKind::Data, false);
@@ -326,7 +326,11 @@ fn watches_that_have_gone_leave_no_room_behind() {
     for number in 10..50_000 {
         watches.remove(ONE, None, &format!("/{number}"), None).expect("the watch exists");
     }
-    assert!(watches.paths.capacity() < 2 * ROOMY, "{}", watches.paths.capacity());
-    assert!(watches.watchers[&ONE].capacity() < 2 * ROOMY, "{}", watches.watchers[&ONE].capacity());
+    assert!(watches.paths.capacity() < 2 * SHRINK_CAPACITY_MIN, "{}", watches.paths.capacity());
+    assert!(
+        watches.watchers[&ONE].capacity() < 2 * SHRINK_CAPACITY_MIN,
+        "{}",
+        watches.watchers[&ONE].capacity()
+    );
     check(&watches);
 }

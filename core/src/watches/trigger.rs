@@ -26,7 +26,7 @@ pub type Deliver<'a> = dyn FnMut(WatcherId, WatchEvent, &Arc<[AclEntry]>) + 'a;
 
 /// A watch that matched.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Hearer {
+pub(super) struct MatchedWatch {
     watcher: WatcherId,
     id: WatchId,
     with_value: bool,
@@ -39,7 +39,7 @@ pub(super) struct Trigger<'a> {
     pub path: &'a str,
     /// The kinds of watches that fire on that path. If recursive ones are among them, those on ancestors
     /// fire too.
-    pub heard_by: &'static [WatchKind],
+    pub watch_kinds: &'static [WatchKind],
     /// The ACL that must grant READ to a recipient of the event.
     pub acl: &'a Arc<[AclEntry]>,
 }
@@ -53,25 +53,25 @@ impl Watches {
             return;
         }
         for trigger in triggers(change) {
-            self.gather(&trigger);
-            if !self.hearers.is_empty() {
-                self.tell(&trigger, change, deliver);
+            self.collect_matches(&trigger);
+            if !self.matched.is_empty() {
+                self.deliver_matched(&trigger, change, deliver);
             }
         }
     }
 
-    /// Collects all matching watches in `hearers`, and removes the one-shot ones from the registry.
-    fn gather(&mut self, trigger: &Trigger<'_>) {
+    /// Collects all matching watches in `matched`, and removes the one-shot ones from the registry.
+    fn collect_matches(&mut self, trigger: &Trigger<'_>) {
         if let Some(entry) = self.paths.get_mut(trigger.path) {
             let path = entry.path.clone();
             let before = self.count;
-            for kind in trigger.heard_by.iter().copied() {
-                let from = self.hearers.len();
-                self.hearers.extend(entry.list(kind).iter().map(hearer));
+            for kind in trigger.watch_kinds.iter().copied() {
+                let from = self.matched.len();
+                self.matched.extend(entry.list(kind).iter().map(matched_watch));
                 if kind.is_one_shot() {
                     entry.list_mut(kind).clear();
-                    consume(&mut self.watchers, &path, kind, &self.hearers[from..]);
-                    self.count -= self.hearers.len() - from;
+                    consume(&mut self.watchers, &path, kind, &self.matched[from..]);
+                    self.count -= self.matched.len() - from;
                 }
             }
             if entry.is_empty() {
@@ -79,35 +79,35 @@ impl Watches {
             }
             self.count_below(&path, self.count as i64 - before as i64);
         }
-        if self.recursive > 0 && trigger.heard_by.contains(&WatchKind::Recursive) {
+        if self.recursive > 0 && trigger.watch_kinds.contains(&WatchKind::Recursive) {
             for ancestor in ancestors(trigger.path) {
                 let list = self.paths.get(ancestor).map(|entry| entry.list(WatchKind::Recursive));
-                self.hearers.extend(list.into_iter().flatten().map(hearer));
+                self.matched.extend(list.into_iter().flatten().map(matched_watch));
             }
         }
     }
 
     /// Delivers one event for the collected watches, once per connection.
-    fn tell(&mut self, trigger: &Trigger<'_>, change: &Change, deliver: &mut Deliver<'_>) {
-        let mut hearers = std::mem::take(&mut self.hearers);
-        hearers.sort_unstable_by_key(|hearer| (hearer.watcher, hearer.id));
+    fn deliver_matched(&mut self, trigger: &Trigger<'_>, change: &Change, deliver: &mut Deliver<'_>) {
+        let mut matched = std::mem::take(&mut self.matched);
+        matched.sort_unstable_by_key(|matched_watch| (matched_watch.watcher, matched_watch.id));
         let body = Arc::new(body(trigger, change));
-        for group in hearers.chunk_by(|one, other| one.watcher == other.watcher) {
-            let mut watches: Vec<WatchId> = group.iter().map(|hearer| hearer.id).collect();
+        for group in matched.chunk_by(|one, other| one.watcher == other.watcher) {
+            let mut watches: Vec<WatchId> = group.iter().map(|matched_watch| matched_watch.id).collect();
             watches.dedup();
-            let with_value = group.iter().any(|hearer| hearer.with_value);
+            let with_value = group.iter().any(|matched_watch| matched_watch.with_value);
             let event = WatchEvent { body: body.clone(), with_value, watches };
             deliver(group[0].watcher, event, trigger.acl);
         }
-        hearers.clear();
-        self.hearers = hearers;
+        matched.clear();
+        self.matched = matched;
     }
 }
 
 /// Returns the events that a change triggers, in order.
 pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     use WatchKind::{Child, Data, Persistent, Recursive};
-    let (event, heard_by): (_, &'static [WatchKind]) = match change.kind {
+    let (event, watch_kinds): (_, &'static [WatchKind]) = match change.kind {
         ChangeKind::Created => (EventKind::NodeCreated, &[Data, Persistent, Recursive]),
         ChangeKind::Deleted => (EventKind::NodeDeleted, &[Data, Child, Persistent, Recursive]),
         ChangeKind::DataChanged if is_broken(Break::ChangesGoUnheard) => {
@@ -115,14 +115,14 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
         }
         ChangeKind::DataChanged => (EventKind::NodeDataChanged, &[Data, Persistent, Recursive]),
     };
-    let on_node = Trigger { event, path: &change.path, heard_by, acl: &change.acl };
+    let on_node = Trigger { event, path: &change.path, watch_kinds, acl: &change.acl };
     let parent = match change.kind {
         ChangeKind::DataChanged => None,
         ChangeKind::Created | ChangeKind::Deleted => ancestors(&change.path).next(),
     };
     let on_parent = parent.map(|path| {
         let event = EventKind::NodeChildrenChanged;
-        Trigger { event, path, heard_by: &[Child, Persistent], acl: &change.parent_acl }
+        Trigger { event, path, watch_kinds: &[Child, Persistent], acl: &change.parent_acl }
     });
     std::iter::once(on_node).chain(on_parent)
 }
@@ -156,8 +156,8 @@ pub(crate) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn hearer((&(watcher, id), &with_value): (&(WatcherId, WatchId), &bool)) -> Hearer {
-    Hearer { watcher, id, with_value }
+fn matched_watch((&(watcher, id), &with_value): (&(WatcherId, WatchId), &bool)) -> MatchedWatch {
+    MatchedWatch { watcher, id, with_value }
 }
 
 /// Removes the one-shot watches that have fired from the index by connection.
@@ -165,13 +165,13 @@ fn consume(
     watchers: &mut HashMap<WatcherId, HashSet<Watch>>,
     path: &Arc<str>,
     kind: WatchKind,
-    fired: &[Hearer],
+    fired: &[MatchedWatch],
 ) {
-    for hearer in fired {
-        let watches = watchers.get_mut(&hearer.watcher).expect("both indexes hold the same watches");
-        watches.remove(&Watch { path: path.clone(), kind, id: hearer.id });
+    for matched_watch in fired {
+        let watches = watchers.get_mut(&matched_watch.watcher).expect("both indexes hold the same watches");
+        watches.remove(&Watch { path: path.clone(), kind, id: matched_watch.id });
         if watches.is_empty() {
-            watchers.remove(&hearer.watcher);
+            watchers.remove(&matched_watch.watcher);
         }
     }
 }
