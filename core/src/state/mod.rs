@@ -11,31 +11,31 @@
 //! is in `journal` (digest and dirty tracking), `frozen` (the view that checkpoints read), `records` and
 //! `loader`.
 
+mod authorization;
 mod frozen;
-mod house_rules;
+mod internal_ops;
 mod journal;
 mod loader;
+mod locks;
 mod multi;
-mod node_rules;
+mod node_ops;
 mod prefetch;
-mod queues;
 mod quota;
 mod read;
 mod records;
 #[cfg(test)]
 mod request_tests;
 mod restore;
-mod role_rules;
-mod session_rules;
+mod session_ops;
 #[cfg(test)]
 mod session_tests;
 #[cfg(test)]
 mod storage_tests;
-mod tenant_rules;
+mod tenant_quota;
 mod transaction;
 mod views;
 
-use self::tenant_rules::TenantTable;
+use self::tenant_quota::TenantTable;
 use crate::access::Access;
 use crate::acl::{AclEntry, Permissions};
 use crate::acl_table::AclTable;
@@ -53,11 +53,11 @@ use crate::sessions::Sessions;
 use crate::settings::Settings;
 use crate::tree::node::{Kind, Slot};
 use crate::tree::{NewNode, ROOT, Tree};
-pub use house_rules::published_version;
+pub use internal_ops::published_version;
 use journal::Journal;
 pub use loader::{LoadError, StateLoader};
-pub use node_rules::EPHEMERALS_MAX;
-pub use tenant_rules::QuotaUse;
+pub use node_ops::EPHEMERALS_MAX;
+pub use tenant_quota::QuotaUse;
 use transaction::Transaction;
 pub use views::{Answer, Applied, Caller, Counts, Digest, Expirable, ExpirableNode, SessionView};
 

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 
 use bytes::Bytes;
 
-use super::node_rules::at;
+use super::node_ops::at;
 use super::{Caller, State};
 use crate::acl::{self, Permissions};
 use crate::breaks::{Break, is_broken};

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::State;
-use super::node_rules::AclCache;
-use super::tenant_rules::is_quota;
+use super::node_ops::AclCache;
+use super::tenant_quota::is_quota;
 use crate::acl::Identity;
 use crate::acl_table::AclId;
 use crate::breaks::{Break, is_broken};

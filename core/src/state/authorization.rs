@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::State;
-use super::node_rules::at;
+use super::node_ops::at;
 use crate::access::Access;
 use crate::acl::{Identity, Permissions};
 use crate::error::{Error, ErrorKind};
