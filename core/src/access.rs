@@ -59,9 +59,9 @@ impl Access {
         self.holders.is_empty()
     }
 
-    /// Returns whether roles grant these identities one of the `wanted` permissions on `path`. A path that no
+    /// Returns whether roles grant these identities one of the `requested` permissions on `path`. A path that no
     /// role covers is open to all callers.
-    pub fn permits(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
+    pub fn permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
         if self.is_empty() || identities.iter().any(|caller| caller.scheme == Identity::SUPER) {
             return true;
         }
@@ -73,7 +73,7 @@ impl Access {
                 is_open = false;
                 let holders = &self.holders[*role];
                 // Check for a role without holders, because an empty ACL would permit every caller.
-                if permissions.intersects(wanted)
+                if permissions.intersects(requested)
                     && !holders.is_empty()
                     && acl::permits(holders, Permissions::READ, identities)
                 {
@@ -102,14 +102,15 @@ mod tests {
     fn a_path_named_by_a_role_is_restricted_to_role_holders() {
         let mut access = Access::default();
         let who = |name: &str| [Identity { scheme: "x509".into(), id: format!("CN={name}") }];
-        let may = |access: &Access, name: &str, wanted, path: &str| access.permits(path, wanted, &who(name));
+        let may =
+            |access: &Access, name: &str, requested, path: &str| access.permits(path, requested, &who(name));
         let (read, write) = (Permissions::READ, Permissions::WRITE);
         access.add(b"x509:CN=root");
         assert!(may(&access, "web", write, "/apps"), "no role names a path");
         access.add(b"x509:CN=web\ncdrw /apps/web\n");
         access.add(b"x509:CN=ops\nr /apps\nw /apps/*/settings");
         access.add(b"rw /nobodys");
-        for (name, wanted, path, expected) in [
+        for (name, requested, path, expected) in [
             ("web", write, "/apps/web", true),
             ("web", write, "/apps/web/a/b", true),
             ("web", read, "/apps", false),
@@ -124,7 +125,7 @@ mod tests {
             ("nobody", read, "/apps/web", false),
             ("nobody", read, "/nobodys/a", false),
         ] {
-            assert_eq!(may(&access, name, wanted, path), expected, "{name} {wanted:?} {path}");
+            assert_eq!(may(&access, name, requested, path), expected, "{name} {requested:?} {path}");
         }
         assert!(access.permits("/nobodys", write, &[Identity::superuser()]));
         access.add(b"x509:CN=all\nr /");

@@ -152,14 +152,14 @@ pub const ACL_ENTRIES_MAX: usize = 256;
 /// memory: the change log keeps interned ACLs alive after their nodes are deleted.
 pub const ID_BYTES_MAX: usize = 1024;
 
-/// Returns whether this list gives the identities one of the `wanted` permissions. The superuser has all.
+/// Returns whether this list gives the identities one of the `requested` permissions. The superuser has all.
 /// An empty list allows everything.
-pub fn permits(list: &[AclEntry], wanted: Permissions, identities: &[Identity]) -> bool {
+pub fn permits(list: &[AclEntry], requested: Permissions, identities: &[Identity]) -> bool {
     if list.is_empty() {
         return true;
     }
     let granted = |entry: &AclEntry| {
-        if !entry.permissions.intersects(wanted) {
+        if !entry.permissions.intersects(requested) {
             return false;
         }
         match entry.scheme.as_str() {

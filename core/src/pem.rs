@@ -5,11 +5,11 @@ pub const CERTIFICATE: &str = "CERTIFICATE";
 /// The suffix shared by the PEM labels of all private key types.
 pub const PRIVATE_KEY: &str = "PRIVATE KEY";
 
-/// Explains why the file `name` has no PEM section with the `wanted` label, and how to fix it. The result is
+/// Explains why the file `name` has no PEM section with this `label`, and how to fix it. The result is
 /// meant to follow the file name in a message.
-pub fn why_not(name: &str, contents: &[u8], wanted: &str) -> String {
+pub fn why_not(name: &str, contents: &[u8], label: &str) -> String {
     let text = String::from_utf8_lossy(contents);
-    let kind = if wanted == CERTIFICATE { "x509" } else { "pkey" };
+    let kind = if label == CERTIFICATE { "x509" } else { "pkey" };
     let kinds = text.split("-----BEGIN ").skip(1).filter_map(|rest| rest.split_once("-----"));
     let kinds: Vec<&str> = kinds.map(|(kind, _)| kind).collect();
     match contents {
@@ -33,11 +33,11 @@ pub fn why_not(name: &str, contents: &[u8], wanted: &str) -> String {
             "is an SSH key; create a TLS key with quorate tls create-cert or openssl genpkey".into()
         }
         _ => match kinds.first() {
-            Some(first) if !first.ends_with(wanted) => {
-                format!("contains no {}, but a {}", wanted.to_lowercase(), first.to_lowercase())
+            Some(first) if !first.ends_with(label) => {
+                format!("contains no {}, but a {}", label.to_lowercase(), first.to_lowercase())
             }
             Some(_) => "is a damaged PEM file: copy it again".into(),
-            None => format!("is not a PEM file: it has no -----BEGIN {wanted}----- line"),
+            None => format!("is not a PEM file: it has no -----BEGIN {label}----- line"),
         },
     }
 }
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn each_kind_of_wrong_file_is_diagnosed() {
-        for (contents, wanted, message) in [
+        for (contents, label, message) in [
             (&b""[..], CERTIFICATE, "empty"),
             (b"\x30\x82\x01", CERTIFICATE, "openssl x509"),
             (b"\x30\x82\x09\x7f\x02\x01\x03\x30", CERTIFICATE, "openssl pkcs12"),
@@ -60,7 +60,7 @@ mod tests {
             (b"-----BEGIN CERTIFICATE-----\n", CERTIFICATE, "damaged"),
             (b"hello", CERTIFICATE, "is not a PEM file"),
         ] {
-            let reason = why_not("f", contents, wanted);
+            let reason = why_not("f", contents, label);
             assert!(reason.contains(message), "{message}: {reason}");
         }
     }

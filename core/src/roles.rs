@@ -134,7 +134,7 @@ pub fn is_admin_only(path: &str) -> bool {
 }
 
 /// Returns whether `path` is [`ROOT`] or one of its descendants.
-pub fn holds(path: &str) -> bool {
+pub fn is_in_roles_subtree(path: &str) -> bool {
     is_within(path, ROOT)
 }
 

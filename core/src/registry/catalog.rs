@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use super::layout::{Place, place};
+use super::layout::{RegistryPath, classify};
 use super::service::{Entry, PolicyEntry, Service};
 use super::{Import, Instance, Policy, ServiceName};
 use crate::error::{Error, ErrorKind};
@@ -93,16 +93,16 @@ impl Catalog {
 
     /// Records a node that was loaded, created or changed.
     pub fn put(&mut self, path: &str, data: Option<&[u8]>, stat: &Stat) {
-        match place(path) {
-            Place::Service(name) => {
+        match classify(path) {
+            RegistryPath::Service(name) => {
                 let pending = self.pending(name, stat.pzxid);
                 pending.exists = Some(true);
             }
-            Place::Instances(name) | Place::Links(name) => {
+            RegistryPath::Instances(name) | RegistryPath::Links(name) => {
                 // The creation of this node also changed the pzxid of the service's node.
                 self.pending(name, stat.pzxid.max(stat.czxid));
             }
-            Place::Import(name, link) => {
+            RegistryPath::Import(name, link) => {
                 let import = Import::decode(data.unwrap_or_default()).ok();
                 let pending = self.pending(name, stat.mzxid.max(stat.pzxid));
                 let unreadable = import.is_none().then_some(stat.mzxid);
@@ -110,13 +110,13 @@ impl Catalog {
                 let import = import.map(|import| (import, stat.num_children > 0));
                 pending.imports.insert(link.into(), import);
             }
-            Place::Stale(name, link) => {
+            RegistryPath::Stale(name, link) => {
                 self.pending(name, stat.czxid).stale.insert(link.into(), Some(stat.ctime));
             }
-            Place::Export(name, to) => {
+            RegistryPath::Export(name, to) => {
                 self.pending(name, stat.czxid).exports.insert(to.into(), true);
             }
-            Place::Instance(name, id) => {
+            RegistryPath::Instance(name, id) => {
                 let record = data.unwrap_or_default();
                 let entry = Instance::decode(record).ok().filter(|instance| instance.id == id);
                 let entry = entry.map(|instance| {
@@ -134,16 +134,16 @@ impl Catalog {
                 pending.unreadable.insert(id.into(), unreadable);
                 pending.entries.insert(id.into(), entry);
             }
-            Place::Policy(name) => {
+            RegistryPath::Policy(name) => {
                 let policy = Policy::decode(data.unwrap_or_default()).ok();
                 let (changed, version) = (stat.mzxid, stat.version);
                 let entry = policy.map(|policy| Arc::new(PolicyEntry { policy, changed, version }));
                 self.pending(name, stat.mzxid).policy = Some(entry);
             }
-            Place::Unrecognized(name) => {
+            RegistryPath::Unrecognized(name) => {
                 self.pending(name, stat.czxid);
             }
-            Place::Elsewhere => {}
+            RegistryPath::Outside => {}
         }
         self.advance(stat.mzxid);
     }
@@ -152,7 +152,9 @@ impl Catalog {
     /// later read of the node may return a newer value, or find it deleted.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
         // Only the data of instances, policies and imports is part of a service.
-        if let Place::Instance(name, _) | Place::Policy(name) | Place::Import(name, _) = place(path) {
+        if let RegistryPath::Instance(name, _) | RegistryPath::Policy(name) | RegistryPath::Import(name, _) =
+            classify(path)
+        {
             self.pending(name, zxid);
         }
         self.advance(zxid);
@@ -160,25 +162,25 @@ impl Catalog {
 
     /// Records that a node was deleted.
     pub fn remove(&mut self, path: &str, zxid: Zxid) {
-        match place(path) {
-            Place::Service(name) => self.pending(name, zxid).exists = Some(false),
-            Place::Instance(name, id) => {
+        match classify(path) {
+            RegistryPath::Service(name) => self.pending(name, zxid).exists = Some(false),
+            RegistryPath::Instance(name, id) => {
                 let pending = self.pending(name, zxid);
                 pending.entries.insert(id.into(), None);
                 pending.unreadable.insert(id.into(), None);
             }
-            Place::Policy(name) => self.pending(name, zxid).policy = Some(None),
-            Place::Import(name, link) => {
+            RegistryPath::Policy(name) => self.pending(name, zxid).policy = Some(None),
+            RegistryPath::Import(name, link) => {
                 let pending = self.pending(name, zxid);
                 pending.unreadable.insert(format!(".{link}"), None);
                 pending.imports.insert(link.into(), None);
             }
-            Place::Stale(name, link) => drop(self.pending(name, zxid).stale.insert(link.into(), None)),
-            Place::Export(name, to) => drop(self.pending(name, zxid).exports.insert(to.into(), false)),
-            Place::Instances(name) | Place::Links(name) | Place::Unrecognized(name) => {
+            RegistryPath::Stale(name, link) => drop(self.pending(name, zxid).stale.insert(link.into(), None)),
+            RegistryPath::Export(name, to) => drop(self.pending(name, zxid).exports.insert(to.into(), false)),
+            RegistryPath::Instances(name) | RegistryPath::Links(name) | RegistryPath::Unrecognized(name) => {
                 self.pending(name, zxid);
             }
-            Place::Elsewhere => {}
+            RegistryPath::Outside => {}
         }
         self.advance(zxid);
     }

@@ -123,7 +123,7 @@ impl FromStr for ServiceName {
 
 /// The meaning of a path in the registry's layout.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place<'a> {
+pub enum RegistryPath<'a> {
     /// A service's node.
     Service(ServiceName),
     /// The parent of a service's instances.
@@ -143,30 +143,30 @@ pub enum Place<'a> {
     /// An unrecognised child of a service's node or of its `instances` node.
     Unrecognized(ServiceName),
     /// A path that does not belong to any service.
-    Elsewhere,
+    Outside,
 }
 
 /// Classifies a path according to the registry's layout.
-pub fn place(path: &str) -> Place<'_> {
+pub fn classify(path: &str) -> RegistryPath<'_> {
     let Some(rest) = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/')) else {
-        return Place::Elsewhere;
+        return RegistryPath::Outside;
     };
     let mut parts = rest.split('/');
-    let (Some(namespace), Some(service)) = (parts.next(), parts.next()) else { return Place::Elsewhere };
-    let Ok(name) = ServiceName::new(namespace, service) else { return Place::Elsewhere };
+    let (Some(namespace), Some(service)) = (parts.next(), parts.next()) else { return RegistryPath::Outside };
+    let Ok(name) = ServiceName::new(namespace, service) else { return RegistryPath::Outside };
     let rest: Vec<&str> = parts.take(4).collect();
     let is_label = |text: &str| check_label("id", text).is_ok();
     match rest[..] {
-        [] => Place::Service(name),
-        ["instances"] => Place::Instances(name),
-        ["policy"] => Place::Policy(name),
-        ["imports" | "exports"] => Place::Links(name),
-        ["instances", id] if is_label(id) => Place::Instance(name, id),
-        ["imports", link] if is_label(link) => Place::Import(name, link),
-        ["imports", link, "stale"] if is_label(link) => Place::Stale(name, link),
-        ["exports", to] if is_label(to) => Place::Export(name, to),
-        ["instances", _] | [_] => Place::Unrecognized(name),
-        _ => Place::Elsewhere,
+        [] => RegistryPath::Service(name),
+        ["instances"] => RegistryPath::Instances(name),
+        ["policy"] => RegistryPath::Policy(name),
+        ["imports" | "exports"] => RegistryPath::Links(name),
+        ["instances", id] if is_label(id) => RegistryPath::Instance(name, id),
+        ["imports", link] if is_label(link) => RegistryPath::Import(name, link),
+        ["imports", link, "stale"] if is_label(link) => RegistryPath::Stale(name, link),
+        ["exports", to] if is_label(to) => RegistryPath::Export(name, to),
+        ["instances", _] | [_] => RegistryPath::Unrecognized(name),
+        _ => RegistryPath::Outside,
     }
 }
 
@@ -179,19 +179,25 @@ mod tests {
         let name: ServiceName = "shop/orders".parse().expect("valid");
         assert_eq!(name.to_string(), "shop/orders");
         assert_eq!("orders".parse::<ServiceName>().expect("valid").to_string(), "orders");
-        assert_eq!(place(&name.path()), Place::Service(name.clone()));
-        assert_eq!(place(&name.instances_path()), Place::Instances(name.clone()));
-        assert_eq!(place(&name.instance_path("a-1")), Place::Instance(name.clone(), "a-1"));
-        assert_eq!(place(&name.policy_path()), Place::Policy(name.clone()));
-        assert_eq!(place(&format!("{}/instances/X_Y", name.path())), Place::Unrecognized(name.clone()));
-        assert_eq!(place(&format!("{}/notes", name.path())), Place::Unrecognized(name.clone()));
-        assert_eq!(place(&name.import_path("west")), Place::Import(name.clone(), "west"));
-        assert_eq!(place(&format!("{}/stale", name.import_path("west"))), Place::Stale(name.clone(), "west"));
-        assert_eq!(place(&name.export_path("east")), Place::Export(name.clone(), "east"));
+        assert_eq!(classify(&name.path()), RegistryPath::Service(name.clone()));
+        assert_eq!(classify(&name.instances_path()), RegistryPath::Instances(name.clone()));
+        assert_eq!(classify(&name.instance_path("a-1")), RegistryPath::Instance(name.clone(), "a-1"));
+        assert_eq!(classify(&name.policy_path()), RegistryPath::Policy(name.clone()));
+        assert_eq!(
+            classify(&format!("{}/instances/X_Y", name.path())),
+            RegistryPath::Unrecognized(name.clone())
+        );
+        assert_eq!(classify(&format!("{}/notes", name.path())), RegistryPath::Unrecognized(name.clone()));
+        assert_eq!(classify(&name.import_path("west")), RegistryPath::Import(name.clone(), "west"));
+        assert_eq!(
+            classify(&format!("{}/stale", name.import_path("west"))),
+            RegistryPath::Stale(name.clone(), "west")
+        );
+        assert_eq!(classify(&name.export_path("east")), RegistryPath::Export(name.clone(), "east"));
         for path in
             ["/", "/a", ROOT, "/quorate/registry/shop", "/quorate/registryx/a/b", "/quorate/registry/A/b"]
         {
-            assert_eq!(place(path), Place::Elsewhere, "{path}");
+            assert_eq!(classify(path), RegistryPath::Outside, "{path}");
         }
         assert_eq!(name.parents().last().map(|(path, _)| path.clone()), Some(name.instances_path()));
     }

@@ -26,8 +26,8 @@ impl Slack {
     /// Returns the maximum load of a member with this weight. `placed` is the total load, including the key
     /// being placed.
     pub fn capacity(self, placed: u64, weight: u32, total_weight: u64) -> u64 {
-        let wanted = u128::from(self.0) * u128::from(placed) * u128::from(weight);
-        wanted.div_ceil(1000 * u128::from(total_weight.max(1))) as u64
+        let target = u128::from(self.0) * u128::from(placed) * u128::from(weight);
+        target.div_ceil(1000 * u128::from(total_weight.max(1))) as u64
     }
 }
 

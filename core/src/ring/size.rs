@@ -61,8 +61,8 @@ impl RingSize {
         let max = max.clamp(1, RING_POINTS_MAX);
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         let Some(lightest) = weights.iter().min() else { return RingSize { min: 1, max } };
-        let wanted = (POINTS * weights.len() as u64).div_ceil(total.max(1));
-        let unit = wanted.next_power_of_two();
+        let target = (POINTS * weights.len() as u64).div_ceil(total.max(1));
+        let unit = target.next_power_of_two();
         let lightest_points = (u64::from(*lightest) * unit) as f64;
         // gRFC A42 rounds the lightest member's points up. Subtracting half a point yields the intended
         // integer despite floating-point error.

@@ -21,10 +21,10 @@ impl State {
             || Role::ALL.iter().filter(|higher| **higher >= role).any(has)
     }
 
-    /// Returns whether roles grant these identities one of the `wanted` permissions on a path. Does not check
+    /// Returns whether roles grant these identities one of the `requested` permissions on a path. Does not check
     /// the node's ACL.
-    fn roles_permit_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> bool {
-        !self.cluster.rules.knows_roles() || self.access.permits(path, wanted, identities)
+    fn roles_permit_path(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
+        !self.cluster.rules.knows_roles() || self.access.permits(path, requested, identities)
             // An admin who has restricted `/` must still be able to edit the roles to undo that.
             || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
     }
@@ -36,31 +36,33 @@ impl State {
     }
 
     pub(super) fn hides_role(&self, path: &str, identities: &[Identity]) -> bool {
-        roles::holds(path) && self.cluster.rules.knows_roles() && !self.has_role(identities, Role::Operator)
+        roles::is_in_roles_subtree(path)
+            && self.cluster.rules.knows_roles()
+            && !self.has_role(identities, Role::Operator)
     }
 
-    /// Returns whether both the node's ACL and the roles grant these identities one of the `wanted`
+    /// Returns whether both the node's ACL and the roles grant these identities one of the `requested`
     /// permissions, or `None` if the node does not exist.
-    pub fn permits_path(&self, path: &str, wanted: Permissions, identities: &[Identity]) -> Option<bool> {
-        Some(self.permits(self.tree.lookup(path)?, wanted, identities))
+    pub fn permits_path(&self, path: &str, requested: Permissions, identities: &[Identity]) -> Option<bool> {
+        Some(self.permits(self.tree.lookup(path)?, requested, identities))
     }
 
-    /// Returns whether roles grant these identities one of the `wanted` permissions on the node in `slot`.
-    pub(super) fn roles_permit(&self, slot: Slot, wanted: Permissions, identities: &[Identity]) -> bool {
-        self.access.is_empty() || self.roles_permit_path(&self.tree.path(slot), wanted, identities)
+    /// Returns whether roles grant these identities one of the `requested` permissions on the node in `slot`.
+    pub(super) fn roles_permit(&self, slot: Slot, requested: Permissions, identities: &[Identity]) -> bool {
+        self.access.is_empty() || self.roles_permit_path(&self.tree.path(slot), requested, identities)
     }
 
-    /// Checks that roles grant these identities one of the `wanted` permissions on a path.
+    /// Checks that roles grant these identities one of the `requested` permissions on a path.
     ///
     /// # Errors
     /// `NoAuth`, with the path.
     pub fn demand_of_roles(
         &self,
         path: &str,
-        wanted: Permissions,
+        requested: Permissions,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        match self.roles_permit_path(path, wanted, identities) {
+        match self.roles_permit_path(path, requested, identities) {
             true => Ok(()),
             false => Err(at(ErrorKind::NoAuth, path)),
         }

@@ -265,11 +265,11 @@ impl State {
     pub(super) fn permits(
         &self,
         slot: Slot,
-        wanted: Permissions,
+        requested: Permissions,
         identities: &[crate::acl::Identity],
     ) -> bool {
-        acl::permits(self.acls.list(self.tree.node(slot).acl), wanted, identities)
-            && self.roles_permit(slot, wanted, identities)
+        acl::permits(self.acls.list(self.tree.node(slot).acl), requested, identities)
+            && self.roles_permit(slot, requested, identities)
     }
 
     /// Like [`State::permits`], but caches the results for long ACLs. ACL ids must not be reassigned while
@@ -277,31 +277,31 @@ impl State {
     pub(super) fn permits_cached(
         &self,
         slot: Slot,
-        wanted: Permissions,
+        requested: Permissions,
         identities: &[crate::acl::Identity],
         acl_cache: &RefCell<AclCache>,
     ) -> bool {
         let id = self.tree.node(slot).acl;
         let list = self.acls.list(id);
-        let evaluate = || acl::permits(list, wanted, identities);
+        let evaluate = || acl::permits(list, requested, identities);
         let is_permitted = match list.len() < ACL_CACHE_ENTRIES_MIN {
             true => evaluate(),
-            false => *acl_cache.borrow_mut().entry((id, wanted)).or_insert_with(evaluate),
+            false => *acl_cache.borrow_mut().entry((id, requested)).or_insert_with(evaluate),
         };
-        is_permitted && self.roles_permit(slot, wanted, identities)
+        is_permitted && self.roles_permit(slot, requested, identities)
     }
 
     fn require(
         &self,
         slot: Slot,
-        wanted: Permissions,
+        requested: Permissions,
         transaction: &Transaction<'_>,
         path: &str,
     ) -> Result<(), Error> {
-        if wanted != Permissions::READ && roles::is_admin_only(path) && self.cluster.rules.knows_roles() {
+        if requested != Permissions::READ && roles::is_admin_only(path) && self.cluster.rules.knows_roles() {
             return self.require_role(Role::Admin, transaction.identities, path);
         }
-        if self.permits_cached(slot, wanted, transaction.identities, &transaction.acl_cache) {
+        if self.permits_cached(slot, requested, transaction.identities, &transaction.acl_cache) {
             Ok(())
         } else {
             Err(at(ErrorKind::NoAuth, path))

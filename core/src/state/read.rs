@@ -113,10 +113,10 @@ impl State {
     /// Finds the node at a path that is not validated (docs/semantics.md, "Order of path checks").
     ///
     /// # Errors
-    /// `NoAuth` if the caller has none of the `wanted` permissions.
-    fn readable(&self, path: &str, wanted: Permissions, caller: &Caller<'_>) -> Result<Slot, Error> {
+    /// `NoAuth` if the caller has none of the `requested` permissions.
+    fn readable(&self, path: &str, requested: Permissions, caller: &Caller<'_>) -> Result<Slot, Error> {
         let slot = self.find(path, path)?;
-        if self.permits(slot, wanted, caller.identities) && !self.hides_role(path, caller.identities) {
+        if self.permits(slot, requested, caller.identities) && !self.hides_role(path, caller.identities) {
             Ok(slot)
         } else {
             Err(at(ErrorKind::NoAuth, path))
