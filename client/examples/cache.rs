@@ -13,11 +13,11 @@ async fn main() -> quorate::Result<()> {
 
     let mut settings = TreeCache::start(&client, "/examples/settings").await?;
     loop {
-        // Reading the cache costs no network.
+        // Reading the cache needs no network access.
         for (path, node) in settings.snapshot() {
             println!("{path} = {:?}", node.data);
         }
         let zxid = settings.changed().await?;
-        println!("changed up to transaction {zxid}");
+        println!("updated to zxid {zxid}");
     }
 }

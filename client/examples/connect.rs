@@ -11,10 +11,10 @@ async fn main() -> quorate::Result<()> {
 
     client.ensure_path("/examples").await?;
     let node = client.create("/examples/hello-", "hello").mode(CreateMode::EphemeralSequential).await?;
-    println!("created {} in transaction {}", node.path, node.stat.czxid);
+    println!("created {} at zxid {}", node.path, node.stat.czxid);
 
     let read = client.get(&node.path).await?;
-    println!("it holds {:?}", read.data);
+    println!("data: {:?}", read.data);
     for name in client.list("/examples").await?.names() {
         println!("child {name}");
     }

@@ -1,4 +1,4 @@
-//! Stands as a candidate, leads for ten seconds, resigns.
+//! Campaigns in an election, leads for ten seconds, then resigns.
 //!
 //! Start it several times: `cargo run -p quorate --example election [endpoint...]`
 
@@ -20,7 +20,7 @@ async fn main() -> quorate::Result<()> {
     let leadership = election.campaign(format!("process {}", std::process::id())).await?;
     println!("leading with token {}", leadership.token());
     tokio::select! {
-        error = leadership.lost() => println!("lost: {error}"),
+        error = leadership.lost() => println!("lost leadership: {error}"),
         () = tokio::time::sleep(Duration::from_secs(10)) => leadership.resign().await?,
     }
     client.close().await

@@ -1,4 +1,4 @@
-//! Five workers share a lock. Each changes a node under its fencing token.
+//! Five workers share a lock. Each one writes a node, guarded by its fencing token.
 //!
 //! `cargo run -p quorate --example lock [endpoint...]`
 
@@ -21,7 +21,7 @@ async fn main() -> quorate::Result<()> {
                 .guard_lock("/examples/lock", guard.token())
                 .set("/examples/ledger", format!("worker {worker}"))
                 .await?;
-            println!("worker {worker} wrote in transaction {} under token {}", done.zxid, guard.token());
+            println!("worker {worker} wrote at zxid {} with fencing token {}", done.zxid, guard.token());
             guard.release().await
         }
     });

@@ -1,7 +1,7 @@
-//! Keeps an ephemeral node in the tree for as long as this process runs, over lost sessions.
+//! Keeps an ephemeral node in the tree for as long as this process runs, even if its session expires.
 //!
-//! `cargo run -p quorate --example recover [endpoint...]`. End the session from elsewhere
-//! (`quorate session list`, `quorate session close ID`): the node comes back in a new one.
+//! `cargo run -p quorate --example recover [endpoint...]`. Close the session with the CLI (`quorate session
+//! list`, `quorate session close ID`), and the example recreates the node in a new session.
 
 use quorate::{Client, CreateMode, Error};
 
@@ -14,11 +14,11 @@ async fn main() -> quorate::Result<()> {
     loop {
         client.ensure_path("/examples/workers").await?;
         let node = client.create("/examples/workers/w-", "").mode(CreateMode::EphemeralSequential).await?;
-        println!("{} lives in session {}", node.path, client.session_id());
+        println!("created {} in session {}", node.path, client.session_id());
 
         match client.ended().await {
             Error::Closed => return Ok(()),
-            error => println!("{error}; going on in a new session"),
+            error => println!("{error}; opening a new session"),
         }
         client = client.successor().await?;
     }

@@ -1,4 +1,4 @@
-//! Reads and changes nodes: one at a time, many in a transaction, and many without waiting.
+//! Reads and writes nodes: one at a time, in a transaction, and pipelined.
 //!
 //! `cargo run -p quorate --example tree [endpoint...]`
 
@@ -9,14 +9,14 @@ async fn main() -> quorate::Result<()> {
     let given: Vec<String> = std::env::args().skip(1).collect();
     let endpoints = if given.is_empty() { vec!["127.0.0.1:7400".into()] } else { given };
     let client = Client::builder().endpoints(endpoints).connect().await?;
-    client.delete_recursive("/examples/tree").await.ok(); // of an earlier run, if there was one
+    client.delete_recursive("/examples/tree").await.ok(); // clean up after an earlier run
     client.ensure_path("/examples/tree").await?;
 
     client.create("/examples/tree/limit", "10").await?;
     let node = client.get("/examples/tree/limit").await?;
     println!("{:?} at version {}", node.data, node.stat.version);
 
-    // Refused with BadVersion if another client has set the node since it was read.
+    // Fails with BadVersion if another client has modified the node since it was read.
     client.set("/examples/tree/limit", "20").version(node.stat.version).await?;
 
     match client.create("/examples/tree/limit", "30").await {
@@ -33,7 +33,7 @@ async fn main() -> quorate::Result<()> {
         .set(&job.path, "running")
         .create("/examples/tree/log", "job started")
         .await?;
-    println!("all or nothing, in transaction {}", committed.zxid);
+    println!("committed atomically at zxid {}", committed.zxid);
 
     let writes: Vec<_> =
         (0..1000).map(|number| client.set("/examples/tree/limit", number.to_string()).send()).collect();

@@ -1,7 +1,7 @@
-//! Prints everything that happens in the tree, until it is stopped.
+//! Prints every change in the tree until it is interrupted.
 //!
-//! `cargo run -p quorate --example watch [endpoint...]`. Stop and start members meanwhile: no event is lost
-//! or printed twice.
+//! `cargo run -p quorate --example watch [endpoint...]`. Stop and restart members while it runs: no event is
+//! lost or printed twice.
 
 use quorate::{Client, WatchEvent};
 
@@ -12,7 +12,7 @@ async fn main() -> quorate::Result<()> {
     let client = Client::builder().endpoints(endpoints).connect().await?;
 
     let mut watch = client.watch("/").recursive().with_value().await?;
-    println!("watching; create a node from elsewhere");
+    println!("watching; create a node with another client");
     while let Some(told) = watch.next().await {
         match told? {
             WatchEvent::Node(event) => {

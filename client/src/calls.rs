@@ -1,7 +1,7 @@
-//! Calls: one type for each operation on the tree, with its options.
+//! Call builders: one type for each operation on the tree, with its options.
 //!
-//! `.await` a call to wait for its result. `.send()` queues it at once and returns a [`Pending`], so that
-//! more calls can follow. Call `.and_watch()` on a read to register a one-shot watch.
+//! `.await` a call to wait for its result. `.send()` queues it immediately and returns a [`Pending`], so that
+//! calls can be pipelined. Call `.and_watch()` on a read to register a one-shot watch.
 
 use std::future::IntoFuture;
 
@@ -21,50 +21,50 @@ use crate::pending::Pending;
 use crate::session::{Answer, Outcome, Place};
 use crate::watch::AndWatch;
 
-/// What the session's task answers.
+/// The session task's response to a request, or the error.
 pub(crate) type Answered = Result<Answer>;
 
 /// A node that was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Created {
-    /// The path, with the number of a sequential node.
+    /// The node's path, including the sequence number of a sequential node.
     pub path: String,
-    /// The new node's Stat; `stat.czxid` is the transaction.
+    /// The new node's Stat. `stat.czxid` is the zxid of this create.
     pub stat: Stat,
 }
 
 /// A node that was read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Node {
-    /// Its data; null is not empty.
+    /// The node's data. `None` is null data, which differs from empty data.
     pub data: Option<Bytes>,
-    /// Its Stat.
+    /// The node's metadata.
     pub stat: Stat,
-    /// The last transaction that the member had applied. A watch `since` this position misses nothing.
+    /// The last zxid that the member had applied. A watch that starts after this zxid misses no change.
     pub zxid: Zxid,
 }
 
-/// A list that was read.
+/// The result of listing a node's children.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Children {
-    /// In name order.
+    /// The children, sorted by name.
     pub children: Vec<Child>,
-    /// The parent's.
+    /// The parent node's Stat.
     pub stat: Stat,
-    /// Whether there are more children than the limit.
+    /// Whether the limit truncated the list.
     pub more: bool,
-    /// The last transaction that the member had applied.
+    /// The last zxid that the member had applied.
     pub zxid: Zxid,
 }
 
 impl Children {
-    /// Returns the names only.
+    /// Returns the children's names.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.children.iter().map(|child| child.name.as_str())
     }
 }
 
-/// Makes a write awaitable.
+/// Implements `IntoFuture` for a write call.
 macro_rules! write_call {
     ($call:ident -> $output:ty) => {
         impl IntoFuture for $call<'_> {
@@ -78,14 +78,15 @@ macro_rules! write_call {
     };
 }
 
-/// Makes a read awaitable, or sendable with its place among the calls kept.
+/// Implements `send` and `IntoFuture` for a read call. Only `send` guarantees that the read sees no later
+/// write.
 macro_rules! read_call {
     ($call:ident -> $output:ty) => {
         impl $call<'_> {
             /// Queues the call. It does not see writes that are sent after it.
             ///
             /// # Errors
-            /// Those of the read, and [`Error::Overtaken`].
+            /// The errors of the read itself, and [`Error::Overtaken`].
             pub fn send(self) -> Pending<$output> {
                 self.queue(Place::Kept)
             }
@@ -102,10 +103,10 @@ macro_rules! read_call {
     };
 }
 
-/// A read's consistency.
+/// Generates the `consistency` setter of a read call.
 macro_rules! consistency {
     () => {
-        /// Sets how fresh the read must be. The client's option is the default.
+        /// Sets the consistency level of this read. Defaults to the client's setting.
         pub fn consistency(mut self, consistency: Consistency) -> Self {
             self.consistency = consistency;
             self
@@ -113,10 +114,10 @@ macro_rules! consistency {
     };
 }
 
-/// A write's expected version.
+/// Generates the `version` setter of a conditional write.
 macro_rules! version {
     ($what:literal) => {
-        #[doc = concat!("Refused with `BadVersion` unless ", $what, " is at this version.")]
+        #[doc = concat!("Makes the write conditional: it fails with `BadVersion` unless ", $what, " is at this version.")]
         pub fn version(mut self, version: i32) -> Self {
             self.version = version;
             self
@@ -124,7 +125,7 @@ macro_rules! version {
     };
 }
 
-/// See [`Client::create`].
+/// A call that creates a node. Returned by [`Client::create`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct CreateCall<'a> {
@@ -140,13 +141,13 @@ impl<'a> CreateCall<'a> {
         CreateCall { client, create }
     }
 
-    /// Sets the kind of node.
+    /// Sets the create mode, such as ephemeral or sequential. Defaults to persistent.
     pub fn mode(mut self, mode: CreateMode) -> Self {
         self.create.mode = mode;
         self
     }
 
-    /// Sets the ACL. By default everyone may do everything.
+    /// Sets the ACL. The default grants all permissions to everyone.
     pub fn acl(mut self, acl: Vec<AclEntry>) -> Self {
         self.create.acl = acl;
         self
@@ -158,7 +159,7 @@ impl<'a> CreateCall<'a> {
         self
     }
 
-    /// Queues the call.
+    /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Created> {
         self.client.write(Operation::Create(self.create), |answer, chroot| match answer_of_write(answer)? {
             (WriteResult::Created { path, stat }, _) => Ok(Created { path: chroot.inward(path), stat }),
@@ -167,7 +168,7 @@ impl<'a> CreateCall<'a> {
     }
 }
 
-/// See [`Client::set`].
+/// A call that sets a node's data. Returned by [`Client::set`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct SetCall<'a> {
@@ -191,7 +192,7 @@ impl<'a> SetCall<'a> {
         self
     }
 
-    /// Queues the call.
+    /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Stat> {
         let SetCall { client, path, data, version } = self;
         client.write(Operation::SetData { path, data, version }, |answer, _| match answer_of_write(answer)? {
@@ -201,7 +202,7 @@ impl<'a> SetCall<'a> {
     }
 }
 
-/// See [`Client::set_acl`].
+/// A call that sets a node's ACL. Returned by [`Client::set_acl`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct SetAclCall<'a> {
@@ -219,7 +220,7 @@ impl<'a> SetAclCall<'a> {
 
     version!("the node's ACL (`Stat::aversion`)");
 
-    /// Queues the call.
+    /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Stat> {
         let SetAclCall { client, path, acl, version } = self;
         client.write(Operation::SetAcl { path, acl, version }, |answer, _| match answer_of_write(answer)? {
@@ -229,7 +230,7 @@ impl<'a> SetAclCall<'a> {
     }
 }
 
-/// See [`Client::delete`]. Returns the transaction.
+/// A call that deletes a node and yields the zxid of the deletion. Returned by [`Client::delete`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct DeleteCall<'a> {
@@ -246,7 +247,7 @@ impl<'a> DeleteCall<'a> {
 
     version!("the node's data");
 
-    /// Queues the call.
+    /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Zxid> {
         let DeleteCall { client, path, version } = self;
         client.write(Operation::Delete { path, version }, |answer, _| match answer_of_write(answer)? {
@@ -256,7 +257,8 @@ impl<'a> DeleteCall<'a> {
     }
 }
 
-/// See [`Client::delete_recursive`]. Returns the number of deleted nodes.
+/// A call that deletes a subtree and yields the number of deleted nodes. Returned by
+/// [`Client::delete_recursive`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct DeleteRecursiveCall<'a> {
@@ -273,16 +275,16 @@ impl<'a> DeleteRecursiveCall<'a> {
         DeleteRecursiveCall { client, path: client.chroot.outward(path), version: -1, limit }
     }
 
-    version!("the top node's data");
+    version!("the data of the subtree's root");
 
-    /// Sets the most nodes to delete: 10,000 by default. The cluster refuses to delete more with
-    /// `TooLarge`.
+    /// Sets the maximum number of nodes to delete: 10,000 by default. For a larger subtree the call fails
+    /// with `TooLarge`.
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit.max(1);
         self
     }
 
-    /// Queues the call.
+    /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<u32> {
         let DeleteRecursiveCall { client, path, version, limit } = self;
         let operation = Operation::DeleteRecursive { path, version, limit };
@@ -293,7 +295,7 @@ impl<'a> DeleteRecursiveCall<'a> {
     }
 }
 
-/// See [`Client::get`].
+/// A call that reads a node's data and Stat. Returned by [`Client::get`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct GetCall<'a> {
@@ -332,7 +334,7 @@ fn node(answer: Answered) -> Result<Node> {
     }
 }
 
-/// See [`Client::exists`].
+/// A call that checks whether a node exists. Returned by [`Client::exists`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct ExistsCall<'a> {
@@ -371,7 +373,7 @@ fn existing(answer: Answered) -> Result<Option<Stat>> {
     }
 }
 
-/// See [`Client::list`].
+/// A call that lists a node's children. Returned by [`Client::list`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct ListCall<'a> {
@@ -400,25 +402,25 @@ impl<'a> ListCall<'a> {
 
     consistency!();
 
-    /// Lists only names after this one.
+    /// Lists only the children whose names sort after `name`, for pagination.
     pub fn after(mut self, name: impl Into<String>) -> Self {
         self.after = Some(name.into());
         self
     }
 
-    /// Sets the most children to list; 0, the default, is all.
+    /// Sets the maximum number of children to return. The default, 0, means no limit.
     pub fn limit(mut self, limit: u32) -> Self {
         self.limit = limit;
         self
     }
 
-    /// Adds each child's Stat.
+    /// Includes each child's Stat in the result.
     pub fn with_stat(mut self) -> Self {
         self.with_stat = true;
         self
     }
 
-    /// Adds the data of the children that this client may read.
+    /// Includes the data of each child that this client has permission to read.
     pub fn with_data(mut self) -> Self {
         self.with_data = true;
         self
@@ -460,7 +462,7 @@ fn children_in(result: ReadResult, zxid: Zxid) -> Result<Children> {
     }
 }
 
-/// Queues several lists that show one moment, which sees this session's writes before.
+/// Queues several list calls as one atomic multi-read, which sees this session's earlier writes.
 pub(crate) fn lists(client: &Client, calls: &[ListCall<'_>]) -> Pending<Vec<Children>> {
     let reads = ReadRequest::Multi(calls.iter().map(ListCall::request).collect());
     client.read(reads, Consistency::Session, Place::Open, |answer, _| {
@@ -478,7 +480,7 @@ pub(crate) fn lists(client: &Client, calls: &[ListCall<'_>]) -> Pending<Vec<Chil
     })
 }
 
-/// See [`Client::acl`].
+/// A call that reads a node's ACL. Returned by [`Client::acl`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct AclCall<'a> {
@@ -504,7 +506,7 @@ impl<'a> AclCall<'a> {
     }
 }
 
-/// See [`Client::ephemerals`].
+/// A call that lists the session's ephemeral nodes. Returned by [`Client::ephemerals`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct EphemeralsCall<'a> {
@@ -539,7 +541,7 @@ impl<'a> EphemeralsCall<'a> {
     }
 }
 
-/// See [`Client::count_descendants`].
+/// A call that counts a node's descendants. Returned by [`Client::count_descendants`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct CountCall<'a> {
@@ -565,7 +567,7 @@ impl<'a> CountCall<'a> {
     }
 }
 
-/// A write's result and its transaction.
+/// Extracts a write's result and zxid from its response.
 pub(crate) fn answer_of_write(answer: Answered) -> Result<(WriteResult, Zxid)> {
     let Answer { zxid, outcome } = answer?;
     match outcome {
@@ -574,7 +576,7 @@ pub(crate) fn answer_of_write(answer: Answered) -> Result<(WriteResult, Zxid)> {
     }
 }
 
-/// A read's result.
+/// Extracts a read's result from its response.
 pub(crate) fn answer_of_read(answer: Answered) -> Result<ReadResult> {
     match answer?.outcome {
         Outcome::Read(result) => Ok(result),
@@ -582,12 +584,12 @@ pub(crate) fn answer_of_read(answer: Answered) -> Result<ReadResult> {
     }
 }
 
-/// A result of another shape than the request's.
+/// Returns the protocol error for a result whose type does not match the request.
 pub(crate) fn unexpected(result: &dyn std::fmt::Debug) -> Error {
     Error::Protocol(format!("{result:?}"))
 }
 
-/// Paths inside a result, as the client sees them.
+/// Strips the chroot prefix from all paths in a write's result.
 pub(crate) fn inward(result: WriteResult, chroot: &Chroot) -> WriteResult {
     match result {
         WriteResult::Created { path, stat } => WriteResult::Created { path: chroot.inward(path), stat },

@@ -1,15 +1,15 @@
-//! A root path for a client: adds it to paths that go out, and removes it from paths that come back.
+//! A client's chroot: a prefix that is added to paths in requests and stripped from paths in responses.
 
 use std::sync::Arc;
 
 use crate::error::{Error, Result};
 
-/// The prefix of all of a client's paths; empty for the cluster's own root.
+/// The prefix of all of a client's paths. Empty if the client has no chroot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Chroot(Arc<str>);
 
 impl Chroot {
-    /// A root at `path`. "/" and "" are the cluster's own.
+    /// Parses a chroot path. "/" and "" both mean no chroot.
     pub(crate) fn new(path: &str) -> Result<Chroot> {
         let path = path.strip_suffix('/').unwrap_or(path);
         if !path.is_empty() && !path.starts_with('/') {
@@ -18,7 +18,8 @@ impl Chroot {
         Ok(Chroot(path.into()))
     }
 
-    /// The cluster's path for a path of the client. What is no path stays none: the cluster says so.
+    /// Converts a client path to a server path. A relative path is left unchanged, so that the server rejects
+    /// it.
     pub(crate) fn outward(&self, path: &str) -> String {
         match path {
             "/" if !self.0.is_empty() => self.0.to_string(),
@@ -27,12 +28,12 @@ impl Chroot {
         }
     }
 
-    /// Whether a path of the cluster is this root or below it.
+    /// Returns whether a server path is the chroot or one of its descendants.
     pub(crate) fn contains(&self, path: &str) -> bool {
         self.below(path).is_some()
     }
 
-    /// The client's path for a path of the cluster. A path outside the root stays as it is.
+    /// Converts a server path to a client path. A path outside the chroot is left unchanged.
     pub(crate) fn inward(&self, path: String) -> String {
         match self.below(&path) {
             Some("") if !self.0.is_empty() => "/".into(),
@@ -41,7 +42,8 @@ impl Chroot {
         }
     }
 
-    /// What is left of a path of the cluster behind this root, if it is inside.
+    /// Returns the part of a server path after the chroot prefix, or `None` if the path is outside the
+    /// chroot.
     fn below<'a>(&self, path: &'a str) -> Option<&'a str> {
         path.strip_prefix(&*self.0).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     }
@@ -60,7 +62,7 @@ mod tests {
             ("/app/", "/a/b", "/app/a/b"),
             ("/app", "/application", "/app/application"),
         ] {
-            let chroot = Chroot::new(root).expect("a root");
+            let chroot = Chroot::new(root).expect("the chroot is valid");
             assert_eq!(chroot.outward(path), outward);
             assert_eq!(chroot.inward(outward.into()), path);
         }
@@ -68,12 +70,12 @@ mod tests {
 
     #[test]
     fn a_sibling_with_the_same_prefix_is_not_inside() {
-        let chroot = Chroot::new("/app").expect("a root");
+        let chroot = Chroot::new("/app").expect("the chroot is valid");
         assert_eq!(chroot.inward("/application".into()), "/application");
         assert_eq!(
             chroot.outward("relative"),
             "relative",
-            "what is no path is left for the cluster to refuse"
+            "a relative path is left for the server to reject"
         );
     }
 

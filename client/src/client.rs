@@ -1,7 +1,7 @@
 //! The client: a cheap handle to a session, with a method for each operation.
 //!
-//! Each method returns a call: set its options, then `.await` it, or `.send()` it now and await it later. The
-//! calls are in calls.rs; session/ keeps the session alive.
+//! Each method returns a call builder. Set its options, then `.await` it, or `.send()` it now and await the
+//! result later. The builders are in calls.rs; session/ keeps the session alive.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Returns a builder for the options.
+    /// Returns a builder with the default options.
     pub fn builder() -> ClientBuilder {
         ClientBuilder::default()
     }
@@ -49,8 +49,8 @@ impl Client {
         Client { handle: Arc::new(handle), chroot, consistency }
     }
 
-    /// Returns a client of the same session whose paths are all below `path`. The node itself is not
-    /// created.
+    /// Returns a client that shares this session and resolves all paths relative to `path`. Does not create
+    /// the node at `path`.
     ///
     /// # Errors
     /// [`Error::BadArguments`] if `path` does not start with "/".
@@ -60,7 +60,7 @@ impl Client {
         Ok(Client { chroot, ..self.clone() })
     }
 
-    /// Creates a node: persistent and open to everyone, unless the call's options say otherwise.
+    /// Creates a node. By default the node is persistent and has an open ACL.
     ///
     /// # Errors
     /// `NodeExists`, `NoNode` (the parent is missing), `NoChildrenForEphemerals`, `NoAuth`,
@@ -77,7 +77,7 @@ impl Client {
         GetCall::new(self, path)
     }
 
-    /// Reads a node's Stat; `None` if there is no such node.
+    /// Reads a node's Stat. Returns `None` if the node does not exist.
     ///
     /// # Errors
     /// `NoAuth`.
@@ -109,7 +109,7 @@ impl Client {
         DeleteCall::new(self, path)
     }
 
-    /// Deletes a node and everything below it in one transaction.
+    /// Deletes a node and all its descendants in one transaction.
     ///
     /// # Errors
     /// `NoNode`, `BadVersion`, `NoAuth`, `TooLarge` (more nodes than the limit).
@@ -117,7 +117,7 @@ impl Client {
         DeleteRecursiveCall::new(self, path)
     }
 
-    /// Starts a transaction: several operations that take effect together or not at all.
+    /// Starts a transaction: several operations that are applied atomically.
     pub fn transaction(&self) -> Transaction<'_> {
         Transaction::new(self)
     }
@@ -138,10 +138,10 @@ impl Client {
         SetAclCall::new(self, path, acl)
     }
 
-    /// Watches a node, over lost connections, until the stream is dropped.
+    /// Watches a node until the returned stream is dropped. The watch survives reconnects.
     ///
     /// # Errors
-    /// `WatchGap` if the cluster no longer remembers `since`, `BadArguments` for an invalid path.
+    /// `WatchGap` if the change log no longer covers `since`, `BadArguments` for an invalid path.
     pub fn watch(&self, path: &str) -> WatchCall<'_> {
         WatchCall::new(self, path, WatchKind::Persistent)
     }
@@ -151,7 +151,7 @@ impl Client {
         EphemeralsCall::new(self)
     }
 
-    /// Counts the nodes below `path`.
+    /// Counts the descendants of the node at `path`.
     ///
     /// # Errors
     /// `NoNode`.
@@ -159,26 +159,26 @@ impl Client {
         CountCall::new(self, path)
     }
 
-    /// Waits for a quorum. Later reads of this client, session-consistent ones too, see everything that was
-    /// committed before.
+    /// Waits until the member has caught up with the leader. Later reads of this client, including
+    /// session-consistent ones, see every write that was committed before this call.
     ///
     /// # Errors
-    /// Only those of the session.
+    /// Fails if the session has ended.
     pub fn sync(&self, path: &str) -> Pending<Zxid> {
         let request = ReadRequest::Sync { path: self.chroot.outward(path) };
         self.read(request, Consistency::Linearizable, Place::Open, |answer, _| Ok(answer?.zxid))
     }
 
-    /// Proves another identity for all later requests, on later connections too.
+    /// Authenticates an additional identity for all later requests, including those after a reconnect.
     ///
     /// # Errors
-    /// `AuthFailed`. The connection then ends, and the session resumes without this credential.
+    /// `AuthFailed`. The member then closes the connection, and the session resumes without this credential.
     pub fn auth(&self, scheme: &str, credential: impl Into<Bytes>) -> Pending<()> {
         let receiver = self.handle.ask(Ask::Auth(scheme.into(), credential.into()));
         Pending::new(receiver, |answer| answer.map(drop))
     }
 
-    /// Returns the identities that this session has proved.
+    /// Returns the identities that this session has authenticated as.
     pub fn identities(&self) -> Pending<Vec<Identity>> {
         self.read(ReadRequest::WhoAmI, Consistency::Session, Place::Open, |answer, _| {
             match answer_of_read(answer)? {
@@ -188,7 +188,7 @@ impl Client {
         })
     }
 
-    /// Lists all sessions of the cluster, without passwords, for operators.
+    /// Lists all sessions of the cluster, without their passwords. Intended for operators.
     ///
     /// # Errors
     /// `NoAuth`.
@@ -201,13 +201,13 @@ impl Client {
         })
     }
 
-    /// Creates the missing nodes of a path: persistent, open to everyone and without data.
+    /// Creates `path` and its missing ancestors as empty persistent nodes with an open ACL.
     ///
     /// # Errors
-    /// Those of [`Client::create`] but `NodeExists`.
+    /// Same as [`Client::create`], except `NodeExists`.
     ///
     /// # Cancel safety
-    /// All creations are queued when this is first polled.
+    /// All creates are queued together, and are applied even if the future is dropped after that.
     pub async fn ensure_path(&self, path: &str) -> Result<()> {
         if self.exists(path).consistency(Consistency::Session).await?.is_some() {
             return Ok(());
@@ -216,7 +216,7 @@ impl Client {
         self.ensure_nodes(path, ends.map(|end| (&path[..end], CreateMode::Persistent))).await
     }
 
-    /// Creates these nodes, from the top, as far as they are missing; the last is `path`.
+    /// Creates each of `nodes` that is missing, ancestors first. The last of them must be `path`.
     pub(crate) async fn ensure_nodes<'a>(
         &self,
         path: &str,
@@ -229,7 +229,7 @@ impl Client {
             match creation.await {
                 Ok(_) => forbidden = None,
                 Err(error) if error.kind() == ErrorKind::NodeExists => forbidden = None,
-                // Said of a node that exists, too, whose parent may not be written.
+                // A create also fails with `NoAuth` if the node exists but its parent is not writable.
                 Err(error) if error.kind() == ErrorKind::NoAuth => forbidden = Some(error),
                 Err(error) if error.kind() == ErrorKind::NoNode => return Err(forbidden.unwrap_or(error)),
                 Err(error) => return Err(error),
@@ -245,8 +245,9 @@ impl Client {
     /// effect. All clones of this client are closed too.
     ///
     /// # Errors
-    /// [`Error::SessionExpired`] if the session was already over; [`Error::OutcomeUnknown`] if no member
-    /// answered before its deadline. The cluster then ends it by its timeout.
+    /// [`Error::SessionExpired`] if the session had already expired; [`Error::OutcomeUnknown`] if no member
+    /// responded before the session's deadline. In that case the cluster expires the session after its
+    /// timeout.
     ///
     /// # Cancel safety
     /// The session ends even if the future is dropped.
@@ -258,39 +259,41 @@ impl Client {
         })
     }
 
-    /// Returns the session's state and its changes.
+    /// Returns a receiver that tracks the session's state.
     pub fn state(&self) -> watch::Receiver<SessionState> {
         self.handle.state()
     }
 
-    /// Returns the earliest time at which the cluster can expire the session, and its changes. Each confirmed
-    /// heartbeat moves it. Work that needs a lock must have ended by then.
+    /// Returns a receiver that tracks the earliest time at which the cluster can expire the session. Each
+    /// acknowledged heartbeat extends this deadline. Work that relies on a lock must finish before it.
     pub fn deadline(&self) -> watch::Receiver<std::time::Instant> {
         self.handle.deadline()
     }
 
-    /// Waits until the session is over, and returns the reason.
+    /// Waits until the session has expired or was closed, and returns the reason.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn ended(&self) -> Error {
         let mut state = self.handle.state();
-        // An error means that the task is gone, which is an end too.
+        // An error means that the session task has exited, so the session has ended too.
         let _ = state.wait_for(|state| state.is_over()).await;
         self.handle.ended()
     }
 
-    /// Returns this client while its session lives, and otherwise one with a new session, with the same
-    /// options and all credentials that this one has proved. All clones of a client get the same new
-    /// session. Create ephemeral nodes, locks, registrations and watches again: they ended with the old
-    /// session.
+    /// Returns a client with a live session: this client if its session has not expired, otherwise one with a
+    /// new session.
+    ///
+    /// A new session has the same options and credentials, and is shared by all clones of this client that
+    /// call this method. Ephemeral nodes, locks, registrations and watches ended with the old session: create
+    /// them again.
     ///
     /// # Errors
-    /// [`Error::Closed`] if this client was closed; those of
+    /// [`Error::Closed`] if this client was closed; otherwise same as
     /// [`ClientBuilder::connect`](crate::ClientBuilder::connect).
     ///
     /// # Cancel safety
-    /// A session that was already opened ends by its timeout.
+    /// If the future is dropped after the session was opened, that session expires after its timeout.
     pub async fn successor(&self) -> Result<Client> {
         Ok(Client { handle: self.handle.successor().await?, ..self.clone() })
     }
@@ -300,7 +303,7 @@ impl Client {
         self.handle.session_id()
     }
 
-    /// Returns the timeout that the cluster granted.
+    /// Returns the session timeout that the cluster granted.
     pub fn session_timeout(&self) -> Duration {
         self.handle.timeout()
     }
@@ -310,8 +313,8 @@ impl Client {
         self.handle.member_id()
     }
 
-    /// Returns the newest transaction that this client has seen. Another client that reads with
-    /// [`Consistency::AtLeast`] of it sees everything that this one has seen.
+    /// Returns the highest zxid that this client has seen. Another client that reads with
+    /// [`Consistency::AtLeast`] this zxid sees everything that this client has seen.
     pub fn last_zxid(&self) -> Zxid {
         self.handle.last_zxid()
     }
@@ -328,7 +331,8 @@ impl Client {
         Pending::new(receiver, move |answer| finish(answer, &chroot))
     }
 
-    /// Deletes the node that `created` made; nothing happens if it is gone, or if another stands there.
+    /// Deletes the node at `path` if its czxid is `created`. Does nothing if the node was deleted or
+    /// recreated.
     pub(crate) async fn delete_own(&self, path: &str, created: Zxid) -> Result<()> {
         match self.deletion(path, created).await {
             Ok(_) => Ok(()),
@@ -337,7 +341,8 @@ impl Client {
         }
     }
 
-    /// The same without waiting, behind all that was asked before.
+    /// Queues the same deletion as [`Client::delete_own`] after all earlier requests, without waiting for the
+    /// response.
     pub(crate) fn take_away(&self, path: &str, created: Zxid) {
         self.handle.ask_surely(self.deletion(path, created).into_operation());
     }

@@ -1,4 +1,4 @@
-//! Opens a session's stream on the member that [`Failover`] chooses. session/ uses the stream.
+//! Opens a session's gRPC stream on the member that [`Failover`] chooses, and performs the handshake.
 
 use std::time::Duration;
 
@@ -17,12 +17,12 @@ use crate::tls;
 
 /// How long a member may take to accept a session.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Frames that may wait for the socket. Few, so that later requests are gathered in one frame.
+/// The capacity of the outbound frame queue. It is small so that later requests are batched into one frame.
 const FRAMES_WAITING: usize = 2;
-/// A frame larger than this ends the connection; above any list that a member would answer with.
+/// The maximum size of an inbound frame; a larger one closes the connection. It exceeds any list response.
 const FRAME_BYTES_MAX: usize = 256 << 20;
 
-/// Attaches a session to one member after another.
+/// Connects a session to a member, and to another one after a failure.
 #[derive(Clone, Debug)]
 pub(crate) struct Connector {
     failover: Failover,
@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     pub(crate) outbound: mpsc::Sender<ClientFrame>,
     pub(crate) inbound: Streaming<ServerFrame>,
     pub(crate) connected: Connected,
-    /// When the Connect was sent: the session's timeout counts from here.
+    /// When the `Connect` message was sent. The session's first deadline is measured from this time.
     pub(crate) asked_at: Instant,
 }
 
@@ -46,7 +46,8 @@ impl Connector {
         Connector { failover, compression, failures: 0 }
     }
 
-    /// Finds a member within `time_left`, and sends it `hello`. The member has at most `handshake_max` to accept.
+    /// Finds a member within `time_left` and sends it the `hello` frame. The member must accept within
+    /// `handshake_max`.
     pub(crate) async fn attempt(
         &mut self,
         hello: ClientFrame,
@@ -59,7 +60,7 @@ impl Connector {
         let deadline = deadline.min(Instant::now() + handshake_max.min(HANDSHAKE_TIMEOUT));
         let connection = tokio::time::timeout_at(deadline, greet(member.clone(), hello, self.compression))
             .await
-            .unwrap_or_else(|_| Err(Refusal::new(ErrorKind::Unavailable, "no response in time")));
+            .unwrap_or_else(|_| Err(Refusal::new(ErrorKind::Unavailable, "the session handshake timed out")));
         match connection {
             Ok(_) => self.failures = 0,
             Err(_) => self.failover.abandon(&member),
@@ -72,7 +73,7 @@ impl Connector {
         self.failover.abandon(&connection.member);
     }
 
-    /// Waits after a failed attempt, longer each time.
+    /// Sleeps after a failed attempt, with exponential backoff.
     pub(crate) async fn pause(&mut self) {
         tokio::time::sleep(backoff(self.failures)).await;
         self.failures = self.failures.saturating_add(1);
@@ -91,7 +92,7 @@ async fn greet(
 
     let (outbound, frames) = mpsc::channel(FRAMES_WAITING);
     let asked_at = Instant::now();
-    outbound.try_send(hello).expect("a fresh queue has room");
+    outbound.try_send(hello).expect("a new queue is not full");
     let response = client.open(ReceiverStream::new(frames)).await.map_err(|s| refusal(&s))?;
     let mut inbound = response.into_inner();
 
@@ -101,14 +102,17 @@ async fn greet(
             Ok(Connection { member, outbound, inbound, connected, asked_at })
         }
         Some(server_frame::Greeting::Refused(detail)) => Err(detail.try_into().unwrap_or_else(|error| {
-            Refusal::new(ErrorKind::Unavailable, format!("refused without a reason: {error}"))
+            Refusal::new(
+                ErrorKind::Unavailable,
+                format!("the member rejected the session with an invalid error: {error}"),
+            )
         })),
-        None => Err(Refusal::new(ErrorKind::Unavailable, "the stream ended before a greeting")),
+        None => Err(Refusal::new(ErrorKind::Unavailable, "the stream ended during the session handshake")),
     }
 }
 
-/// Returns why a stream ended. Errors of gRPC itself are "unavailable": the session reports the outcome of
-/// its requests when it is resumed.
+/// Converts the status that ended a session stream into an error. Transport errors become `Unavailable`
+/// rather than `OutcomeUnknown`, because resuming the session reveals the outcome of its requests.
 pub(crate) fn refusal(status: &tonic::Status) -> Refusal {
     if let Some(why) = tls::explain(status) {
         return Refusal::new(ErrorKind::Unavailable, why);

@@ -1,40 +1,41 @@
-//! Errors of calls, by what the caller can do next.
+//! The SDK's error type. Its variants differ in what the caller should do next.
 
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 
-/// Why a call gave no result.
+/// The reason why a call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The cluster refused the request. A refused write had no effect and never will.
+    /// The cluster rejected the request. A rejected write has not been applied and never will be.
     #[error("{error}")]
     Refused {
-        /// Why.
+        /// The error kind and details.
         error: quorate_core::error::Error,
-        /// The refused transaction; for a read, what the member had applied.
+        /// The zxid of the rejected write. For a read, the last zxid that the member had applied.
         zxid: Zxid,
     },
-    /// The session is over, and this request had no effect. The session's ephemeral nodes and locks are
-    /// gone. [`crate::Client::successor`] opens a new session.
+    /// The session has expired, and this request had no effect. The session's ephemeral nodes and locks are
+    /// lost. [`crate::Client::successor`] opens a new session.
     #[error("the session has expired")]
     SessionExpired,
-    /// The session ended before the write was answered. The write may or may not have taken effect, and is
-    /// not sent again.
-    #[error("outcome unknown: the session ended before the answer came")]
+    /// The session ended before the write's response arrived. The write may or may not have been applied, and
+    /// is not retried.
+    #[error("outcome unknown: the session ended before the write's response arrived")]
     OutcomeUnknown,
-    /// A read that was sent with `.send()` lost its answer with the connection, and later writes have taken
-    /// effect since. Read again to see the present state.
-    #[error("the answer was lost with its connection, and later writes have taken effect: read again")]
+    /// The connection failed before the response to a pipelined read (`.send()`) arrived, and later writes of
+    /// this session have been applied since. A retry would see those writes, so the SDK does not retry. Read
+    /// again to get the current state.
+    #[error("the connection failed during a read, and later writes of this session were applied: read again")]
     Overtaken,
     /// The client was closed.
     #[error("the client is closed")]
     Closed,
-    /// More requests wait than [`crate::ClientBuilder::outstanding_max`] allows. This one was not sent:
-    /// wait for some of them first.
-    #[error("too many requests are waiting (at most {limit})")]
+    /// The request queue is full (see [`crate::ClientBuilder::outstanding_max`]), so this request was not
+    /// sent. Await some of the earlier requests first.
+    #[error("too many outstanding requests (limit {limit}): wait for earlier requests to complete")]
     TooManyRequests {
-        /// The limit.
+        /// The configured maximum number of outstanding requests.
         limit: usize,
     },
     /// No member could be reached in time, or none accepted the session.
@@ -43,13 +44,13 @@ pub enum Error {
     /// An invalid argument.
     #[error("{0}")]
     BadArguments(String),
-    /// A member sent an answer that this version does not understand.
-    #[error("invalid answer from a member: {0}")]
+    /// A member sent a response that this SDK version cannot decode or did not expect.
+    #[error("invalid response from a member: {0}")]
     Protocol(String),
 }
 
 impl Error {
-    /// Returns the kind of refusal, for example `error.kind() == ErrorKind::NoNode`.
+    /// Returns the error's kind, for checks such as `error.kind() == ErrorKind::NoNode`.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Error::Refused { error, .. } => error.kind,
@@ -62,7 +63,7 @@ impl Error {
         }
     }
 
-    /// Returns whether the same call may succeed later and is harmless to repeat.
+    /// Returns whether retrying the call is safe and may succeed.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Refused { error, .. } => error.kind.is_retryable(),

@@ -1,4 +1,4 @@
-//! The Rust SDK of Quorate: sessions, znodes, watches and recipes. docs/sdk.md shows how to do common jobs.
+//! The Rust SDK of Quorate: sessions, znodes, watches and recipes. docs/sdk.md is the user guide.
 //!
 //! ```no_run
 //! # async fn example() -> quorate::Result<()> {
@@ -20,22 +20,22 @@
 //! ```
 //!
 //! - [`Client`]: a handle to a session; [`ClientBuilder`]: its options;
-//! - [`calls`]: operations on the tree; [`Transaction`]: several of them at once;
-//! - [`watch`]: streams of events; [`SessionState`]: whether the session is connected, suspended or over;
-//! - [`registry`]: services and their instances; [`ring`]: owners of keys;
-//! - [`balance`]: channels to a service, by its name;
-//! - [`failover`]: calls without a session that move to another member when one fails;
+//! - [`calls`]: operations on the tree; [`Transaction`]: several operations applied atomically;
+//! - [`watch`]: event streams; [`SessionState`]: whether the session is connected, suspended or ended;
+//! - [`registry`]: service registration and discovery; [`ring`]: consistent hashing of keys to instances;
+//! - [`balance`]: load-balanced gRPC channels to a registered service;
+//! - [`failover`]: sessionless calls that fail over between members;
 //! - [`tls`]: encrypted connections;
 //! - [`recipes`]: locks, elections, barriers, queues and caches;
 //! - [`proto`]: the generated gRPC clients, for calls without a session.
 //!
-//! Encrypted connections are the feature `tls`, on by default; without it the crate does without rustls and ring.
+//! TLS support is the `tls` feature, which is on by default. Disabling it removes the rustls and ring
+//! dependencies.
 //!
-//! Requests take effect in the order of their calls. A write takes effect exactly once, however often its
-//! connection breaks. A read is linearizable unless told otherwise, and never sees requests that were sent
-//! after it ([`Error::Overtaken`]). A watch neither loses nor repeats an event, or reports a gap. When the
-//! session ends, unanswered writes are reported as unknown and never sent again. docs/semantics.md has the
-//! details.
+//! Requests take effect in call order. A write is applied exactly once, even across reconnects. Reads are
+//! linearizable by default, and never see writes that were sent after them (see [`Error::Overtaken`]). A
+//! watch delivers each event exactly once, or reports a gap. When the session ends, writes that are still in
+//! flight fail with [`Error::OutcomeUnknown`] and are not retried. docs/semantics.md has the details.
 
 pub mod balance;
 pub mod calls;
@@ -71,7 +71,7 @@ pub use quorate_core::reply::{Child, SessionInfo, WriteResult};
 pub use quorate_core::request::Consistency;
 pub use quorate_core::znode::{CreateMode, Stat};
 
-/// Returns the refusal that a gRPC status carries.
+/// Extracts the Quorate error from a gRPC status.
 pub use quorate_proto::convert::error_from_status;
 /// The generated gRPC clients and messages, for calls without a session. [`ClientBuilder::channel`]
 /// connects them.

@@ -45,7 +45,7 @@ pub struct ClientBuilder {
     compression: Option<CompressionEncoding>,
 }
 
-/// What the session's task needs to know.
+/// The options that the session task uses.
 #[derive(Clone, Debug)]
 pub(crate) struct Options {
     pub(crate) session_timeout: Duration,
@@ -77,8 +77,9 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds the addresses of members: `host:port`, or a URL. The client tries them in random order, and looks
-    /// names up again at each attempt. One name that resolves to several members is enough.
+    /// Adds member addresses, each as `host:port` or a URL. The client tries them in random order, and
+    /// resolves host names again for each attempt. A single name that resolves to several members is
+    /// sufficient.
     pub fn endpoints<I>(mut self, endpoints: I) -> ClientBuilder
     where
         I: IntoIterator,
@@ -88,8 +89,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long the session outlives its connection: 10 s by default. The cluster clamps it, by default
-    /// to 4 s to 40 s; [`Client::session_timeout`] returns the result.
+    /// Sets how long the session survives without a connection: 10 s by default. The cluster clamps the
+    /// value, by default to between 4 s and 40 s. [`Client::session_timeout`] returns the granted timeout.
     pub fn session_timeout(mut self, timeout: Duration) -> ClientBuilder {
         self.options.session_timeout = timeout;
         self
@@ -108,20 +109,20 @@ impl ClientBuilder {
         self
     }
 
-    /// Sends heartbeats more often than every third of the session timeout, which keeps [`Client::deadline`]
-    /// further ahead. 100 ms at least.
+    /// Sets the heartbeat interval, at least 100 ms. The default and maximum is a third of the session
+    /// timeout. A shorter interval keeps [`Client::deadline`] further in the future.
     pub fn heartbeat_interval(mut self, interval: Duration) -> ClientBuilder {
         self.options.heartbeat_interval = interval.max(Duration::from_millis(100));
         self
     }
 
-    /// Puts all paths of this client below this one. The node itself is not created.
+    /// Resolves all paths of this client relative to `path`. Does not create the node at `path`.
     pub fn chroot(mut self, path: impl Into<String>) -> ClientBuilder {
         self.chroot = path.into();
         self
     }
 
-    /// Proves an identity on every connection, for example `("digest", "user:password")`.
+    /// Adds a credential to authenticate with on every connection, for example `("digest", "user:password")`.
     pub fn auth(mut self, scheme: impl Into<String>, credential: impl Into<Bytes>) -> ClientBuilder {
         self.options.credentials.push((scheme.into(), credential.into()));
         self
@@ -133,35 +134,38 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how many requests may be under way to the cluster, and how many more may wait behind them. Further
-    /// calls fail with [`Error::TooManyRequests`]. 65,536 by default, 16 million at most.
+    /// Sets the maximum number of requests in flight: 65,536 by default, 16 million at most. The same number
+    /// again can be queued in the client. Further calls fail with [`Error::TooManyRequests`].
     pub fn outstanding_max(mut self, limit: usize) -> ClientBuilder {
         self.options.outstanding_max = limit.clamp(1, OUTSTANDING_MAX);
         self
     }
 
-    /// Compresses everything between this client and the members: for slow links, as it takes processor time on both ends.
+    /// Compresses all session traffic with gzip. This helps on slow links, and costs CPU time on both sides.
     ///
-    /// Members of release 0.1.0 refuse it. Clients of [`ClientBuilder::channel`] have options of their own.
+    /// Members that run release 0.1.0 reject compressed requests. For [`ClientBuilder::channel`], set
+    /// compression on the generated gRPC client instead.
     pub fn gzip(mut self) -> ClientBuilder {
         self.compression = Some(CompressionEncoding::Gzip);
         self
     }
 
-    /// Compresses like [`ClientBuilder::gzip`], with Zstandard, which takes less processor time. The later call counts.
+    /// Like [`ClientBuilder::gzip`], but uses Zstandard, which costs less CPU time. If both are called, the
+    /// last call wins.
     pub fn zstd(mut self) -> ClientBuilder {
         self.compression = Some(CompressionEncoding::Zstd);
         self
     }
 
-    /// Connects with TLS, by certificates in files. An endpoint without a scheme is `https://` then.
+    /// Enables TLS with certificates from PEM files. Endpoints without a scheme then default to `https://`.
     #[cfg(feature = "tls")]
     pub fn tls_files(mut self, files: crate::tls::TlsFiles) -> ClientBuilder {
         self.tls = Tls::files(files);
         self
     }
 
-    /// Connects with TLS, as configured. [`ClientBuilder::tls_files`] takes up renewed certificates, too.
+    /// Enables TLS with a fixed tonic configuration. Use [`ClientBuilder::tls_files`] to reload renewed
+    /// certificates.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, config: tonic::transport::ClientTlsConfig) -> ClientBuilder {
         self.tls = Tls::given(config);
@@ -171,11 +175,11 @@ impl ClientBuilder {
     /// Connects and opens a session.
     ///
     /// # Errors
-    /// [`Error::Connect`] if no member accepted the session in time, [`Error::Refused`] for a false
+    /// [`Error::Connect`] if no member accepted the session in time, [`Error::Refused`] for an invalid
     /// credential, [`Error::BadArguments`] for an invalid endpoint or chroot.
     ///
     /// # Cancel safety
-    /// A session that was already opened ends by its timeout.
+    /// If the future is dropped after the session was opened, that session expires after its timeout.
     pub async fn connect(self) -> Result<Client> {
         let chroot = Chroot::new(&self.chroot)?;
         let connector = Connector::new(self.failover()?.shuffled(), self.compression);
@@ -184,19 +188,21 @@ impl ClientBuilder {
         Ok(Client::new(handle, chroot, consistency))
     }
 
-    /// Opens a plain gRPC channel to the first member that answers, for the services without a session
-    /// ([`crate::proto`]): `ZnodesClient::new(builder.channel().await?)`. The channel stays with that member:
-    /// [`ClientBuilder::failover`] moves to another.
+    /// Opens a plain gRPC channel to the first member that responds, for the sessionless services in
+    /// [`crate::proto`]: `ZnodesClient::new(builder.channel().await?)`. The channel stays connected to that
+    /// member. Use [`ClientBuilder::failover`] to fail over to others.
     ///
     /// # Errors
-    /// [`Error::Connect`] if no member answers in time.
+    /// [`Error::Connect`] if no member responds in time.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn channel(&self) -> Result<tonic::transport::Channel> {
         match self.failover()?.shuffled().connection(self.options.connect_timeout).await {
             Ok(connection) => Ok(connection.channel()),
-            Err(error) => Err(Error::Connect(format!("no member of {:?} answered: {error}", self.endpoints))),
+            Err(error) => {
+                Err(Error::Connect(format!("no member at {:?} responded: {error}", self.endpoints)))
+            }
         }
     }
 

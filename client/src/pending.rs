@@ -12,18 +12,18 @@ use crate::session::Answer;
 
 type Finish<T> = Box<dyn FnOnce(Result<Answer>) -> Result<T> + Send>;
 
-/// A request under way. It is already queued behind all earlier requests, and is sent even if this future
-/// is never polled.
+/// The future of a queued request. The request is ordered after all earlier ones, and is sent even if this
+/// future is never polled.
 ///
-/// Requests take effect in the order in which they were queued, on any connection. If a read's answer is
-/// lost with its connection, the client sends the read again, unless later writes have taken effect
-/// meanwhile: the read would see them. A read that was sent with `.send()` then ends with
-/// [`Error::Overtaken`]. A read that was awaited directly is sent again all the same, because its caller
-/// has sent nothing after it.
+/// Requests take effect in queue order, even across reconnects. If the connection fails before a read's
+/// response arrives, the client retries the read, unless later writes of the session have been applied in the
+/// meantime: the retry would see them. In that case a read that was queued with `.send()` fails with
+/// [`Error::Overtaken`]. A read that was awaited directly is always retried, because its caller cannot have
+/// sent anything after it.
 ///
 /// # Cancel safety
-/// Dropping this discards the answer, not the request: a write still takes effect.
-#[must_use = "the answer is lost; for a write that includes its failure"]
+/// Dropping the future discards the response but does not cancel the request: a write is still applied.
+#[must_use = "dropping it discards the response, including any error"]
 pub struct Pending<T> {
     receiver: oneshot::Receiver<Result<Answer>>,
     finish: Option<Finish<T>>,
@@ -45,7 +45,7 @@ impl<T> Future for Pending<T> {
         let answer = match Pin::new(&mut self.receiver).poll(context) {
             Poll::Pending => return Poll::Pending,
             Poll::Ready(Ok(answer)) => answer,
-            // The task is gone without a word: its runtime has ended.
+            // The session task was dropped without responding, because its runtime shut down.
             Poll::Ready(Err(_)) => Err(Error::Closed),
         };
         let finish = self.finish.take().expect("a future is not polled again once it is ready");

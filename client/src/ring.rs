@@ -1,6 +1,8 @@
-//! Finds the instance that owns a key, in a service that is followed. It needs no network and no lock.
+//! Finds the instance that owns a key, using the local copy of a service. Lookups need no network access and
+//! no lock.
 //!
-//! `quorate_core::ring` builds the ring as gRPC and Envoy do, so everyone with the same version agrees.
+//! `quorate_core::ring` builds the same hash ring as gRPC and Envoy, so all clients with the same service
+//! version agree on the owner.
 
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ pub use quorate_core::ring::{Algorithm, Member, Placement, Ring, Sizing, hash_ke
 use crate::registry::{Entry, ServiceFollower, ServiceRing};
 
 impl ServiceFollower {
-    /// Returns the ring of the newest known version.
+    /// Returns the hash ring of the latest known service version.
     pub fn ring(&self) -> Arc<ServiceRing> {
         self.current.load().ring()
     }
@@ -21,20 +23,20 @@ impl ServiceFollower {
         Some(ring.entries[owner].clone())
     }
 
-    /// Returns `count` instances for a key: the owner, then those that replace it if it fails.
+    /// Returns up to `count` instances for a key: the owner first, then its fallbacks in ring order.
     pub fn replicas(&self, key: impl AsRef<[u8]>, count: usize) -> Vec<Arc<Entry>> {
         self.ring().locate(key.as_ref(), count).into_iter().cloned().collect()
     }
 
-    /// Returns whether the instance `id` owns a key and may act on it. It may not while a draining instance
-    /// still has the key.
+    /// Returns whether the instance `id` owns a key and may act on it. Returns `false` while a draining
+    /// instance is still handing the key over.
     ///
-    /// It also may not once the follower's session is over, because the cluster then gives its keys to
-    /// others. A process that was paused may learn this too late: use a lock's fencing token for work that
+    /// Also returns `false` once this follower's session has ended, because the cluster then reassigns the
+    /// instance's keys. A paused process may notice that too late: use a lock's fencing token for work that
     /// must never be done twice.
     ///
-    /// A draining owner sees [`ServiceFollower::changed`] before the new owner gets `true` here, which
-    /// happens only when the draining instance has gone.
+    /// A draining owner is notified through [`ServiceFollower::changed`] first. The new owner gets `true`
+    /// only after the draining instance has been removed.
     pub fn may_own(&self, id: &str, key: impl AsRef<[u8]>) -> bool {
         if self.session.borrow().is_over() || self.changes.borrow().1.is_some() {
             return false;

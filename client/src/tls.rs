@@ -1,4 +1,5 @@
-//! Encrypted connections. Without the feature `tls` there are none, and the crate does without rustls and ring.
+//! TLS for client connections. Without the `tls` feature only plaintext is supported, and rustls and ring are
+//! not compiled.
 
 use tonic::transport::Endpoint;
 
@@ -7,7 +8,7 @@ use crate::error::{Error, Result};
 #[cfg(feature = "tls")]
 pub use files::TlsFiles;
 
-/// How connections are encrypted.
+/// A client's TLS configuration, if it has one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tls {
     #[cfg(feature = "tls")]
@@ -41,7 +42,8 @@ impl Tls {
         "http"
     }
 
-    /// Lets the next connection to an endpoint be encrypted as chosen. Files are read now: they may have changed.
+    /// Returns `endpoint` with the TLS configuration applied. Reads certificate files on each call, because
+    /// they may have been renewed.
     pub(crate) fn apply(&self, endpoint: &Endpoint) -> Result<Endpoint> {
         #[cfg(feature = "tls")]
         if endpoint.uri().scheme_str() == Some("https") {
@@ -53,13 +55,17 @@ impl Tls {
             return endpoint.clone().tls_config(config).map_err(|error| Error::BadArguments(told(&error)));
         }
         if cfg!(not(feature = "tls")) && endpoint.uri().scheme_str() == Some("https") {
-            return Err(Error::BadArguments(format!("{}: needs the feature \"tls\"", endpoint.uri())));
+            return Err(Error::BadArguments(format!(
+                "endpoint {} uses https, which requires the crate feature \"tls\"",
+                endpoint.uri()
+            )));
         }
         Ok(endpoint.clone())
     }
 }
 
-/// Says in plain words why a connection or a call failed for TLS, or for lack of it; `None` if it was something else.
+/// Returns a readable explanation if `error` was caused by a TLS failure or a TLS/plaintext mismatch,
+/// otherwise `None`.
 pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     #[cfg(feature = "tls")]
     {
@@ -72,7 +78,7 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     }
 }
 
-/// An error in plain words, or with all that stand behind it.
+/// Formats an error as its TLS explanation if it has one, otherwise as its chain of sources.
 pub(crate) fn told(error: &(dyn std::error::Error + 'static)) -> String {
     explain(error).unwrap_or_else(|| chain(error).map(ToString::to_string).collect::<Vec<_>>().join(": "))
 }
@@ -96,8 +102,8 @@ mod files {
 
     use crate::error::{Error, Result};
 
-    /// Certificates as PEM files. They are read for each new connection, so a client that runs for months takes up
-    /// renewed ones.
+    /// The paths of a client's PEM files. The files are read for each new connection, so a long-running
+    /// client picks up renewed certificates.
     ///
     /// ```no_run
     /// # async fn example() -> quorate::Result<()> {
@@ -116,34 +122,35 @@ mod files {
     }
 
     impl TlsFiles {
-        /// None yet: members are checked by the authorities that this machine trusts, and the client shows no
-        /// certificate.
+        /// Returns a configuration that verifies members against the system's trusted CAs and presents no
+        /// client certificate.
         pub fn new() -> TlsFiles {
             TlsFiles::default()
         }
 
-        /// Sets the authority, or several in one file, that signs the members' certificates.
+        /// Sets the file with the CA certificate, or CA bundle, that members' certificates are verified
+        /// against.
         pub fn authority(mut self, path: impl Into<PathBuf>) -> TlsFiles {
             self.authority = Some(path.into());
             self
         }
 
-        /// Sets what the client shows: its certificate and the private key.
+        /// Sets the client certificate and its private key, for mutual TLS.
         pub fn certificate(mut self, certificate: impl Into<PathBuf>, key: impl Into<PathBuf>) -> TlsFiles {
             self.certificate = Some((certificate.into(), key.into()));
             self
         }
 
-        /// Sets the name that the members' certificates have, if it is not that of the endpoint.
+        /// Sets the name to expect in members' certificates. Defaults to the endpoint's host.
         pub fn server_name(mut self, name: impl Into<String>) -> TlsFiles {
             self.server_name = Some(name.into());
             self
         }
 
-        /// Reads the files.
+        /// Reads the files and returns a tonic TLS configuration.
         ///
         /// # Errors
-        /// [`Error::BadArguments`] names the file.
+        /// [`Error::BadArguments`], with the file's path, if a file is unreadable or invalid.
         pub fn load(&self) -> Result<ClientTlsConfig> {
             let mut config = match &self.authority {
                 Some(path) => {
@@ -172,8 +179,8 @@ mod files {
         }
     }
 
-    /// What one link of an error's chain says of TLS. An I/O error hides the error that it is made of from its chain, and
-    /// HTTP/2 keeps only the text of it.
+    /// Explains a single error of a source chain, if it is a TLS error. `io::Error` omits its inner error
+    /// from the chain, and h2 keeps only that error's text, so both cases are handled here.
     pub(super) fn reason(error: &(dyn StdError + 'static)) -> Option<String> {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner: Option<&(dyn StdError + 'static)> = inner.map(|inner| inner as _);
@@ -182,32 +189,32 @@ mod files {
         };
         Some(match error {
             TlsError::InvalidMessage(_) => {
-                "this port speaks plain text: write http:// before the address".into()
+                "this port does not use TLS: prefix the address with http://".into()
             }
             TlsError::InvalidCertificate(CertificateError::UnknownIssuer) => {
-                "the member's certificate is of another authority than the one named here".into()
+                "the member's certificate is not signed by a trusted CA: check the CA certificate".into()
             }
             TlsError::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            ) => format!("{error}; the server name can be set apart from the address"),
+            ) => format!("{error}; set the TLS server name if it differs from the address"),
             TlsError::InconsistentKeys(_) => {
-                "the client's key does not belong to its certificate: name the two files that were made together".into()
+                "the client's private key does not match its certificate: use a matching pair of files".into()
             }
             TlsError::AlertReceived(alert) => return refused_as(&format!("{alert:?}")),
             other => format!("TLS: {other}"),
         })
     }
 
-    /// Why a member ended the handshake, by the name of its alert (RFC 8446, section 6.2).
+    /// Explains why a member aborted the handshake, given the name of its TLS alert (RFC 8446, section 6.2).
     fn refused_as(alert: &str) -> Option<String> {
         Some(match alert {
-            "CertificateRequired" => "the member asks for a certificate, and none was shown".into(),
+            "CertificateRequired" => "the member requires a client certificate, but none was provided".into(),
             "UnknownCA" | "BadCertificate" | "CertificateUnknown" | "DecryptError" => {
-                "the member does not accept this certificate: is it of the authority in its tls_client_ca?"
+                "the member rejected the client certificate: check that it is signed by the CA in tls_client_ca"
                     .into()
             }
-            "CertificateExpired" => "the certificate shown has expired".into(),
-            other => format!("the member refuses the connection: {other}"),
+            "CertificateExpired" => "the client certificate has expired".into(),
+            other => format!("the member rejected the TLS handshake: {other}"),
         })
     }
 }

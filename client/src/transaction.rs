@@ -1,4 +1,4 @@
-//! Transactions: several operations that take effect together or not at all, with conditions.
+//! Transactions: several operations, with optional preconditions, that are applied atomically.
 
 use std::future::IntoFuture;
 
@@ -14,11 +14,11 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::pending::Pending;
 
-/// Several operations that take effect together or not at all. Later ones see the effects of earlier ones.
+/// Several operations that are applied atomically. Each operation sees the effects of those before it.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client, token: quorate::Zxid) -> quorate::Result<()> {
-/// // Only while the lock is still held with this fencing token.
+/// // Applied only if the lock is still held with this fencing token.
 /// client.transaction().guard_lock("/locks/ledger", token).set("/ledger", "42").send().await?;
 /// # Ok(())
 /// # }
@@ -33,7 +33,7 @@ pub struct Transaction<'a> {
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The transaction.
+    /// The transaction's zxid.
     pub zxid: Zxid,
     /// The results of the operations, in order.
     pub results: Vec<WriteResult>,
@@ -44,12 +44,12 @@ impl<'a> Transaction<'a> {
         Transaction { client, operations: Vec::new() }
     }
 
-    /// Creates a persistent, open node.
+    /// Creates a persistent node with an open ACL.
     pub fn create(self, path: &str, data: impl Into<Bytes>) -> Self {
         self.create_with(path, data, CreateMode::Persistent, AclEntry::open())
     }
 
-    /// Creates a node of any kind.
+    /// Creates a node with the given mode and ACL.
     pub fn create_with(
         self,
         path: &str,
@@ -95,13 +95,13 @@ impl<'a> Transaction<'a> {
         self.and(MultiOperation::Guard(Guard::Lock { path, token }))
     }
 
-    /// Requires that this transaction was the last to set the node's data.
+    /// Requires that the node's data was last modified at `zxid` (its mzxid).
     pub fn guard_modified(self, path: &str, zxid: Zxid) -> Self {
         let path = self.client.chroot.outward(path);
         self.and(MultiOperation::Guard(Guard::Modified { path, zxid }))
     }
 
-    /// Requires that this transaction created the node.
+    /// Requires that the node was created at `zxid` (its czxid).
     pub fn guard_created(self, path: &str, zxid: Zxid) -> Self {
         let path = self.client.chroot.outward(path);
         self.and(MultiOperation::Guard(Guard::Created { path, zxid }))
@@ -116,7 +116,7 @@ impl<'a> Transaction<'a> {
     /// Queues the transaction.
     ///
     /// # Errors
-    /// Those of the first operation that failed, with its index in
+    /// The error of the first operation that failed, with the operation's index in
     /// [`quorate_core::error::Error::operation`]; `GuardFailed`; `TooLarge`.
     pub fn send(self) -> Pending<Committed> {
         let client = self.client;

@@ -1,6 +1,6 @@
 //! Watches: persistent ones are streams, one-shot ones are futures. Dropping either removes the watch.
 //!
-//! session/watches.rs keeps watches alive over lost connections, and handles slow listeners.
+//! session/watches.rs re-registers watches after a reconnect, and handles slow listeners.
 
 use std::future::{Future, IntoFuture};
 use std::pin::Pin;
@@ -27,33 +27,33 @@ const CAPACITY: usize = 1024;
 /// The upper limit of [`WatchCall::capacity`].
 const CAPACITY_MAX: usize = 1 << 24;
 
-/// What happened to a watched node.
+/// A change to a watched node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEvent {
-    /// The event's position in the order of all events. Pass it as `since` to watch what follows.
+    /// The event's position in the total order of events. Pass it to `since` to resume after this event.
     pub position: Position,
-    /// What happened.
+    /// The kind of change.
     pub kind: EventKind,
     /// The node that changed; for `NodeChildrenChanged` the parent.
     pub path: String,
-    /// The node's, after the change or before its deletion; the changed child's for
-    /// `NodeChildrenChanged`.
+    /// The node's Stat after the change, or just before its deletion. For `NodeChildrenChanged`, the Stat of
+    /// the changed child.
     pub stat: Stat,
-    /// The node's data; `None` if the watch did not ask for values.
+    /// The node's data; `None` if the watch was registered without `with_value`.
     pub value: Option<Value>,
 }
 
-/// What a persistent watch returns.
+/// An item of a persistent watch's stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchEvent {
-    /// Something happened.
+    /// A watched node changed.
     Node(NodeEvent),
-    /// The cluster no longer knows what happened since the last event: read again. Later events are after
-    /// this position, and a read from now on sees everything before it.
+    /// Events were lost, because the change log no longer covers the time since the last event. Read the
+    /// watched nodes again: a new read sees everything up to this position, and later events come after it.
     Gap(Position),
 }
 
-/// See [`Client::watch`].
+/// A call that registers a persistent watch. Returned by [`Client::watch`].
 #[derive(Clone, Debug)]
 #[must_use = "a call does nothing until it is sent or awaited"]
 pub struct WatchCall<'a> {
@@ -73,35 +73,35 @@ impl<'a> WatchCall<'a> {
         WatchCall { client, path, kind, since: None, with_value: false, capacity: CAPACITY, consistency }
     }
 
-    /// Sets where the watch starts; the client's option is the default. A linearizable watch gets no change
-    /// that was acknowledged before the call. A session watch may get some of those first, if its member is
-    /// behind. With [`WatchCall::since`] this has no effect.
+    /// Sets the consistency of the watch's starting point. Defaults to the client's setting. A linearizable
+    /// watch reports no change that was acknowledged before the call. A session-consistent watch may report
+    /// such changes if its member lags. Has no effect together with [`WatchCall::since`].
     pub fn consistency(mut self, consistency: Consistency) -> Self {
         self.consistency = consistency;
         self
     }
 
-    /// Watches the node and everything below it. There is no `NodeChildrenChanged` then.
+    /// Watches the node and all its descendants. A recursive watch reports no `NodeChildrenChanged` events.
     pub fn recursive(mut self) -> Self {
         self.kind = WatchKind::Recursive;
         self
     }
 
-    /// Starts after this position and replays what has happened since. `Position::after(node.zxid)`
-    /// continues from a read without a gap.
+    /// Starts after `position` and replays the events since then. Use `Position::after(node.zxid)` to
+    /// continue from a read without missing a change.
     pub fn since(mut self, position: Position) -> Self {
         self.since = Some(position);
         self
     }
 
-    /// Adds the node's data to events. The cluster keeps only small values.
+    /// Includes the node's data in events. The cluster keeps only small values in its change log.
     pub fn with_value(mut self) -> Self {
         self.with_value = true;
         self
     }
 
-    /// Sets how many events may wait for the listener: 1,024 by default, 16 million at most. Beyond that
-    /// the watch pauses. When the listener has caught up, it gets the missed events from the cluster.
+    /// Sets how many events the client buffers for this watch: 1,024 by default, 16 million at most. When the
+    /// buffer is full, the watch pauses. Once the buffer is drained, the cluster replays the missed events.
     pub fn capacity(mut self, events: usize) -> Self {
         self.capacity = events.clamp(1, CAPACITY_MAX);
         self
@@ -110,8 +110,8 @@ impl<'a> WatchCall<'a> {
     /// Queues the call. The watch gets events of writes that are sent after it.
     ///
     /// # Errors
-    /// Those of the call, and [`Error::Overtaken`] if the watch has no [`WatchCall::since`] and could start
-    /// too late.
+    /// Same as [`Client::watch`]. Also [`Error::Overtaken`] if the watch has no [`WatchCall::since`] and a
+    /// retry after a reconnect would miss later writes.
     pub fn send(self) -> Pending<Watch> {
         self.queue(Place::Kept)
     }
@@ -119,7 +119,7 @@ impl<'a> WatchCall<'a> {
     fn queue(self, place: Place) -> Pending<Watch> {
         let WatchCall { client, path, kind, since, with_value, capacity, consistency } = self;
         let (consistency, place) = match since {
-            // Wherever and whenever it is left, it begins there.
+            // A watch with an explicit start position gets the same events whenever it is registered.
             Some(_) => (Consistency::Session, Place::Open),
             None => (consistency, place),
         };
@@ -139,8 +139,8 @@ impl IntoFuture for WatchCall<'_> {
     }
 }
 
-/// A persistent watch: a stream of events in the order of the transactions, without loss or repetition,
-/// over lost connections. It ends with an error when the session is over or the client may no longer watch.
+/// A persistent watch: a stream of events in zxid order, without loss or duplicates across reconnects. The
+/// stream ends with an error when the session ends or the client loses permission to watch.
 ///
 /// A watch does not keep the session alive; a [`Client`] does.
 #[derive(Debug)]
@@ -153,10 +153,10 @@ impl Watch {
     /// Waits for the next event. Returns `None` after an error.
     ///
     /// # Errors
-    /// The session is over, or the watch could not be registered on a new connection.
+    /// The session has ended, or the watch could not be re-registered after a reconnect.
     ///
     /// # Cancel safety
-    /// No event is lost.
+    /// This method is cancel safe: no event is lost.
     pub async fn next(&mut self) -> Option<Result<WatchEvent>> {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
@@ -186,14 +186,14 @@ pub struct OneShot {
 }
 
 impl Future for OneShot {
-    /// Waits for the event. Fails if the session ends, or with `WatchGap` if the cluster no longer knows
-    /// whether there was an event.
+    /// The event. The future fails if the session ends, or with `WatchGap` if the change log no longer shows
+    /// whether the watch should have fired.
     type Output = Result<NodeEvent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<NodeEvent>> {
         self.listener.poll(context).map(|told| match told? {
             WatchEvent::Node(event) => Ok(event),
-            WatchEvent::Gap(_) => Err(Error::Protocol("a one-shot watch does not go on behind a gap".into())),
+            WatchEvent::Gap(_) => Err(Error::Protocol("unexpected gap event for a one-shot watch".into())),
         })
     }
 }
@@ -211,7 +211,7 @@ pub struct AndWatch<'a, T> {
 }
 
 impl<'a, T: 'static> AndWatch<'a, T> {
-    /// `path` is the cluster's.
+    /// Creates the call. `path` is a server path, with the chroot already applied.
     pub(crate) fn new(
         client: &'a Client,
         request: ReadRequest,
@@ -226,7 +226,7 @@ impl<'a, T: 'static> AndWatch<'a, T> {
     /// Queues the call. The read does not see writes that are sent after it, but the watch does.
     ///
     /// # Errors
-    /// Those of the read, and [`Error::Overtaken`]. Then no watch is registered.
+    /// The errors of the read itself, and [`Error::Overtaken`]. After an error no watch is registered.
     pub fn send(self) -> Pending<(T, OneShot)> {
         self.queue(Place::Kept)
     }
@@ -248,7 +248,7 @@ impl<T: 'static> IntoFuture for AndWatch<'_, T> {
     }
 }
 
-/// The hearing end of a watch.
+/// The receiving end of a watch.
 #[derive(Debug)]
 struct Listener {
     key: u64,
@@ -267,7 +267,7 @@ fn listen(
     with_value: bool,
     capacity: usize,
 ) -> (WatchSender, Listener) {
-    // One more for the word that the watch is paused.
+    // One extra slot is reserved for the `Paused` notification.
     let (sender, told) = mpsc::channel(capacity + 1);
     let key = client.handle.next_watch_key();
     let listener = Listener {
@@ -293,7 +293,7 @@ impl Listener {
                     self.ask(Control::Resume(self.key));
                     continue;
                 }
-                // The task's last word found no room in the queue.
+                // The queue was full when the session ended, so the task could not enqueue the error.
                 Poll::Ready(None) => {
                     Poll::Ready(Err(self.facts.ended.get().cloned().unwrap_or(Error::Closed)))
                 }
@@ -312,7 +312,7 @@ impl Listener {
     }
 
     fn ask(&self, control: Control) {
-        // Without a sender the session is over, and the watch with it.
+        // If the upgrade fails, the session has ended and the watch no longer exists.
         if let Some(sender) = self.control.upgrade() {
             let _ = sender.send(control);
         }
@@ -321,7 +321,8 @@ impl Listener {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        // First this: the task removes a watch that nobody hears when it comes to stand.
+        // Close the queue first. If the registration is still in flight, the task sees the closed queue when
+        // the response arrives, and removes the watch then.
         self.told.close();
         self.ask(Control::Remove(self.key));
     }

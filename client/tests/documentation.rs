@@ -1,13 +1,13 @@
-//! The Rust code in docs/ is part of the examples, which compile and run.
+//! Checks that every Rust block in docs/ is an excerpt of an example, so that it is known to compile.
 
 use std::fs;
 use std::path::Path;
 
-/// All lines of the files in a folder with this extension, without indentation, one text a file.
+/// Returns the path and text, without indentation, of each file in `folder` that has this extension.
 fn texts(folder: &str, extension: &str) -> Vec<(String, String)> {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-    let entries = fs::read_dir(&folder).expect("the folder is in the repository");
-    let paths = entries.map(|entry| entry.expect("the folder can be read").path());
+    let entries = fs::read_dir(&folder).expect("the directory is in the repository");
+    let paths = entries.map(|entry| entry.expect("the directory can be read").path());
     paths
         .filter(|path| path.extension().is_some_and(|found| found == extension))
         .map(|path| {
@@ -30,5 +30,5 @@ fn every_rust_block_in_the_docs_is_part_of_an_example() {
             assert!(is_there, "{page}: no file in client/examples has these lines:\n{code}");
         }
     }
-    assert!(blocks > 0, "the docs show no Rust");
+    assert!(blocks > 0, "the docs contain no Rust blocks");
 }

@@ -1,4 +1,5 @@
-//! Request bodies that can be sent again, and response bodies that report how the request ended.
+//! Request bodies that can be replayed for a retry, and response bodies that report the request's final
+//! status.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,14 +12,14 @@ use tonic::{Code, Status};
 
 use super::call::InFlight;
 
-/// A request is kept for sending it again up to this size.
+/// The maximum size of a request body that is buffered for retries.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
-/// A request's body, of which each attempt takes a copy of its own.
+/// A replayable request body. Each attempt reads it through its own copy.
 #[derive(Clone, Debug)]
 pub(super) struct Replayed {
     shared: Arc<Mutex<Kept>>,
-    /// Frames that this attempt has given.
+    /// The number of frames that this copy has yielded.
     given: usize,
 }
 
@@ -28,7 +29,7 @@ struct Kept {
     frames: Vec<Bytes>,
     bytes: usize,
     is_over: bool,
-    /// Too large, or with trailers: it can be sent once only.
+    /// Whether the body cannot be replayed, because it is too large, has trailers or failed.
     is_lost: bool,
 }
 
@@ -39,12 +40,12 @@ impl Replayed {
         Replayed { shared: Arc::new(Mutex::new(kept)), given: 0 }
     }
 
-    /// The whole body again, if it was kept.
+    /// Returns a copy that starts at the beginning of the body, or `None` if the body cannot be replayed.
     pub(super) fn again(&self) -> Option<Replayed> {
         (!self.kept().is_lost).then(|| Replayed { shared: self.shared.clone(), given: 0 })
     }
 
-    /// Whether no attempt has taken anything of it: then nobody can have acted on it.
+    /// Returns whether no attempt has read any of the body. If so, no instance can have executed the request.
     pub(super) fn is_untouched(&self) -> bool {
         let kept = self.kept();
         kept.frames.is_empty() && !kept.is_lost
@@ -113,7 +114,7 @@ impl http_body::Body for Replayed {
     }
 }
 
-/// A response's body: when it ends, so does the request's part in what is under way.
+/// A response body that marks its request as complete when the body ends.
 #[derive(Debug)]
 pub(super) struct Tracked {
     inner: Body,
@@ -157,7 +158,7 @@ impl http_body::Body for Tracked {
     }
 }
 
-/// The gRPC code among headers or trailers.
+/// Returns the gRPC status code in these headers or trailers, or `Ok` if they have none.
 pub(super) fn code_of(headers: &http::HeaderMap) -> Code {
     Status::from_header_map(headers).map_or(Code::Ok, |status| status.code())
 }
@@ -166,7 +167,7 @@ pub(super) fn code_of(headers: &http::HeaderMap) -> Code {
 mod tests {
     use super::*;
 
-    /// A body of some frames.
+    /// A body that yields the given frames.
     struct Frames(Vec<&'static [u8]>);
 
     impl http_body::Body for Frames {
@@ -184,17 +185,17 @@ mod tests {
 
     async fn frame(body: &mut Replayed) -> Option<Bytes> {
         let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
-        frame.map(|frame| frame.expect("no error").into_data().expect("data"))
+        frame.map(|frame| frame.expect("no error is expected").into_data().expect("the frame has data"))
     }
 
     #[tokio::test]
     async fn a_body_that_was_sent_by_half_is_sent_again_whole() {
         let body = Replayed::new(Body::new(Frames(vec![b"a", b"b", b"c"])));
         assert!(body.is_untouched());
-        let mut first = body.again().expect("kept");
+        let mut first = body.again().expect("the body is buffered");
         assert_eq!(frame(&mut first).await.as_deref(), Some(&b"a"[..]));
         assert!(!body.is_untouched());
-        let mut second = body.again().expect("kept");
+        let mut second = body.again().expect("the body is buffered");
         for expected in [&b"a"[..], b"b", b"c"] {
             assert_eq!(frame(&mut second).await.as_deref(), Some(expected));
         }
@@ -206,7 +207,7 @@ mod tests {
     async fn a_large_body_is_sent_once_only() {
         static LARGE: [u8; KEPT_BYTES_MAX] = [7; KEPT_BYTES_MAX];
         let body = Replayed::new(Body::new(Frames(vec![&LARGE, b"b", b"c"])));
-        let mut first = body.again().expect("kept");
+        let mut first = body.again().expect("the body is buffered");
         assert_eq!(frame(&mut first).await.map(|data| data.len()), Some(KEPT_BYTES_MAX));
         for expected in [&b"b"[..], b"c"] {
             assert_eq!(frame(&mut first).await.as_deref(), Some(expected));

@@ -21,10 +21,10 @@ use super::selection::Candidate;
 use super::target::Target;
 use super::{Balanced, Key, Shared};
 
-/// How long a request counts for the retries that it allows.
+/// The sliding window over which the retry budget counts requests.
 const BUDGET_WINDOW: Duration = Duration::from_secs(10);
 
-/// What the policy in force lets this client do.
+/// The state of the policy's client-side limits: retry budget, rate limit and pending requests.
 #[derive(Default)]
 pub(super) struct Budgets {
     current: Mutex<Option<(RetryBudget, Arc<TpsBudget>)>>,
@@ -40,7 +40,7 @@ struct Tokens {
 }
 
 impl Budgets {
-    /// Takes a token, if the policy limits requests and there is one.
+    /// Takes a token from the rate limiter, if the policy has a rate limit. Fails if the bucket is empty.
     fn admit(&self, limit: Option<RateLimit>) -> Result<(), Status> {
         let Some(limit) = limit else { return Ok(()) };
         let now = Instant::now();
@@ -53,21 +53,24 @@ impl Budgets {
         let more = now.duration_since(bucket.filled).as_secs_f64() * f64::from(limit.per_second);
         (bucket.left, bucket.filled) = ((bucket.left + more).min(limit.burst.into()), now);
         if bucket.left < 1.0 {
-            let detail = format!("more than the policy's {} requests a second", limit.per_second);
+            let detail = format!(
+                "the service policy's rate limit of {} requests per second was exceeded",
+                limit.per_second
+            );
             return Err(Status::resource_exhausted(detail));
         }
         bucket.left -= 1.0;
         Ok(())
     }
 
-    /// A place among those who wait for an instance, if the policy has one left.
+    /// Counts a request as waiting for an instance. Fails if the circuit breaker's pending limit is reached.
     fn wait(&self, breaker: Option<CircuitBreaker>) -> Result<Waiting<'_>, Status> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiting = Waiting(self);
         match breaker {
-            Some(breaker) if before >= breaker.pending.into() => {
-                Err(Status::resource_exhausted("the policy's circuit breaker is open"))
-            }
+            Some(breaker) if before >= breaker.pending.into() => Err(Status::resource_exhausted(
+                "the circuit breaker is open: too many requests are waiting for an instance",
+            )),
             _ => Ok(waiting),
         }
     }
@@ -87,7 +90,7 @@ impl Budgets {
     }
 }
 
-/// One that waits; dropping it gives up its place.
+/// A guard that counts a request as waiting for an instance until it is dropped.
 struct Waiting<'a>(&'a Budgets);
 
 impl Drop for Waiting<'_> {
@@ -102,8 +105,8 @@ impl fmt::Debug for Budgets {
     }
 }
 
-/// A request under way to an instance; what is not finished when it is dropped was given up by the
-/// caller, and says nothing about the instance.
+/// A guard for a request in flight to an instance. Dropping it without `finish` means that the caller
+/// cancelled the request, which counts as neither a success nor a failure of the instance.
 #[derive(Debug)]
 pub(super) struct InFlight {
     target: Arc<Target>,
@@ -116,11 +119,11 @@ impl InFlight {
         InFlight { target: target.clone(), since: Instant::now() }
     }
 
-    /// It was answered with this code.
+    /// Records the request's latency and status code for outlier detection.
     pub(super) fn finish(self, code: Code) {
         let latency = self.since.elapsed();
         match code {
-            // What the instance, not the request, is to blame for.
+            // These codes indicate a fault of the instance rather than of the request.
             Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
                 self.target.fail(latency);
             }
@@ -176,7 +179,9 @@ impl Shared {
         let mut attempt = 1;
         loop {
             let candidate = deadline.limit(self.candidate(hash)).await??;
-            let copy = body.again().ok_or_else(|| Status::internal("a lost body is not sent again"))?;
+            let copy = body
+                .again()
+                .ok_or_else(|| Status::internal("cannot retry: the request body was not buffered"))?;
             let mut again = http::Request::new(Body::new(copy));
             *again.method_mut() = parts.method.clone();
             *again.uri_mut() = parts.uri.clone();
@@ -192,7 +197,8 @@ impl Shared {
                 Err(status) => Ok(status),
             };
             let may_repeat = match &failure {
-                // The instance itself refused: a repeat is as good as the caller says.
+                // The instance responded with `UNAVAILABLE`. Retry only if the caller declared its calls
+                // idempotent.
                 Err(_) => self.retries_unanswered && body.again().is_some(),
                 Ok(_) => body.is_untouched() || self.retries_unanswered && body.again().is_some(),
             };
@@ -206,7 +212,7 @@ impl Shared {
         }
     }
 
-    /// Picks somebody, waiting for one if there is nobody.
+    /// Picks an instance, and waits for one if none is available.
     async fn candidate(&self, hash: Option<u64>) -> Result<Candidate, Status> {
         if let Some(candidate) = self.current.load().pick(hash) {
             return Ok(candidate.clone());
@@ -218,7 +224,7 @@ impl Shared {
                 ready.borrow_and_update();
                 let freed = self.freed.notified();
                 tokio::pin!(freed);
-                // Before looking: each end from here on wakes somebody who waits, and two wake two.
+                // Register before picking, so that each request that completes from now on wakes one waiter.
                 freed.as_mut().enable();
                 if let Some(candidate) = self.current.load().pick(hash) {
                     return Some(candidate.clone());
@@ -233,13 +239,13 @@ impl Shared {
             Ok(Some(candidate)) => Ok(candidate),
             Ok(None) | Err(_) => {
                 self.changed.notify_one();
-                Err(Status::unavailable("no instance of the service can take the request"))
+                Err(Status::unavailable("no instance of the service is available"))
             }
         }
     }
 }
 
-/// Until when the policy lets a request wait for its answer.
+/// The deadline for a request's response, as set by the policy's timeout.
 #[derive(Clone, Copy)]
 struct Deadline {
     until: Option<Instant>,
@@ -247,7 +253,7 @@ struct Deadline {
 }
 
 impl Deadline {
-    /// 0: never.
+    /// Returns the deadline `timeout_ms` from now. 0 means no deadline.
     fn after(timeout_ms: u32) -> Deadline {
         let until = Instant::now() + Duration::from_millis(timeout_ms.into());
         Deadline { until: (timeout_ms > 0).then_some(until), timeout_ms }
@@ -257,18 +263,22 @@ impl Deadline {
         let Some(until) = self.until else { return Ok(work.await) };
         let done = tokio::time::timeout_at(until, work).await;
         let timeout_ms = self.timeout_ms;
-        done.map_err(|_| Status::deadline_exceeded(format!("no answer within the policy's {timeout_ms} ms")))
+        done.map_err(|_| {
+            Status::deadline_exceeded(format!(
+                "no response within the service policy's timeout of {timeout_ms} ms"
+            ))
+        })
     }
 }
 
-/// One attempt.
+/// Sends one attempt of a request to `candidate`, and records the outcome.
 async fn send(
     candidate: &Candidate,
     request: http::Request<Body>,
     deadline: Deadline,
 ) -> Result<http::Response<Body>, Status> {
     let Some((number, mut channel)) = candidate.target.channel() else {
-        return Err(Status::unavailable("the connection broke"));
+        return Err(Status::unavailable("the connection to the instance was lost"));
     };
     let in_flight = InFlight::new(&candidate.target);
     let sent = async {
@@ -290,11 +300,11 @@ async fn send(
             };
             Ok(http::Response::from_parts(parts, body))
         }
-        // The caller's own deadline: the instance was too slow for it.
+        // The instance did not respond within the caller's `grpc-timeout`.
         Ok(Err(error)) if is_timeout(&error) => {
             candidate.target.miss(number, in_flight.since.elapsed());
             in_flight.finish(Code::DeadlineExceeded);
-            Err(Status::deadline_exceeded("no answer within the request's own deadline"))
+            Err(Status::deadline_exceeded("no response within the request's deadline"))
         }
         Ok(Err(error)) => {
             candidate.target.break_off(number);
@@ -310,13 +320,13 @@ async fn send(
     }
 }
 
-/// Whether a request's own deadline (`grpc-timeout`) has passed.
+/// Returns whether the error was caused by the request's own deadline (`grpc-timeout`).
 fn is_timeout(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
     causes.any(|error| error.is::<tonic::TimeoutExpired>())
 }
 
-/// An error with its causes: tonic's own text names none.
+/// Formats an error with its chain of sources, which tonic's own message omits.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -348,7 +358,7 @@ mod tests {
     fn only_so_many_wait() {
         let budgets = Budgets::default();
         let breaker = Some(CircuitBreaker { requests: 1, pending: 1 });
-        let first = budgets.wait(breaker).expect("a place");
+        let first = budgets.wait(breaker).expect("one request may wait");
         assert!(budgets.wait(breaker).is_err());
         drop(first);
         assert!(budgets.wait(breaker).is_ok());

@@ -1,4 +1,4 @@
-//! Calls a service by its name: a channel that follows the registry.
+//! Client-side load balancing: a gRPC channel to a service that discovers its instances through the registry.
 //!
 //! ```no_run
 //! # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -11,17 +11,17 @@
 //! # }
 //! ```
 //!
-//! [`Balanced`] is a `tower::Service`, like tonic's `Channel`. The service's policy says how it picks an
-//! instance. The channel watches the policy, so a change needs no restart.
+//! [`Balanced`] is a `tower::Service`, like tonic's `Channel`. The service's policy determines how an
+//! instance is picked. The channel watches the policy, so a change needs no restart.
 //!
-//! - target: one connection to each instance, opened again when it breaks. An instance that fails several
-//!   times in a row is left out for a while, longer each time, and gets its full weight back slowly;
-//! - [`selection`]: the instances that may be picked now, by zone, cluster, priority and release;
-//! - [`picker`]: picks one of them; implement [`Picker`] for a rule of your own;
-//! - registry: if the client's session is lost, the channel continues with the instances that it knows, opens
-//!   another session ([`Client::successor`]) and follows the service there;
-//! - retries: a request that was never sent goes to another instance, within the policy's budget. With
-//!   [`Builder::retry_unanswered`], so does one that got no answer.
+//! - target: one connection per instance, reopened when it fails. After several consecutive failures an
+//!   instance is ejected, for longer each time, and then regains its weight gradually (slow start);
+//! - [`selection`]: the instances that are currently eligible, by zone, cluster, priority and version;
+//! - [`picker`]: picks one of them; implement [`Picker`] for a custom algorithm;
+//! - registry: if the client's session expires, the channel keeps using the known instances, opens a new
+//!   session ([`Client::successor`]) and watches the service again;
+//! - retries: a request that was never sent is retried on another instance, within the policy's retry budget.
+//!   With [`Builder::retry_unanswered`], so is a request that was sent but got no response.
 
 mod body;
 mod call;
@@ -46,10 +46,9 @@ pub use picker::{Choice, Picker};
 pub use selection::{Candidate, Selection};
 use target::Targets;
 
-/// How long a request waits for an instance.
+/// The default time that a request waits for an available instance.
 const WAIT: Duration = Duration::from_secs(5);
-/// The pause before a service is followed again after the first attempt that failed; doubled up to
-/// [`AGAIN_MAX`].
+/// The initial backoff between attempts to watch the service again. It doubles up to [`AGAIN_MAX`].
 const AGAIN_FIRST: Duration = Duration::from_millis(200);
 const AGAIN_MAX: Duration = Duration::from_secs(2);
 
@@ -62,18 +61,18 @@ const AGAIN_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Key(pub bytes::Bytes);
 
-/// Opens a channel to a service. The service's policy says how it picks an instance.
+/// Opens a load-balanced channel to a service. The service's policy determines how an instance is picked.
 ///
 /// # Errors
-/// `BadArguments` for an invalid name; `NoAuth`; the session's end.
+/// `BadArguments` for an invalid name; `NoAuth`; the session has ended.
 ///
 /// # Cancel safety
-/// Nothing is left behind.
+/// This method is cancel safe: dropping the future releases everything that it acquired.
 pub async fn channel(client: &Client, service: &str) -> Result<Balanced> {
     Builder::new(client, service).connect().await
 }
 
-/// The options of a channel.
+/// A builder for a [`Balanced`] channel.
 #[derive(Debug)]
 pub struct Builder {
     client: Client,
@@ -86,7 +85,7 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// Starts with the default options.
+    /// Returns a builder for a channel to `service`, with the default options.
     pub fn new(client: &Client, service: &str) -> Builder {
         Builder {
             client: client.clone(),
@@ -123,26 +122,26 @@ impl Builder {
         self
     }
 
-    /// Also retries requests that got no answer. They may take effect twice, so use this only for services
-    /// whose calls may be repeated.
+    /// Declares the service's calls idempotent, so that the channel also retries requests that were sent but
+    /// got no response or `UNAVAILABLE`. Such a request may be executed twice.
     pub fn retry_unanswered(mut self) -> Builder {
         self.retries_unanswered = true;
         self
     }
 
-    /// Sets how long a request waits for an instance: 5 s by default.
+    /// Sets how long a request waits for an available instance: 5 s by default.
     pub fn wait(mut self, wait: Duration) -> Builder {
         self.wait = wait;
         self
     }
 
-    /// Follows the service and connects to its instances.
+    /// Starts watching the service and connecting to its instances, and returns the channel.
     ///
     /// # Errors
-    /// As [`channel`].
+    /// Same as [`channel`].
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn connect(self) -> Result<Balanced> {
         let following = Following { client: self.client, service: self.service };
         let follower = following.follow().await?;
@@ -178,8 +177,8 @@ impl Builder {
     }
 }
 
-/// A channel to a service. Give clones of it to generated clients. The connections close when the last
-/// clone is dropped.
+/// A load-balanced channel to a service. Pass clones of it to generated gRPC clients. The connections close
+/// when the last clone is dropped.
 #[derive(Clone, Debug)]
 pub struct Balanced {
     shared: Arc<Shared>,
@@ -188,11 +187,11 @@ pub struct Balanced {
 #[derive(Debug)]
 struct Shared {
     current: Arc<ArcSwap<Selection>>,
-    /// Told whenever the selection changes.
+    /// Notified whenever `current` is replaced.
     ready: watch::Receiver<()>,
-    /// Tells that it should.
+    /// Wakes the background task to recompute the selection.
     changed: Arc<Notify>,
-    /// Told when a request has ended.
+    /// Notified when a request completes.
     freed: Arc<Notify>,
     header: Option<http::HeaderName>,
     retries_unanswered: bool,
@@ -202,13 +201,13 @@ struct Shared {
 }
 
 impl Balanced {
-    /// Returns the instances that may be picked now.
+    /// Returns the instances that are currently eligible.
     pub fn selection(&self) -> Arc<Selection> {
         self.shared.current.load_full()
     }
 }
 
-/// A task that ends when this is dropped.
+/// A task that is aborted when this value is dropped.
 #[derive(Debug)]
 struct OwnedTask(JoinHandle<()>);
 
@@ -218,7 +217,7 @@ impl Drop for OwnedTask {
     }
 }
 
-/// The followed service, and the client whose session follows it.
+/// The name of the watched service, and the client whose session watches it.
 #[derive(Clone)]
 struct Following {
     client: Client,
@@ -230,7 +229,7 @@ impl Following {
         self.client.registry().follow(&self.service).await
     }
 
-    /// Follows the service again when the session has ended, however long that takes. Returns `None` if the
+    /// Watches the service again after the session has ended, retrying indefinitely. Returns `None` if the
     /// client was closed.
     async fn again(mut self) -> Option<(Following, ServiceFollower)> {
         let mut pause = AGAIN_FIRST;
@@ -246,17 +245,17 @@ impl Following {
                 Err(Error::Closed) => return None,
                 Err(error) => error,
             };
-            tracing::debug!(service = self.service, %error, "the service cannot be followed for now");
+            tracing::debug!(service = self.service, %error, "failed to watch the service; retrying");
             tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
             pause = (pause * 2).min(AGAIN_MAX);
         }
     }
 }
 
-/// Following again, under way.
+/// A pending attempt to watch the service again.
 type Again = Pin<Box<dyn Future<Output = Option<(Following, ServiceFollower)>> + Send>>;
 
-/// Keeps the selection up to date.
+/// The background task that keeps the selection up to date.
 struct Keeper {
     following: Following,
     follower: ServiceFollower,
@@ -275,9 +274,9 @@ impl Keeper {
         loop {
             let wake = self.targets.next_change();
             tokio::select! {
-                // When the session is over the last known instances go on being used meanwhile.
+                // After the session ends, the last known instances stay in use until the watch is restored.
                 changed = self.follower.changed(), if is_followed => if let Err(error) = changed {
-                    tracing::info!(service = self.following.service, %error, "following a service anew");
+                    tracing::info!(service = self.following.service, %error, "the service watch ended; restarting it");
                     is_followed = false;
                     again = Some(Box::pin(self.following.clone().again()));
                 },

@@ -1,6 +1,7 @@
-//! Picks an instance for a request: one picker for each way of balancing, and a trait for others.
+//! Pickers choose an instance for a request. There is one per balancing algorithm, and a trait for custom
+//! ones.
 //!
-//! A picker keeps no list of instances: each call passes the present candidates.
+//! A picker keeps no list of instances: each call passes the current candidates.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -13,13 +14,13 @@ use super::selection::{Candidate, Pool};
 
 /// Picks one of the candidates.
 ///
-/// An implementer is called for every request, from many tasks: it must be quick and must not block.
+/// `pick` is called for every request, from many tasks, so it must be fast and must not block.
 pub trait Picker: Send + Sync + Debug {
-    /// The index of one of [`Choice::candidates`]; `None` if none will do.
+    /// Returns an index into [`Choice::candidates`], or `None` if no candidate is suitable.
     fn pick(&self, choice: &Choice<'_>) -> Option<usize>;
 }
 
-/// What a picker chooses from.
+/// The input of a picker: the candidates, and the hash of the request's key.
 #[derive(Clone, Copy)]
 pub struct Choice<'a> {
     pub(super) pool: &'a Pool,
@@ -28,12 +29,12 @@ pub struct Choice<'a> {
 }
 
 impl Choice<'_> {
-    /// In the order of their ids.
+    /// Returns the candidates, sorted by instance id.
     pub fn candidates(&self) -> &[Candidate] {
         &self.pool.candidates
     }
 
-    /// The place of the request's key, if it has one.
+    /// Returns the hash of the request's key, if it has a key.
     pub fn hash(&self) -> Option<u64> {
         self.hash
     }
@@ -51,7 +52,7 @@ impl Choice<'_> {
         Some(self.pool.weights.partition_point(|sum| *sum <= point))
     }
 
-    /// Returns the better of two random candidates, chosen by weight.
+    /// Samples two candidates by weight, and returns the one with the lower cost (power of two choices).
     fn better_of_two(&self, cost: impl Fn(&Candidate) -> f64) -> Option<usize> {
         let (one, mut two) = (self.weighted()?, self.weighted()?);
         if one == two && self.pool.candidates.len() > 1 {
@@ -65,7 +66,7 @@ impl Choice<'_> {
     }
 }
 
-/// The picker of a way of balancing.
+/// Returns the built-in picker for a balancing algorithm.
 pub(super) fn of(balancing: Balancing) -> Arc<dyn Picker> {
     match balancing {
         Balancing::RoundRobin => Arc::new(RoundRobin::default()),
@@ -86,7 +87,7 @@ pub struct RoundRobin {
 }
 
 impl Default for RoundRobin {
-    /// Begins anywhere, so that many clients do not all begin with the same instance.
+    /// Starts at a random offset, so that clients do not all start with the same instance.
     fn default() -> RoundRobin {
         RoundRobin { turn: AtomicU64::new(fastrand::u64(..1 << 32)) }
     }
@@ -99,9 +100,9 @@ impl Picker for RoundRobin {
     }
 }
 
-/// In turn, by weight, evenly interleaved: each turn is a step of the golden ratio around a circle
-/// on which every candidate has an arc of its weight. Steps of that length never bunch, so in any
-/// run of picks each candidate has nearly its share, whatever the weights.
+/// Picks instances in proportion to their weights, evenly interleaved. Each candidate owns an arc of a circle
+/// in proportion to its weight, and each pick advances around the circle by the golden ratio. Such steps
+/// never cluster, so every run of picks gives each candidate close to its share.
 #[derive(Debug)]
 pub struct WeightedRoundRobin {
     turn: AtomicU64,
@@ -146,7 +147,7 @@ impl Picker for WeightedRandom {
     }
 }
 
-/// Picks, of two random instances, the one with fewer requests under way for its weight.
+/// Picks the one of two random instances that has fewer requests in flight relative to its weight.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeastRequest;
 
@@ -156,12 +157,12 @@ impl Picker for LeastRequest {
     }
 }
 
-/// What one that has not answered yet is taken to need while requests wait for its first answer, in
-/// seconds: more than any that answers.
+/// The latency, in seconds, assumed for an instance that has requests in flight but has never responded. It
+/// is higher than any real latency.
 const UNKNOWN: f64 = 1000.0;
 
-/// Picks, of two random instances, the one with the lower product of latency and requests under way. An
-/// instance that was never called comes first, and one that has not answered yet comes last.
+/// Picks the one of two random instances that has the lower product of latency and requests in flight. An
+/// instance that was never called ranks first, and one whose first response is still outstanding ranks last.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeakEwma;
 
@@ -175,8 +176,8 @@ impl Picker for PeakEwma {
     }
 }
 
-/// Picks, of two random instances, the one that reports less load. Without a report an instance counts as
-/// half loaded.
+/// Picks the one of two random instances that reports the lower load. An instance that reports no load counts
+/// as half loaded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeastLoad;
 
@@ -186,9 +187,9 @@ impl Picker for LeastLoad {
     }
 }
 
-/// Picks by key, on the ring or in the table, with bounded loads. If the owner has a quarter more than the
-/// average of this client's requests, the next instance gets the request. A request without a key gets a
-/// random one.
+/// Picks by consistent hashing (ring or Maglev table) with bounded loads. If the key's owner has 25 % more of
+/// this client's requests in flight than the average, the next instance gets the request. A request without a
+/// key uses a random hash.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByKey {
     slack: Slack,

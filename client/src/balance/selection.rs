@@ -1,6 +1,7 @@
-//! The instances that may be picked now: usable, connected, near enough, and of the right release.
+//! The instances that are currently eligible: healthy, connected, in the nearest failover tier, and of the
+//! right version.
 //!
-//! A selection never changes. When something changes, the channel makes a new one.
+//! A selection is immutable. The channel builds a new one after each change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -19,25 +20,25 @@ use crate::registry::{Entry, Service};
 /// An instance that may be picked.
 #[derive(Clone)]
 pub struct Candidate {
-    /// The instance.
+    /// The instance's registry entry.
     pub entry: Arc<Entry>,
-    /// Its weight now, in thousandths: less while it comes back slowly.
+    /// The instance's effective weight, in thousandths. It is reduced during slow start.
     pub weight: u64,
     pub(super) target: Arc<Target>,
 }
 
 impl Candidate {
-    /// Requests of this client under way to it.
+    /// Returns the number of this client's requests in flight to the instance.
     pub fn in_flight(&self) -> u64 {
         self.target.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Its peak-sensitive average latency, in seconds; `None` before the first answer.
+    /// Returns the peak EWMA of the instance's latency in seconds, or `None` before the first response.
     pub fn latency(&self) -> Option<f64> {
         self.target.latency()
     }
 
-    /// Whether it can take a request at this moment.
+    /// Returns whether the instance is connected and not ejected.
     pub fn is_available(&self) -> bool {
         self.target.is_available()
     }
@@ -52,27 +53,27 @@ impl fmt::Debug for Candidate {
     }
 }
 
-/// An instance that the registry names, its target, and the part of its weight (0 to 1) that it has now.
+/// An instance's registry entry, its target, and its slow-start weight factor (0 to 1).
 pub(super) type Known = (Arc<Entry>, Arc<Target>, f64);
 
-/// The instances that may be picked now.
+/// An immutable view of the instances that are currently eligible.
 pub struct Selection {
     policy: Policy,
-    /// By release, when the policy splits traffic; else one pool.
+    /// One weighted pool per version if the policy splits traffic, otherwise a single pool.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
 }
 
-/// Candidates of one release, with what keyed pickers need.
+/// The candidates of one version, with the lookup tables that pickers need.
 pub struct Pool {
-    /// In the order of their ids.
+    /// The candidates, sorted by instance id.
     pub candidates: Vec<Candidate>,
-    /// Sums of the weights up to each candidate.
+    /// The cumulative weights of the candidates.
     pub(super) weights: Vec<u64>,
     ring: Option<KeyedPlacement>,
 }
 
-/// A placement of *all* instances that serve, and which candidate each is, if it is one.
+/// A hash placement of *all* serving instances, with each one's index among the candidates, if it is one.
 struct KeyedPlacement {
     placement: Arc<dyn Placement>,
     candidates: Vec<Option<usize>>,
@@ -101,7 +102,7 @@ impl Selection {
             .iter()
             .filter(|part| part.weight > 0)
             .map(|part| (part.weight, Pool::new(of_release(&part.version), service, &policy)))
-            // A release without instances gives its part to the others.
+            // The traffic share of a version without instances is spread over the other versions.
             .filter(|(_, pool)| !pool.candidates.is_empty())
             .collect();
         if pools.is_empty() {
@@ -111,7 +112,7 @@ impl Selection {
         Selection { policy, pools, picker }
     }
 
-    /// The policy in force.
+    /// Returns the service's current policy.
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
@@ -127,7 +128,8 @@ impl Selection {
         let limit = self.policy.circuit_breaker.map_or(u64::MAX, |breaker| breaker.requests.into());
         let choice = Choice { pool, hash, limit };
         let picked = self.picker.pick(&choice).filter(|picked| choice.is_open(*picked));
-        // What broke since the selection was made, or is full: anybody else, in order.
+        // If the pick has failed since the selection was built, or is at its limit, fall back to any eligible
+        // candidate.
         let picked = picked.or_else(|| {
             let (count, start) = (pool.candidates.len(), fastrand::usize(..pool.candidates.len().max(1)));
             (0..count).map(|step| (start + step) % count).find(|index| choice.is_open(*index))
@@ -178,15 +180,15 @@ impl Pool {
         Pool { candidates, weights, ring }
     }
 
-    /// Candidates in the order in which they stand in for each other at this hash. Empty unless the
-    /// policy picks by key.
+    /// Returns the candidate indexes for this hash: the owner first, then its fallbacks. Empty unless the
+    /// policy uses consistent hashing.
     pub fn walk(&self, hash: u64) -> impl Iterator<Item = usize> + '_ {
         let ring = self.ring.as_ref();
         ring.into_iter()
             .flat_map(move |ring| ring.placement.walk(hash).filter_map(|member| ring.candidates[member]))
     }
 
-    /// Requests under way to all of them.
+    /// Returns the total number of requests in flight to the candidates.
     pub fn in_flight(&self) -> u64 {
         self.candidates.iter().map(Candidate::in_flight).sum()
     }
@@ -204,7 +206,8 @@ impl KeyedPlacement {
     }
 }
 
-/// The instances that serve this caller now. Critical ones count as parts of their groups.
+/// Returns the instances in this caller's nearest usable failover tier. Critical instances count towards the
+/// size of their tier, but are not returned.
 fn nearest(service: &Service, known: Vec<Known>, policy: &Policy, locale: &Locale) -> Vec<Known> {
     let is_known: BTreeSet<String> = known.iter().map(|(entry, ..)| entry.instance.id.clone()).collect();
     let critical = service.entries().iter().filter(|entry| {

@@ -1,8 +1,9 @@
-//! One instance as this client sees it: its connection, its requests under way, and its recent failures.
+//! The client-side state of an instance: its connection, its requests in flight, and its recent failures.
 //!
 //! Invariants:
-//! - an instance without a connection is not picked, whatever the registry says; a task connects again, with
-//!   growing pauses. A connection on which several requests in a row got no answer in time counts as broken;
+//! - an instance without a connection is not picked, even if the registry lists it as healthy; a task
+//!   reconnects with exponential backoff. A connection counts as broken after several consecutive request
+//!   timeouts;
 //! - at most the policy's share of all instances is ejected for failures at once. An instance without a
 //!   connection does not count as ejected.
 
@@ -20,41 +21,43 @@ use super::selection::{Locale, Selection};
 use super::{OwnedTask, Picker};
 use crate::registry::{Entry, Service};
 
-/// How long a connection may take to stand.
+/// The timeout for connecting to an instance.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// The pause after the first attempt that failed; doubled up to [`PAUSE_MAX`].
+/// The initial reconnect backoff. It doubles up to [`PAUSE_MAX`].
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// A silent connection is probed this often.
+/// The idle time before TCP keepalive probes start, and the timeout of HTTP/2 pings.
 const PROBE: Duration = Duration::from_secs(10);
-/// Between two pings. gRPC's servers end a connection that sends them more often than every 5 minutes, or without calls.
+/// The HTTP/2 ping interval. gRPC servers close a connection that pings more often than every 5 minutes, or
+/// while no call is active.
 const PING: Duration = Duration::from_secs(310);
-/// While an instance comes back slowly, its weight is looked at this often.
+/// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
-/// An ejection is at most so many times as long as a first one. In service for that long, an instance
-/// is forgiven the earlier ones.
+/// The maximum ejection time, as a multiple of the base ejection time. An instance's ejection count is reset
+/// after it has been back in service for this long.
 const LONGEST: u32 = 10;
-/// Who waits for less says nothing of the connection.
+/// A request that times out sooner than this does not count as a sign of a broken connection.
 const UNANSWERED_MIN: Duration = Duration::from_millis(500);
-/// The average latency forgets with this time constant.
+/// The time constant of the exponentially weighted average latency.
 const DECAY: Duration = Duration::from_secs(10);
 
-/// What is known of an instance, shared with requests under way.
+/// The state of one instance, shared with its requests in flight.
 #[derive(Debug)]
 pub(super) struct Target {
     changed: Arc<Notify>,
-    /// Told when a request has ended, for those who wait for room.
+    /// Notified when a request completes, to wake requests that wait at the circuit breaker.
     freed: Arc<Notify>,
-    /// The connection and its number: of an old one that fails late the present one knows nothing.
+    /// The connection and its sequence number. The number keeps a late failure of an old connection from
+    /// closing the current one.
     channel: Mutex<Option<(u64, Channel)>>,
     broken: Notify,
     is_connected: AtomicBool,
     is_ejected: AtomicBool,
     pub(super) in_flight: AtomicU64,
     failures: AtomicU32,
-    /// Requests in a row that got no answer in time.
+    /// The number of consecutive requests that timed out.
     unanswered: AtomicU32,
-    /// Of all instances, how many may be put aside now; kept by [`Targets`].
+    /// How many more of the service's instances may be ejected. Maintained by [`Targets`].
     room: Arc<AtomicU32>,
     outlier: Mutex<Outlier>,
     times: Mutex<Times>,
@@ -64,37 +67,38 @@ pub(super) struct Target {
 struct Times {
     ejections: u32,
     ejected_until: Option<Instant>,
-    /// In good order until then, the next ejection is a first one again.
+    /// When the ejection count is reset, unless the instance is ejected again before then.
     forgiven_at: Option<Instant>,
     back_since: Option<Instant>,
-    /// Peak-sensitive average latency in seconds, and when it was last touched.
+    /// The peak EWMA of the latency, in seconds, as of `measured`.
     latency: f64,
     measured: Option<Instant>,
 }
 
 impl Target {
-    /// The connection, if there is one, and its number.
+    /// Returns the connection's sequence number and its channel, or `None` if disconnected.
     pub(super) fn channel(&self) -> Option<(u64, Channel)> {
         self.present().clone()
     }
 
-    /// A request is sent there.
+    /// Records the start of a request.
     pub(super) fn begin(&self) {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// It has ended, one way or another.
+    /// Records the end of a request, whatever its outcome, and wakes one waiting request.
     pub(super) fn end(&self) {
         self.in_flight.fetch_sub(1, Ordering::Relaxed);
         self.freed.notify_one();
     }
 
-    /// Whether it may be picked.
+    /// Returns whether the instance is connected and not ejected.
     pub(super) fn is_available(&self) -> bool {
         self.is_connected.load(Ordering::Acquire) && !self.is_ejected.load(Ordering::Acquire)
     }
 
-    /// The connection with this number broke: nobody is sent there until another stands.
+    /// Marks connection `number` as broken, unless it was already replaced. The instance is not picked until
+    /// it has reconnected.
     pub(super) fn break_off(&self, number: u64) {
         {
             let mut channel = self.present();
@@ -108,7 +112,8 @@ impl Target {
         self.changed.notify_one();
     }
 
-    /// A request on the connection with this number was given up after so long. TCP itself would go on trying for minutes.
+    /// Records that a request on connection `number` timed out after `after`. Several consecutive timeouts
+    /// close the connection, which TCP alone would keep retrying for minutes.
     pub(super) fn miss(&self, number: u64, after: Duration) {
         if after < UNANSWERED_MIN {
             return;
@@ -120,18 +125,18 @@ impl Target {
         }
     }
 
-    /// A request was answered, whatever the answer.
+    /// Resets the count of consecutive timeouts after any response.
     pub(super) fn hear(&self) {
         self.unanswered.store(0, Ordering::Relaxed);
     }
 
-    /// A request was answered in good order after so long.
+    /// Records a successful request and its latency.
     pub(super) fn succeed(&self, latency: Duration) {
         self.failures.store(0, Ordering::Relaxed);
         self.measure(latency);
     }
 
-    /// A request failed on the instance's side.
+    /// Records a failure caused by the instance, and ejects the instance after too many consecutive failures.
     pub(super) fn fail(&self, latency: Duration) {
         self.measure(latency);
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
@@ -158,8 +163,8 @@ impl Target {
         self.changed.notify_one();
     }
 
-    /// Average latency in seconds: peaks count at once, and are forgotten slowly, also while nobody asks.
-    /// `None` if it has never answered.
+    /// Returns the peak EWMA of the latency in seconds, or `None` before the first measurement. A peak takes
+    /// effect immediately and decays slowly, even without traffic.
     pub(super) fn latency(&self) -> Option<f64> {
         let times = self.times();
         let since = times.measured?.elapsed();
@@ -185,7 +190,7 @@ impl Target {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends an ejection whose time is over; the part of its weight (0 to 1) that it has now.
+    /// Ends an expired ejection, and returns the instance's slow-start weight factor (0 to 1).
     fn refresh(&self, now: Instant, slow_start: Duration) -> f64 {
         let mut times = self.times();
         if times.ejected_until.is_some_and(|until| now >= until) {
@@ -201,7 +206,7 @@ impl Target {
         (back.as_secs_f64() / slow_start.as_secs_f64()).max(0.1)
     }
 
-    /// Connects, and connects again when told that it broke.
+    /// Connects to the instance, and reconnects whenever the connection is marked as broken.
     async fn run(self: Arc<Target>, endpoint: Endpoint) {
         let mut pause = PAUSE_FIRST;
         let mut number = 0;
@@ -220,7 +225,7 @@ impl Target {
                     tokio::time::sleep(pause).await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, uri = %endpoint.uri(), "an instance cannot be reached");
+                    tracing::debug!(%error, uri = %endpoint.uri(), "failed to connect to an instance");
                     tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
                     pause = (pause * 2).min(PAUSE_MAX);
                 }
@@ -229,7 +234,7 @@ impl Target {
     }
 }
 
-/// How much of an average is left after so long.
+/// Returns the factor by which the average latency decays over `since`.
 fn kept_after(since: Duration) -> f64 {
     (-since.as_secs_f64() / DECAY.as_secs_f64()).exp()
 }
@@ -252,13 +257,14 @@ struct Held {
 }
 
 impl Targets {
-    /// `changed` is told when a selection is to be made anew, `freed` when a request has ended.
+    /// Creates an empty set. `changed` is notified when the selection must be recomputed, and `freed` when a
+    /// request completes.
     pub(super) fn new(changed: Arc<Notify>, freed: Arc<Notify>) -> Targets {
         let slow_start = Duration::ZERO;
         Targets { changed, freed, by_id: BTreeMap::new(), room: Arc::default(), slow_start }
     }
 
-    /// Connects to those who are new, forgets those who are gone, and says who may be picked.
+    /// Connects to new instances, drops removed ones, and returns the selection of eligible instances.
     pub(super) fn select(
         &mut self,
         service: Arc<Service>,
@@ -267,9 +273,10 @@ impl Targets {
     ) -> Selection {
         let policy = service.policy();
         self.slow_start = Duration::from_millis(policy.outlier.slow_start_ms.into());
-        // Linked clusters', too: this client may not reach what the registry finds in good order.
+        // Include instances of linked clusters: this client may be unable to reach local ones that the
+        // registry lists as healthy.
         let candidates = service.candidates();
-        // In the order of their ids, as they stand in the service.
+        // The candidates are sorted by id, so binary search works.
         let find = |id: &String| candidates.binary_search_by(|entry| entry.instance.id.cmp(id)).ok();
         self.by_id.retain(|id, held| {
             find(id).is_some_and(|found| candidates[found].instance.endpoint(&policy.port) == held.endpoint)
@@ -288,7 +295,8 @@ impl Targets {
         Selection::new(&service, policy, known, locale, picker)
     }
 
-    /// When something changes by time alone: an ejection ends, or a weight grows.
+    /// Returns when the selection must next be recomputed: at the end of an ejection or the next slow-start
+    /// tick.
     pub(super) fn next_change(&self) -> Option<Instant> {
         let tick = Instant::now() + SLOW_START_TICK;
         let of_target = |held: &Held| {
@@ -307,7 +315,7 @@ impl Targets {
         let endpoint = match Endpoint::from_shared(format!("http://{address}")) {
             Ok(endpoint) => endpoint,
             Err(error) => {
-                tracing::warn!(instance = instance.id, %error, "an instance's address cannot be used");
+                tracing::warn!(instance = instance.id, %error, "skipping an instance with an invalid address");
                 return None;
             }
         };
@@ -317,7 +325,7 @@ impl Targets {
             .tcp_keepalive(Some(PROBE))
             .tcp_keepalive_interval(Some(PROBE / 4))
             .tcp_keepalive_retries(Some(4))
-            // While calls wait for an answer, TCP itself gives up later than this.
+            // While calls are in flight, pings detect a dead connection sooner than TCP retransmission does.
             .http2_keep_alive_interval(PING)
             .keep_alive_timeout(PROBE)
             .keep_alive_while_idle(false);
@@ -344,12 +352,12 @@ impl Targets {
 
 #[cfg(test)]
 impl Target {
-    /// As if its connection had broken.
+    /// Simulates a broken connection.
     pub(super) fn disconnect(&self) {
         self.is_connected.store(false, Ordering::Release);
     }
 
-    /// One that stands without a connection of its own.
+    /// Returns a target that counts as connected without having a real connection.
     pub(super) fn standing(outlier: Outlier, room: Arc<AtomicU32>) -> Arc<Target> {
         Arc::new(Target {
             changed: Arc::default(),
@@ -384,7 +392,7 @@ mod tests {
         fail(2);
         target.succeed(Duration::ZERO);
         fail(2);
-        assert!(target.is_available(), "not in a row");
+        assert!(target.is_available(), "the failures were not consecutive");
         fail(1);
         assert!(!target.is_available());
         tokio::time::advance(Duration::from_millis(999)).await;
@@ -395,7 +403,7 @@ mod tests {
         assert!(target.is_available());
         tokio::time::advance(Duration::from_secs(2)).await;
         assert_eq!(target.refresh(Instant::now(), slow), 0.5);
-        // Again before it was back for good: twice as long.
+        // A second ejection before the count is reset lasts twice as long.
         fail(3);
         tokio::time::advance(Duration::from_millis(1500)).await;
         target.refresh(Instant::now(), slow);
@@ -434,7 +442,7 @@ mod tests {
         miss(2);
         target.hear();
         miss(2);
-        assert!(target.is_available(), "not in a row");
+        assert!(target.is_available(), "the timeouts were not consecutive");
         miss(1);
         assert!(!target.is_available() && target.channel().is_none());
     }
@@ -455,13 +463,13 @@ mod tests {
         assert_eq!(target.latency(), None);
         target.succeed(Duration::from_millis(10));
         target.succeed(Duration::from_millis(500));
-        let latency = || target.latency().expect("measured");
+        let latency = || target.latency().expect("a latency was recorded");
         assert_eq!(latency(), 0.5);
         tokio::time::advance(Duration::from_secs(1)).await;
         target.succeed(Duration::from_millis(10));
         assert!((0.4..0.5).contains(&latency()), "{}", latency());
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert!(latency() < 0.02, "forgotten, though nobody asked: {}", latency());
+        assert!(latency() < 0.02, "the peak should decay without traffic: {}", latency());
         target.succeed(Duration::from_millis(10));
         assert!(latency() < 0.02, "{}", latency());
     }

@@ -14,7 +14,7 @@ use super::selection::{Locale, Selection};
 use super::target::Target;
 use crate::registry::{Instance, Service};
 
-/// Instances with the targets that stand for them.
+/// A service with a stub target for each instance.
 struct World {
     service: Arc<Service>,
     targets: BTreeMap<String, Arc<Target>>,
@@ -22,7 +22,7 @@ struct World {
 
 impl World {
     fn new(policy: Policy, instances: Vec<Instance>) -> World {
-        let name: ServiceName = "orders".parse().expect("valid");
+        let name: ServiceName = "orders".parse().expect("the service name is valid");
         let mut catalog = Catalog::new(Zxid(0));
         let stat = |zxid| Stat {
             czxid: Zxid(zxid),
@@ -38,7 +38,7 @@ impl World {
         }
         catalog.put(&name.policy_path(), Some(&policy.encode()), &stat(1));
         catalog.settle();
-        World { service: catalog.service(&name).expect("known").clone(), targets }
+        World { service: catalog.service(&name).expect("the catalog has the service").clone(), targets }
     }
 
     fn select(&self, locale: &Locale) -> Selection {
@@ -66,7 +66,7 @@ fn with(balancing: Balancing) -> Policy {
 fn shares(selection: &Selection, picks: usize) -> BTreeMap<String, usize> {
     let mut shares = BTreeMap::new();
     for _ in 0..picks {
-        let picked = selection.pick(None).expect("somebody is there");
+        let picked = selection.pick(None).expect("an instance is available");
         *shares.entry(picked.entry.instance.id.clone()).or_default() += 1;
     }
     shares
@@ -76,7 +76,7 @@ fn shares(selection: &Selection, picks: usize) -> BTreeMap<String, usize> {
 fn turns_are_taken_by_weight_and_evenly() {
     let world = World::new(with(Balancing::WeightedRoundRobin), instances(&[1, 2, 7]));
     let selection = world.select(&Locale::default());
-    // In every run of a hundred, not only in the long run.
+    // The shares must hold in every run of 100 picks, not only on average.
     for _ in 0..50 {
         let shares = shares(&selection, 100);
         for (id, due) in [("i00", 10), ("i01", 20), ("i02", 70)] {
@@ -118,7 +118,7 @@ fn the_better_of_two_is_picked() {
         world.targets["i00"].begin();
         world.targets["i01"].succeed(std::time::Duration::from_millis(500));
     };
-    assert_eq!(loaded(Balancing::PeakEwma, hanging)["i01"], 200, "it has never answered");
+    assert_eq!(loaded(Balancing::PeakEwma, hanging)["i01"], 200, "i00 has never responded");
     assert_eq!(loaded(Balancing::LeastLoad, |_| {})["i01"], 200);
 }
 
@@ -127,13 +127,18 @@ fn a_key_stays_with_its_owner_until_that_is_full() {
     for balancing in [Balancing::RingHash, Balancing::Maglev] {
         let world = World::new(with(balancing), instances(&[1; 5]));
         let selection = world.select(&Locale::default());
-        let pick =
-            |key: &str| selection.pick(Some(hash_key(key))).expect("somebody").entry.instance.id.clone();
+        let pick = |key: &str| {
+            selection.pick(Some(hash_key(key))).expect("an instance is available").entry.instance.id.clone()
+        };
         let owner = pick("customer-42");
         assert!((0..20).all(|_| pick("customer-42") == owner), "{balancing:?}");
         if balancing == Balancing::RingHash {
             let ring = world.service.ring();
-            assert_eq!(ring.locate(b"customer-42", 1)[0].instance.id, owner, "as everybody else has it");
+            assert_eq!(
+                ring.locate(b"customer-42", 1)[0].instance.id,
+                owner,
+                "the picker agrees with the ring"
+            );
         }
         // All requests have one key: no instance gets more than a quarter above the mean.
         for placed in 1..=100u64 {
@@ -199,10 +204,10 @@ fn what_is_full_or_broken_is_not_picked() {
     let breaker = Some(CircuitBreaker { requests: 2, pending: 0 });
     let world = World::new(Policy { circuit_breaker: breaker, ..Policy::default() }, instances(&[1; 3]));
     let selection = world.select(&Locale::default());
-    // Broken after the selection was made.
+    // The connection fails after the selection was built.
     world.targets["i00"].disconnect();
     for _ in 0..4 {
-        let picked = selection.pick(None).expect("room").entry.instance.id.clone();
+        let picked = selection.pick(None).expect("an instance is below its limit").entry.instance.id.clone();
         world.targets[&picked].in_flight.fetch_add(1, Ordering::Relaxed);
     }
     let held = |id: &str| world.targets[id].in_flight.load(Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Sends one request without a session, and again to other members as far as that is safe.
+//! Sends one sessionless request, and retries it on other members when that is safe.
 
 use std::time::Duration;
 
@@ -12,41 +12,41 @@ use crate::tls::explain;
 
 /// The default of [`Timeouts::attempt`], unless half of the total is less.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longer timeouts are cut to this, so that deadlines cannot overflow.
+/// Longer timeouts are clamped to this value, so that deadlines cannot overflow.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// An attempt that received this many bytes more than all before it has made progress.
+/// An attempt counts as progress if it receives at least this many bytes more than any earlier attempt.
 const PROGRESS_MIN: u64 = 16 << 10;
 
-/// When a request may be sent again.
+/// The retry policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
-    /// Always: it changes nothing.
+    /// Always retried, because the request changes nothing.
     Read,
-    /// Always: it has a request id, so it takes effect once.
+    /// Always retried, because the cluster deduplicates the write by its request id.
     NamedWrite,
-    /// Only after a rejection which says that nothing happened.
+    /// Retried only after an error that guarantees that the write was not applied.
     Write,
-    /// Never: it has several steps, and some may be done even after a rejection.
+    /// Never retried: the request has several steps, and some may have been applied even after an error.
     LongWrite,
 }
 
-/// How long a call may go without progress. A request or response that is being transferred is progress.
+/// How long a call may go without progress. Transferring the request or response counts as progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// Until the call fails.
+    /// The time after which the call fails.
     pub total: Duration,
-    /// Until a request that may be repeated goes to another member. It doubles each time that it expires.
+    /// The time after which a retryable request is sent to another member. It doubles after each expiry.
     pub attempt: Duration,
 }
 
 impl Timeouts {
-    /// Returns the timeouts for requests that a healthy member responds to at once.
+    /// Returns timeouts suited to requests that a healthy member responds to immediately.
     pub fn new(total: Duration) -> Timeouts {
         Timeouts { total, attempt: ATTEMPT_TIMEOUT.min(total / 2) }
     }
 }
 
-/// Why a call has no response.
+/// The reason why a [`Failover::call`] failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// No member could be reached. The request had no effect.
@@ -57,8 +57,8 @@ pub enum CallError {
     Failed(Refusal),
 }
 
-/// Returns the error that a status stands for. A broken connection is `OutcomeUnknown`, and a rejected
-/// certificate is `AuthFailed`.
+/// Converts a gRPC status into a Quorate error. A broken connection becomes `OutcomeUnknown`, and a rejected
+/// certificate becomes `AuthFailed`.
 pub fn classify(status: &Status) -> Refusal {
     if let Some(reason) = explain(status) {
         return Refusal::new(ErrorKind::AuthFailed, reason);
@@ -84,9 +84,9 @@ struct Attempts {
     timeouts: Timeouts,
     deadline: Instant,
     failures: u32,
-    /// Members of an older release, which do not know the request.
+    /// The members that returned `Unimplemented`, because they run an older release.
     unimplemented: Vec<usize>,
-    /// An earlier attempt may have taken effect, whatever a later one reports.
+    /// Whether an earlier attempt may have been applied, regardless of what a later attempt reports.
     may_be_done: bool,
     last_error: Option<Refusal>,
     received_max: u64,
@@ -101,11 +101,11 @@ struct Attempt {
 }
 
 impl Failover {
-    /// Calls `send` with one member after another, until it succeeds or another attempt would be useless or
-    /// unsafe. A request that a member's release does not know goes to each of the others once.
+    /// Calls `send` with one member after another, until it succeeds or a retry would be useless or unsafe.
+    /// If a member does not implement the request, each of the other members is tried once.
     ///
     /// # Errors
-    /// See [`CallError`].
+    /// [`CallError::Unreachable`] if no member could be reached, otherwise [`CallError::Failed`].
     ///
     /// # Cancel safety
     /// Dropping the future leaves the outcome of a write unknown.
@@ -144,7 +144,7 @@ impl Failover {
             Ok(connection) => connection,
             Err(error) => {
                 let last_error = attempts.last_error.take();
-                // A member's own rejection says more than that time ran out while reconnecting.
+                // Prefer a member's own error, which is more informative than a timeout while reconnecting.
                 return Err(match last_error {
                     Some(last) if attempts.may_be_done || last.kind != ErrorKind::OutcomeUnknown => {
                         attempts.give_up(last)
@@ -163,7 +163,8 @@ impl Failover {
         Ok(Attempt { connection, timeout, started: Instant::now(), received_before })
     }
 
-    /// Pauses before the next attempt, or fails if there is none. `status` is `None` if the attempt stalled.
+    /// Handles a failed attempt: backs off before the next one, or returns the final error. `status` is
+    /// `None` if the attempt stalled.
     async fn fail(
         &mut self,
         attempts: &mut Attempts,
@@ -200,15 +201,15 @@ impl Failover {
             Retry::Write => error.kind.is_retryable(),
             Retry::LongWrite => false,
         };
-        // The first round over the endpoints has only short pauses.
+        // The backoff grows once per pass over the endpoints, so the first pass is fast.
         let pause = backoff(attempts.failures / self.targets.len() as u32);
         attempts.failures += 1;
-        // A rejection that took long would not arrive in time again, and the reason would be lost. That holds
-        // unless an untried member is left.
+        // If the member was slow to reject the request, a retry would time out and hide the reason. So
+        // require enough time for an equally slow attempt, unless an untried member is left.
         let is_last_resort = !is_lost && attempts.failures as usize >= self.targets.len();
         let needed = if is_last_resort { pause + attempt.started.elapsed() } else { pause };
         if !may_repeat || needed >= attempts.time_left() {
-            // If time ran out during this attempt, the rejection before it is the better explanation.
+            // If this attempt timed out, the previous attempt's error is the better explanation.
             let earlier =
                 attempts.last_error.take().filter(|last| status.is_none() && last.kind.is_retryable());
             return Err(attempts.give_up(earlier.unwrap_or(error)));

@@ -21,9 +21,10 @@ use super::{STAGGER, Unreachable};
 use crate::error::{Error, Result};
 use crate::tls::{self, Tls};
 
-/// Fewer bytes in one tick are pings, and no progress of a request.
+/// The minimum bytes per tick that count as progress of a request. Less than this is just ping traffic.
 const PROGRESS_MIN: u64 = 256;
-/// The timeout of HTTP/2 pings. [`Socket`] detects a dead member long before.
+/// The timeout of HTTP/2 pings. It is effectively disabled, because [`Socket`] detects a dead member much
+/// earlier.
 const PING_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// An endpoint as it was configured.
@@ -33,7 +34,7 @@ pub(super) struct Target {
     endpoint: Endpoint,
     tls: Tls,
     keep_alive_timeout: Duration,
-    /// Counts connections, so that each starts with another address of a name that has several.
+    /// Counts connection attempts, to rotate through the addresses that the host name resolves to.
     dialed: Arc<AtomicUsize>,
 }
 
@@ -96,9 +97,10 @@ impl Target {
 
         let mut addresses = addresses.into_iter();
         let mut attempts = FuturesUnordered::new();
-        let mut error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+        let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
         loop {
-            // A lost SYN is sent again at growing intervals. A new attempt finds a returning member sooner.
+            // TCP retransmits a lost SYN at growing intervals, so a new attempt finds a recovered member
+            // sooner.
             let attempt = |address| timeout(self.keep_alive_timeout, TcpStream::connect(address));
             attempts.extend(addresses.next().map(attempt));
             match timeout(STAGGER, attempts.next()).await {
@@ -130,14 +132,14 @@ impl Connection {
         self.channel.clone()
     }
 
-    /// Confirms that the member is current: it has applied everything that was committed before this call.
-    /// Returns its last transaction.
+    /// Confirms that the member has applied everything that was committed before this call, and returns the
+    /// member's last zxid.
     ///
     /// # Errors
     /// The member has no quorum, or the connection failed.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn sync(&self) -> Result<Zxid, Status> {
         let response = ZnodesClient::new(self.channel()).sync(v1::SyncRequest { path: "/".into() }).await?;
         Ok(Zxid(response.into_inner().zxid))
@@ -146,7 +148,7 @@ impl Connection {
     /// Waits for `response`. Returns `None` if the connection transfers nothing but pings for `timeout`.
     ///
     /// # Cancel safety
-    /// That of `response`.
+    /// Cancel safe if `response` is.
     pub async fn unless_stalled<T>(&self, timeout: Duration, response: impl Future<Output = T>) -> Option<T> {
         let stalled = pin!(self.stalled(timeout));
         tokio::select! {

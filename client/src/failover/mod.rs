@@ -1,4 +1,4 @@
-//! Chooses a member, and moves to another when it fails. Sessions and the command line both use this.
+//! Chooses a member, and fails over to another when it fails. Used by both sessions and the CLI.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,11 +17,11 @@
 //! # }
 //! ```
 //!
-//! - Endpoints are tried in order, each a quarter of a second after the one before, or at once if that one failed.
-//!   The first member that confirms a quorum is used until it fails. Then it goes to the end of the order.
-//! - If none confirms a quorum, any member that responds is used: some requests need none.
+//! - Endpoints are tried in order, 250 ms apart, or immediately after the previous one fails. The first
+//!   member that confirms a quorum is used until it fails, and then moves to the end of the order.
+//! - If no member confirms a quorum, any member that responds is used, because some requests need no quorum.
 //! - A [`Connection`] fails when its member stops responding, even if it is never closed.
-//! - [`Failover::call`] sends a request again as far as its [`Retry`] allows.
+//! - [`Failover::call`] retries a request if its [`Retry`] policy allows it.
 
 mod call;
 mod connection;
@@ -41,7 +41,7 @@ use connection::Target;
 use crate::error::{Error, Result};
 use crate::tls::Tls;
 
-/// The head start of an endpoint over the next one.
+/// The delay before a connection attempt to the next endpoint starts in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
 /// After this long without a member that confirms a quorum, any member that responds is used.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -49,7 +49,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Bounds how long a client takes to notice that the cluster is back.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
-/// Returns the pause after `failures` failed attempts, with jitter, so that clients do not all return at once.
+/// Returns the delay after `failures` failed attempts: exponential, with jitter so that clients do not all
+/// retry at once.
 pub fn backoff(failures: u32) -> Duration {
     BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX).mul_f64(0.5 + fastrand::f64() / 2.0)
 }
@@ -74,13 +75,13 @@ pub struct Failover {
     current: Option<Connection>,
 }
 
-/// How far an endpoint has come in one search.
+/// The progress of one endpoint during a search for a member.
 enum Candidate {
     Connecting,
     Unreachable(Unreachable),
-    /// It responds, and was asked to confirm a quorum.
+    /// The member responds, and a sync request is checking whether it has a quorum.
     Syncing(Connection),
-    /// It responds, but has no quorum.
+    /// The member responds, but has no quorum.
     Stale(Connection),
     Current(Connection),
 }
@@ -95,7 +96,7 @@ impl Failover {
         Ok(Failover { order: (0..targets.len()).collect(), targets, last_failed: None, current: None })
     }
 
-    /// Tries the endpoints in random order, which spreads clients over the members.
+    /// Shuffles the endpoint order, which spreads clients over the members.
     pub(crate) fn shuffled(mut self) -> Failover {
         fastrand::shuffle(&mut self.order);
         self
@@ -107,7 +108,7 @@ impl Failover {
     /// No member responded within `timeout`, or the TLS handshake failed with all of them.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn connection(&mut self, timeout: Duration) -> Result<Connection, Unreachable> {
         self.connection_except(&[], timeout).await
     }
@@ -123,7 +124,7 @@ impl Failover {
     /// Connects once to every endpoint, and returns the connections of the members that respond.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn connect_all(&self) -> Vec<Connection> {
         let attempts = self.targets.iter().enumerate().map(|(index, target)| target.connect(index));
         join_all(attempts).await.into_iter().flatten().collect()
@@ -143,7 +144,8 @@ impl Failover {
         Ok(self.current.insert(connection).clone())
     }
 
-    /// Finds the best member, as the module's comment describes, without keeping its connection.
+    /// Connects to the best available member, by the rules in the module documentation. Does not cache the
+    /// connection.
     pub(crate) async fn search(
         &self,
         excluded: &[usize],
@@ -204,8 +206,8 @@ impl Failover {
         }
     }
 
-    /// Returns the member to use although it has not confirmed a quorum. The one that failed last must wait for
-    /// the others, or it would always be chosen ahead of a distant one.
+    /// Returns a member to use even though it has not confirmed a quorum. The member that failed last is
+    /// skipped while others are still connecting; otherwise it would always win against a more distant one.
     fn fallback<'a>(&self, candidates: &'a [Candidate], is_due: bool) -> Option<&'a Connection> {
         let is_connecting = candidates.iter().any(|candidate| matches!(candidate, Candidate::Connecting));
         let syncing = candidates.iter().filter_map(|candidate| match candidate {
@@ -226,12 +228,12 @@ impl Failover {
 async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
     match connection.sync().await {
         Err(status) if is_transient(&classify(&status)) => (rank, Candidate::Stale(connection)),
-        // Any other rejection is one that the caller must see.
+        // Any other error is not specific to this member, so use the member and let the caller see the error.
         _ => (rank, Candidate::Current(connection)),
     }
 }
 
-/// Returns the most helpful of the errors.
+/// Returns the most informative connection error, preferring a TLS failure.
 fn unreachable(candidates: &[Candidate]) -> Unreachable {
     let errors = candidates.iter().filter_map(|candidate| match candidate {
         Candidate::Unreachable(error) => Some(error),

@@ -1,8 +1,8 @@
 //! A socket that fails when its member stops responding.
 //!
-//! HTTP/2 pings make a live member send something on an idle connection. Their own timeout is not used: on a slow
-//! link the acknowledgement waits behind other data, and the connection would be closed while it makes progress.
-//! Any received byte counts instead.
+//! HTTP/2 pings make a live member send data on an idle connection. The HTTP/2 ping timeout is not used: on a
+//! slow link the ping acknowledgement queues behind other data, so a connection that is making progress would
+//! be closed. Instead, any received byte resets the timeout.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -15,40 +15,41 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Timeouts are counted in ticks, so that a pause of this process is not blamed on the member.
+/// The resolution of timeouts. Counting ticks keeps a pause of this process from being blamed on the member.
 pub(super) const TICK: Duration = Duration::from_millis(250);
-/// Bytes per second that the slowest supported link uploads.
+/// The upload rate of the slowest supported link, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 << 10;
 /// A member's flow control window for one stream. No more than this is in flight without a response.
 const IN_FLIGHT_MAX: u64 = 1 << 20;
 
-/// From this many bytes in flight on, a write is an upload.
+/// Once this many bytes are in flight, the writes count as an upload.
 const UPLOAD_BYTES_MIN: u64 = 64 << 10;
-/// So many reads after the start of an upload may be acknowledgements of earlier pings or settings.
+/// The number of reads after the start of an upload that may just acknowledge earlier pings or settings.
 const EARLIER_READS_MAX: u64 = 3;
 
 /// The life cycle of a socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Nothing was received yet. The kernel accepts connections for a frozen process too.
+    /// Nothing has been received yet. A TCP connect alone means little: the kernel also accepts for a frozen
+    /// process.
     #[default]
     Opening,
     /// The member has sent something.
     Open,
     /// Closed before the member sent anything.
     Failed,
-    /// Closed later.
+    /// Closed after the member had sent something.
     Closed,
 }
 
-/// What a connection's socket has transferred.
+/// Transfer statistics of a connection's socket.
 #[derive(Debug, Default)]
 pub(super) struct Traffic {
     pub(super) phase: watch::Sender<Phase>,
     received: AtomicU64,
     /// An estimate of the written bytes that are still in buffers on their way to the member.
     in_flight: AtomicU64,
-    /// The number of coming reads that prove nothing about the current upload.
+    /// The number of upcoming reads that do not indicate progress of the current upload.
     earlier_reads: AtomicU64,
 }
 
@@ -105,7 +106,8 @@ impl Socket {
         Socket { stream, traffic, timeout, tick, received_at_tick, idle: Duration::ZERO }
     }
 
-    /// Stands in for an operation that is pending, and fails it after the timeout.
+    /// Polls the idle timer while an I/O operation is pending. Returns `TimedOut` once the timeout has
+    /// elapsed.
     fn poll_timeout<T>(&mut self, context: &mut Context<'_>) -> Poll<io::Result<T>> {
         while self.tick.as_mut().poll(context).is_ready() {
             let received = self.traffic.received();

@@ -24,10 +24,10 @@ impl Barrier {
     /// Closes the barrier, and returns whether it was open. It stays closed after the session ends.
     ///
     /// # Errors
-    /// Those of [`Client::create`] but `NodeExists`.
+    /// Same as [`Client::create`], except `NodeExists`.
     ///
     /// # Cancel safety
-    /// What was queued is done.
+    /// A request that was already queued is applied even if the future is dropped.
     pub async fn close(&self) -> Result<bool> {
         loop {
             match self.client.create(&self.path, Bytes::new()).await {
@@ -45,10 +45,10 @@ impl Barrier {
     /// Opens the barrier, and returns whether it was closed.
     ///
     /// # Errors
-    /// Those of [`Client::delete`] but `NoNode`.
+    /// Same as [`Client::delete`], except `NoNode`.
     ///
     /// # Cancel safety
-    /// What was queued is done.
+    /// A request that was already queued is applied even if the future is dropped.
     pub async fn open(&self) -> Result<bool> {
         match self.client.delete(&self.path).await {
             Ok(_) => Ok(true),
@@ -60,10 +60,10 @@ impl Barrier {
     /// Waits until the barrier is open.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn wait(&self) -> Result<()> {
         let mut consistency = Consistency::Linearizable;
         loop {
@@ -72,7 +72,7 @@ impl Barrier {
                 return Ok(());
             }
             fired(changed).await?;
-            // From here on the watch told what is newer than what was read.
+            // The watch reports every change after the first read, so session consistency is now sufficient.
             consistency = Consistency::Session;
         }
     }

@@ -1,11 +1,13 @@
-//! A place in a queue: an ephemeral sequential node.
+//! A contender: an ephemeral sequential node that represents a client in the wait queue of a lock or
+//! election.
 //!
 //! Invariants:
-//! - the number in a contender's name is its place in the queue, among those of ZooKeeper's recipes too;
-//! - the token is the czxid of the contender's node, so it grows from contender to contender;
+//! - the sequence number in a contender's name gives its queue position, also among contenders from ZooKeeper
+//!   recipes;
+//! - the fencing token is the czxid of the contender's node, so later contenders have higher tokens;
 //! - a contender that is first stays first for as long as its node exists;
-//! - new contenders join at the end, so the number before a contender only shrinks. When the last one before
-//!   it has gone, it is first, and needs no read to know it;
+//! - new contenders join at the end, so a contender's predecessors only decrease. When its last predecessor
+//!   is deleted, the contender is first and needs no read to confirm that;
 //! - dropping a contender, or the future that creates one, deletes its node.
 
 use std::time::Duration;
@@ -27,17 +29,17 @@ use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::watch::OneShot;
 
-/// How long a contender relies on having seen its own node. After that it reads the queue again before it
-/// reports that it is first.
+/// How long a contender trusts a read of its own node. After that it re-reads the queue before reporting that
+/// it is first.
 const SEEN_MAX: Duration = Duration::from_millis(50);
 
-/// The pause before it is asked again whether a node is lost.
+/// The delay before retrying a failed check of the contender's own node.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// A node that was asked for, and what fires when it changes.
+/// A pending `exists` request with a one-shot watch.
 type Watched = Pending<(Option<Stat>, OneShot)>;
 
-/// See the file's comment.
+/// A client's node in a wait queue. Dropping it deletes the node.
 #[derive(Debug)]
 pub(super) struct Contender {
     client: Client,
@@ -47,7 +49,7 @@ pub(super) struct Contender {
 }
 
 impl Contender {
-    /// Joins the queue at `parent`, which is created with its own parents if it is missing.
+    /// Joins the queue at `parent`. Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
         let prefix = child(parent, CONTENDER);
         loop {
@@ -80,10 +82,10 @@ impl Contender {
         self.created.path.rsplit('/').next().expect("a path has a last element")
     }
 
-    /// The queue as this contender sees it: those before it, in order, with their data if wanted.
+    /// Returns the names of this contender's predecessors in queue order, with their data if `with_data` is
+    /// set.
     ///
-    /// A read that sees the session's own write sees every contender that came before it, so no
-    /// quorum is asked.
+    /// A session-consistent read suffices: a read that sees this contender's node also sees all earlier ones.
     pub(super) async fn before(&self, with_data: bool) -> Result<Vec<(String, Option<Bytes>)>> {
         let (queue, joined) = (self.queue(with_data), self.joined());
         let queue = queue.await?;
@@ -91,7 +93,8 @@ impl Contender {
         self.before_in(queue)
     }
 
-    /// The last two before this contender, or as many as there are, in order. Asked at once.
+    /// Returns at least the two nearest predecessors in queue order, or all if there are fewer. The reads are
+    /// queued before the future is polled.
     pub(super) fn nearest(&self) -> impl Future<Output = Result<Vec<String>>> {
         let asked = self.number().map(|own| (own, nearest::ask(&self.client, &self.parent, own)));
         let joined = self.joined();
@@ -115,8 +118,9 @@ impl Contender {
         list.into_future()
     }
 
-    /// Asks at once for this contender's own node. Asked behind the queue, it tells whether the queue was still
-    /// the one that it joined: in one that was made again, its name is soon another's.
+    /// Queues a read that checks that this contender's node still exists. Sent after a read of the queue, it
+    /// confirms that the queue was not deleted and recreated, in which case another contender may have the
+    /// same name.
     fn joined(&self) -> impl Future<Output = Result<()>> {
         let own = self.client.exists(self.path()).consistency(Consistency::Session).into_future();
         async move {
@@ -136,13 +140,14 @@ impl Contender {
 
     /// Waits until this contender is first.
     ///
-    /// Of several before it, the last but one is watched: when it has gone, the last is most often
-    /// the holder. That is found out while it holds, so that its end needs no further read.
+    /// With several predecessors, this watches the second nearest. Once that one is deleted, the nearest is
+    /// usually the holder. That is confirmed while the lock is still held, so the handover needs no further
+    /// read.
     pub(super) async fn reach_front(&self) -> Result<()> {
         let mut likely_holder: Option<String> = None;
         loop {
             let asked = Instant::now();
-            // All are queued before any is awaited.
+            // Pipeline the reads: queue all of them before awaiting any.
             let before = self.nearest();
             let likely = likely_holder.take().map(|name| (self.watched(&name), name));
             let before = before.await?;
@@ -165,7 +170,7 @@ impl Contender {
         }
     }
 
-    /// How many are before this contender, and what fires when anybody joins or leaves.
+    /// Returns the number of predecessors, and a watch that fires when any contender joins or leaves.
     pub(super) async fn before_and_change(&self) -> Result<(usize, OneShot)> {
         let list = self.client.list(&self.parent).consistency(Consistency::Session);
         let (list, joined) = (list.and_watch().into_future(), self.joined());
@@ -180,7 +185,7 @@ impl Contender {
         queue_number(self.name()).ok_or_else(|| lost(self.token()))
     }
 
-    /// Waits until the contender with this name, which came before this one, has gone.
+    /// Waits until the predecessor called `name` has been deleted.
     pub(super) async fn gone(&self, name: &str) -> Result<()> {
         self.gone_from(self.watched(name), name).await
     }
@@ -188,7 +193,7 @@ impl Contender {
     async fn gone_from(&self, mut watched: Watched, name: &str) -> Result<()> {
         loop {
             let (stat, changed) = watched.await?;
-            // In a queue that was deleted and made again, the name may be a later one's.
+            // If the queue was deleted and recreated, the name may now belong to a later contender.
             let is_there = stat.is_some_and(|stat| stat.czxid < self.token());
             if !is_there || fired(changed).await? == Some(EventKind::NodeDeleted) {
                 return Ok(());
@@ -202,20 +207,20 @@ impl Contender {
         self.client.exists(&path).consistency(Consistency::Session).and_watch().into_future()
     }
 
-    /// Waits until this contender's own node is gone, or the session is over; says which.
+    /// Waits until this contender's node is deleted or the session ends, and returns the reason.
     pub(super) async fn lost(&self) -> Error {
         loop {
             match self.gone_or_anothers().await {
                 Ok(()) => return lost(self.token()),
-                // Nothing is lost yet: it could not be asked.
+                // The check failed, which does not mean that the node was deleted.
                 Err(error) if error.is_retryable() => tokio::time::sleep(ASK_AGAIN).await,
                 Err(error) => return error,
             }
         }
     }
 
-    /// Waits until the own node is gone. If the parent was deleted and created again, another node may have
-    /// its name.
+    /// Waits until this contender's node is deleted. Compares the czxid, because a recreated parent may hold
+    /// another node with the same name.
     async fn gone_or_anothers(&self) -> Result<()> {
         loop {
             let (stat, changed) = self.watched(self.name()).await?;
@@ -226,8 +231,8 @@ impl Contender {
         }
     }
 
-    /// Takes the node away and waits for it. A node that is gone already is no failure, and one that is
-    /// another's by now stays.
+    /// Deletes this contender's node and waits for the response. Succeeds if the node is already deleted, and
+    /// leaves another contender's node with the same name untouched.
     pub(super) async fn leave(mut self) -> Result<()> {
         self.client.delete_own(self.path(), self.token()).await?;
         self.is_gone = true;
@@ -243,7 +248,7 @@ impl Drop for Contender {
     }
 }
 
-/// A contender's node on its way.
+/// A pending create of a contender's node. If it is dropped, the node is deleted once the create completes.
 struct Joining {
     client: Client,
     pending: Option<Pending<Created>>,
@@ -251,7 +256,7 @@ struct Joining {
 
 impl Joining {
     async fn await_created(mut self) -> Result<Created> {
-        let pending = self.pending.as_mut().expect("present until it is ready");
+        let pending = self.pending.as_mut().expect("the future is present until it completes");
         let created = pending.await;
         self.pending = None;
         created
@@ -262,7 +267,7 @@ impl Drop for Joining {
     fn drop(&mut self) {
         let Some(pending) = self.pending.take() else { return };
         let client = self.client.clone();
-        // Ends with the answer, or with the session.
+        // The task ends when the response arrives or the session ends.
         self.client.handle.runtime().spawn(async move {
             if let Ok(created) = pending.await {
                 client.take_away(&created.path, created.stat.czxid);
@@ -271,11 +276,11 @@ impl Drop for Joining {
     }
 }
 
-/// Returns the event of a one-shot watch. `None` means that the cluster no longer knows whether there was
-/// an event, so the caller must read again.
+/// Waits for a one-shot watch, and returns the kind of event. Returns `None` after a watch gap, in which case
+/// the caller must read again.
 ///
 /// # Errors
-/// The session's end.
+/// The session has ended.
 pub(super) async fn fired(change: OneShot) -> Result<Option<EventKind>> {
     match change.await {
         Ok(event) => Ok(Some(event.kind)),
@@ -284,15 +289,17 @@ pub(super) async fn fired(change: OneShot) -> Result<Option<EventKind>> {
     }
 }
 
-/// The path of a child.
+/// Returns the path of the child `name` of `parent`.
 pub(super) fn child(parent: &str, name: &str) -> String {
     if parent == "/" { format!("/{name}") } else { format!("{parent}/{name}") }
 }
 
-/// A listed node's Stat. Members leave it out where the caller may not read the node.
+/// Returns a listed child's Stat, or `NoAuth` if the member omitted it because the caller may not read the
+/// child.
 pub(super) fn readable(path: &str, stat: Option<Stat>) -> Result<Stat> {
     stat.ok_or_else(|| {
-        let error = quorate_core::error::Error::new(ErrorKind::NoAuth, format!("no READ on {path}"));
+        let error =
+            quorate_core::error::Error::new(ErrorKind::NoAuth, format!("no READ permission on {path}"));
         Error::Refused { error, zxid: Zxid(0) }
     })
 }
@@ -300,7 +307,7 @@ pub(super) fn readable(path: &str, stat: Option<Stat>) -> Result<Stat> {
 fn lost(token: Zxid) -> Error {
     let error = quorate_core::error::Error::new(
         ErrorKind::GuardFailed,
-        format!("the queue node with token {token} was deleted"),
+        format!("the contender node with fencing token {token} was deleted"),
     );
     Error::Refused { error, zxid: token }
 }

@@ -1,4 +1,4 @@
-//! A counter: a node with a decimal number. Each change names the version that it is based on.
+//! An atomic counter: a node that holds a decimal number, updated by compare-and-set on its version.
 
 use quorate_core::error::ErrorKind;
 
@@ -22,10 +22,10 @@ impl Counter {
     /// Returns the value.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`; [`Error::Protocol`] if the node holds no number.
+    /// The session has ended; `NoAuth`; [`Error::Protocol`] if the node holds no number.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn value(&self) -> Result<i64> {
         match self.client.get(&self.path).await {
             Ok(node) => parse(&node),
@@ -34,11 +34,11 @@ impl Counter {
         }
     }
 
-    /// Adds `delta` and returns the new value. Every addition counts once.
+    /// Adds `delta` exactly once, and returns the new value.
     ///
     /// # Errors
-    /// As [`Counter::value`]; `BadArguments` if the sum does not fit; `OutcomeUnknown` if the
-    /// session ended meanwhile.
+    /// Same as [`Counter::value`]; `BadArguments` if the sum overflows; `OutcomeUnknown` if the session ended
+    /// during the write.
     ///
     /// # Cancel safety
     /// If the future is dropped, `delta` may or may not have been added.
@@ -54,7 +54,7 @@ impl Counter {
             };
             let sum = parse(&node)?
                 .checked_add(delta)
-                .ok_or_else(|| Error::BadArguments(format!("{} would overflow", self.path)))?;
+                .ok_or_else(|| Error::BadArguments(format!("counter {} would overflow", self.path)))?;
             match self.client.set(&self.path, sum.to_string()).version(node.stat.version).await {
                 Ok(_) => return Ok(sum),
                 Err(error) if matches!(error.kind(), ErrorKind::BadVersion | ErrorKind::NoNode) => {}
@@ -70,5 +70,5 @@ fn parse(node: &Node) -> Result<i64> {
         return Ok(0);
     }
     let number = std::str::from_utf8(data).ok().and_then(|text| text.parse().ok());
-    number.ok_or_else(|| Error::Protocol("the counter's node holds no number".into()))
+    number.ok_or_else(|| Error::Protocol("the counter's node does not contain an integer".into()))
 }

@@ -1,9 +1,9 @@
-//! A double barrier: no member starts before all have entered, and none leaves before all are done.
+//! A double barrier: no participant starts before all have entered, and none continues before all have left.
 //!
-//! Members are ephemeral nodes under `<path>/members`. The member that sees that all have entered creates
-//! `<path>/ready`. A round consists of the members that were created before its `ready`. So a fast member of
-//! the next round does not start before this round has ended, and this round does not wait for it. If all
-//! members die inside, the next one to enter removes `ready`.
+//! Participants are ephemeral nodes under `<path>/members`. The participant that sees that all have entered
+//! creates `<path>/ready`. A round consists of the participants that were created before its `ready` node. So
+//! a fast participant of the next round does not start before this round has ended, and this round does not
+//! wait for it. If all participants crash during a round, the next one to enter deletes `ready`.
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -15,7 +15,7 @@ use super::contender::{Contender, child, fired};
 use crate::client::Client;
 use crate::error::Result;
 
-/// A double barrier at a path, for a known number of members.
+/// A double barrier at a path, for a fixed number of participants.
 #[derive(Clone, Debug)]
 pub struct DoubleBarrier {
     client: Client,
@@ -29,10 +29,10 @@ impl DoubleBarrier {
         DoubleBarrier { client: client.clone(), path: path.into(), members }
     }
 
-    /// Enters, and waits until all members have entered.
+    /// Enters the barrier, and waits until all participants have entered.
     ///
     /// # Errors
-    /// The session's end; `GuardFailed` if another client deleted this member's node.
+    /// The session has ended; `GuardFailed` if another client deleted this participant's node.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the barrier again.
@@ -46,11 +46,11 @@ impl DoubleBarrier {
                 if round > member.token() {
                     return Ok(Inside { member, members, ready, round });
                 }
-                // Of a round before: not ours to begin with.
+                // This `ready` node belongs to an earlier round. Wait for that round to end.
                 end_round(&self.client, &members, &ready, round).await?;
                 continue;
             }
-            // The last member to enter sees all others.
+            // The last participant to enter sees all the others.
             if member.before(false).await?.len() + 1 >= self.members {
                 match self.client.create(&ready, Bytes::new()).await {
                     Ok(_) => {}
@@ -64,9 +64,9 @@ impl DoubleBarrier {
     }
 }
 
-/// Between the barriers.
+/// A guard for a participant that has entered a [`DoubleBarrier`] and not yet left it.
 #[derive(Debug)]
-#[must_use = "dropping it leaves without waiting for the others"]
+#[must_use = "dropping it leaves the barrier without waiting for the others"]
 pub struct Inside {
     member: Contender,
     members: String,
@@ -75,13 +75,13 @@ pub struct Inside {
 }
 
 impl Inside {
-    /// Leaves, and waits until all members of this round have left or died.
+    /// Leaves the barrier, and waits until all participants of this round have left or lost their sessions.
     ///
     /// # Errors
-    /// The session's end.
+    /// The session has ended.
     ///
     /// # Cancel safety
-    /// The leave is queued when this is first polled.
+    /// The leave is queued when the future is first polled.
     pub async fn leave(self) -> Result<()> {
         let Inside { member, members, ready, round } = self;
         let client = member.client().clone();
@@ -90,7 +90,8 @@ impl Inside {
     }
 }
 
-/// Waits until all members of a round have left or died, and takes its `ready` away.
+/// Waits until all participants of a round have left or lost their sessions, then deletes the round's `ready`
+/// node.
 async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> Result<()> {
     loop {
         let (list, changed) =
@@ -101,6 +102,6 @@ async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> 
         }
         fired(changed).await?;
     }
-    // Another may be quicker.
+    // Another participant may already have deleted the node.
     client.delete_own(ready, round).await
 }

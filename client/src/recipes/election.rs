@@ -1,4 +1,5 @@
-//! An election: a lock whose holder is the leader. The leader publishes a value that others can follow.
+//! Leader election: a lock whose holder is the leader. The leader publishes a value that other clients can
+//! observe.
 
 use bytes::Bytes;
 use quorate_core::command::queue_number;
@@ -11,7 +12,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::watch::Watch;
 
-/// An election at a path. Candidates of the server's `Elections` service take part too.
+/// An election at a path. It is compatible with the server's `Elections` gRPC service.
 #[derive(Clone, Debug)]
 pub struct Election {
     client: Client,
@@ -21,7 +22,7 @@ pub struct Election {
 /// The leader of an election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leader {
-    /// The leader's own node.
+    /// The path of the leader's contender node.
     pub path: String,
     /// The fencing token of the leadership.
     pub token: Zxid,
@@ -35,10 +36,10 @@ impl Election {
         Election { client: client.clone(), path: path.into() }
     }
 
-    /// Becomes a candidate and waits until it is elected. `value` is published when it is.
+    /// Becomes a candidate and waits until it is elected. Observers then see `value` as the leader's value.
     ///
     /// # Errors
-    /// The session's end; `GuardFailed` if another client deleted this candidate's node.
+    /// The session has ended; `GuardFailed` if another client deleted this candidate's node.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy.
@@ -51,21 +52,21 @@ impl Election {
     /// Returns the leader, if there is one.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn leader(&self) -> Result<Option<Leader>> {
         self.leader_at(Consistency::Linearizable).await
     }
 
-    /// Follows the leader and its value.
+    /// Returns an observer that reports changes of the leader and its value.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn observe(&self) -> Result<LeaderObserver> {
         self.client.ensure_path(&self.path).await?;
         let watch = self.client.watch(&self.path).recursive().await?;
@@ -90,7 +91,7 @@ impl Election {
     }
 }
 
-/// Follows an election.
+/// Reports changes of an election's leader. Returned by [`Election::observe`].
 #[derive(Debug)]
 pub struct LeaderObserver {
     election: Election,
@@ -99,14 +100,14 @@ pub struct LeaderObserver {
 }
 
 impl LeaderObserver {
-    /// Returns the present leader the first time, and then waits until the leader or its value changes. It
-    /// may skip leaders that led only briefly.
+    /// Returns the current leader on the first call. Later calls wait until the leader or its value changes.
+    /// Short-lived leaders may be skipped.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Option<Leader>> {
         loop {
             let leader = self.election.leader_at(Consistency::Session).await?;
@@ -122,7 +123,8 @@ impl LeaderObserver {
     }
 }
 
-/// A leadership. It lasts as long as this value and the session. Dropping it resigns without waiting.
+/// A guard for a won election. Leadership lasts until the guard is dropped or the session ends. Dropping the
+/// guard resigns in the background.
 #[derive(Debug)]
 #[must_use = "dropping it resigns"]
 pub struct Leadership {
@@ -136,7 +138,7 @@ impl Leadership {
         self.contender.token()
     }
 
-    /// The candidate's node.
+    /// Returns the path of this leader's contender node.
     pub fn path(&self) -> &str {
         self.contender.path()
     }
@@ -144,10 +146,10 @@ impl Leadership {
     /// Changes the published value.
     ///
     /// # Errors
-    /// `GuardFailed` if another candidate leads by now; the session's end.
+    /// `GuardFailed` if this candidate is no longer the leader; the session has ended.
     ///
     /// # Cancel safety
-    /// The change is queued when this is first polled.
+    /// The change is queued when the future is first polled.
     pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<()> {
         let client = self.contender.client();
         let transaction = client.transaction().guard_lock(&self.election, self.token());
@@ -157,7 +159,7 @@ impl Leadership {
     /// Waits until the leadership is lost, and returns the reason.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn lost(&self) -> Error {
         self.contender.lost().await
     }
@@ -165,10 +167,10 @@ impl Leadership {
     /// Resigns, and waits until another candidate may lead.
     ///
     /// # Errors
-    /// The session's end, which resigns too.
+    /// Fails if the session has ended, which also ends the leadership.
     ///
     /// # Cancel safety
-    /// The resignation is queued when this is first polled.
+    /// The resignation is queued when the future is first polled.
     pub async fn resign(self) -> Result<()> {
         self.contender.leave().await
     }

@@ -1,4 +1,4 @@
-//! A group: its members and their data, for as long as their sessions live.
+//! Group membership: each member is an ephemeral node with data, and leaves when its session ends.
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -20,11 +20,11 @@ pub struct Group {
 /// A member of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its node.
+    /// The path of the member's node.
     pub path: String,
-    /// The transaction in which it joined. It grows from member to member.
+    /// The zxid at which the member joined. Later members have higher tokens.
     pub token: Zxid,
-    /// Its data.
+    /// The data that the member published.
     pub data: Option<Bytes>,
 }
 
@@ -37,7 +37,7 @@ impl Group {
     /// Joins the group for as long as the returned membership lives.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the group again.
@@ -49,21 +49,21 @@ impl Group {
     /// Returns the members, in the order of joining.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn members(&self) -> Result<Vec<Member>> {
         self.members_at(Consistency::Linearizable).await
     }
 
-    /// Follows the members.
+    /// Returns an observer that reports changes of the members and their data.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn observe(&self) -> Result<GroupObserver> {
         self.client.ensure_path(&self.path).await?;
         let watch = self.client.watch(&self.path).recursive().await?;
@@ -86,7 +86,7 @@ impl Group {
     }
 }
 
-/// Follows a group.
+/// Reports changes of a group's members. Returned by [`Group::observe`].
 #[derive(Debug)]
 pub struct GroupObserver {
     group: Group,
@@ -95,13 +95,14 @@ pub struct GroupObserver {
 }
 
 impl GroupObserver {
-    /// Returns the present members the first time, and then waits until they or their data change.
+    /// Returns the current members on the first call. Later calls wait until the members or their data
+    /// change.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Vec<Member>> {
         loop {
             let members = self.group.members_at(Consistency::Session).await?;
@@ -117,8 +118,8 @@ impl GroupObserver {
     }
 }
 
-/// A membership in a group. It lasts as long as this value and the session. Dropping it leaves the group
-/// without waiting.
+/// A guard for a group membership, which lasts until the guard is dropped or the session ends. Dropping the
+/// guard leaves the group in the background.
 #[derive(Debug)]
 #[must_use = "dropping it leaves the group"]
 pub struct Membership {
@@ -126,12 +127,12 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The member's node.
+    /// Returns the path of this member's node.
     pub fn path(&self) -> &str {
         self.contender.path()
     }
 
-    /// Returns the transaction in which it joined.
+    /// Returns the zxid at which this member joined.
     pub fn token(&self) -> Zxid {
         self.contender.token()
     }
@@ -139,10 +140,10 @@ impl Membership {
     /// Changes the member's data.
     ///
     /// # Errors
-    /// `NoNode` if the membership is lost; the session's end.
+    /// `NoNode` if the membership is lost; the session has ended.
     ///
     /// # Cancel safety
-    /// The change is queued when this is first polled.
+    /// The change is queued when the future is first polled.
     pub async fn set(&self, data: impl Into<Bytes>) -> Result<()> {
         self.contender.client().set(self.path(), data).await.map(drop)
     }
@@ -150,18 +151,18 @@ impl Membership {
     /// Waits until the membership is lost, and returns the reason.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn lost(&self) -> Error {
         self.contender.lost().await
     }
 
-    /// Leaves the group, and waits until others see it.
+    /// Leaves the group, and waits until the removal is committed.
     ///
     /// # Errors
-    /// The session's end, which leaves too.
+    /// Fails if the session has ended, which also ends the membership.
     ///
     /// # Cancel safety
-    /// The leave is queued when this is first polled.
+    /// The leave is queued when the future is first polled.
     pub async fn leave(self) -> Result<()> {
         self.contender.leave().await
     }

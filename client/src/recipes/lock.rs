@@ -1,4 +1,4 @@
-//! A lock: one holder at a time, in the order of asking, with a fencing token.
+//! A fair distributed lock with fencing tokens.
 
 use std::time::Duration;
 
@@ -9,14 +9,14 @@ use super::contender::Contender;
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// A lock at a path. Clients of the server's `Locks` service use the same lock.
+/// A distributed lock at a path. It is compatible with the server's `Locks` gRPC service.
 ///
 /// ```no_run
 /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
 /// use quorate::recipes::Lock;
 ///
 /// let guard = Lock::new(&client, "/locks/ledger").acquire().await?;
-/// // Refused if the lock has been lost, even if nobody here has noticed yet.
+/// // Rejected if the lock was lost, even if this process has not noticed yet.
 /// client.transaction().guard_lock("/locks/ledger", guard.token()).set("/ledger", "42").await?;
 /// guard.release().await?;
 /// # Ok(())
@@ -35,32 +35,32 @@ impl Lock {
         Lock { client: client.clone(), path: path.into(), data: Bytes::new() }
     }
 
-    /// Sets data that other clients can see, for example an address.
+    /// Sets the data of this contender's node, which other clients can read, for example an address.
     pub fn data(mut self, data: impl Into<Bytes>) -> Lock {
         self.data = data.into();
         self
     }
 
-    /// Waits for the lock.
+    /// Waits until the lock is acquired.
     ///
     /// # Errors
-    /// The session's end; `GuardFailed` if another client deleted this contender's node.
+    /// The session has ended; `GuardFailed` if another client deleted this contender's node.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire(&self) -> Result<LockGuard> {
         let contender = Contender::join(&self.client, &self.path, self.data.clone()).await?;
         contender.reach_front().await?;
         Ok(LockGuard { contender })
     }
 
-    /// Takes the lock if it is free.
+    /// Acquires the lock if it is free, and returns `None` otherwise.
     ///
     /// # Errors
-    /// The session's end.
+    /// The session has ended.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>> {
         let contender = Contender::join(&self.client, &self.path, self.data.clone()).await?;
         if contender.nearest().await?.is_empty() {
@@ -70,13 +70,13 @@ impl Lock {
         Ok(None)
     }
 
-    /// Waits for the lock, at most this long.
+    /// Waits up to `limit` for the lock. Returns `None` on timeout.
     ///
     /// # Errors
-    /// Those of [`Lock::acquire`].
+    /// Same as [`Lock::acquire`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire_within(&self, limit: Duration) -> Result<Option<LockGuard>> {
         match tokio::time::timeout(limit, self.acquire()).await {
             Ok(guard) => guard.map(Some),
@@ -85,8 +85,8 @@ impl Lock {
     }
 }
 
-/// A held lock. It is held as long as this value and the session live. Dropping it releases the lock
-/// without waiting.
+/// A guard for an acquired lock. The lock is held until the guard is dropped or the session ends. Dropping
+/// the guard releases the lock in the background.
 #[derive(Debug)]
 #[must_use = "dropping it releases the lock"]
 pub struct LockGuard {
@@ -99,17 +99,17 @@ impl LockGuard {
         self.contender.token()
     }
 
-    /// The contender's node.
+    /// Returns the path of the holder's contender node.
     pub fn path(&self) -> &str {
         self.contender.path()
     }
 
-    /// Waits until the lock is lost, and returns the reason: the session is over, or another client deleted
-    /// the contender's node. While the session is [`crate::SessionState::Suspended`], the lock may already
-    /// be lost without notice, so use the token.
+    /// Waits until the lock is lost, and returns the reason: the session ended, or another client deleted the
+    /// holder's node. While the session is [`crate::SessionState::Suspended`], the lock may already be lost
+    /// without notice, so guard writes with the fencing token.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn lost(&self) -> Error {
         self.contender.lost().await
     }
@@ -117,10 +117,10 @@ impl LockGuard {
     /// Releases the lock, and waits until others can take it.
     ///
     /// # Errors
-    /// The session's end, which releases it too.
+    /// Fails if the session has ended, which also releases the lock.
     ///
     /// # Cancel safety
-    /// The release is queued when this is first polled.
+    /// The release is queued when the future is first polled.
     pub async fn release(self) -> Result<()> {
         self.contender.leave().await
     }

@@ -1,14 +1,14 @@
-//! Recipes: coordination built from nodes, watches and transactions. One recipe a file.
+//! Recipes: coordination primitives built from nodes, watches and transactions. Each recipe has its own file.
 //!
-//! - [`Lock`], [`ReadWriteLock`], [`Semaphore`], [`Election`]: limit how many work at a time, with fencing
-//!   tokens;
+//! - [`Lock`], [`ReadWriteLock`], [`Semaphore`], [`Election`]: mutual exclusion and leader election, with
+//!   fencing tokens;
 //! - [`Barrier`], [`DoubleBarrier`]: processes wait for a signal, or for each other;
-//! - [`Queue`], [`Counter`]: work items, and a shared number;
-//! - [`Group`], [`TreeCache`]: the present members, and a copy of a subtree.
+//! - [`Queue`], [`Counter`]: a work queue and an atomic counter;
+//! - [`Group`], [`TreeCache`]: group membership, and an in-memory copy of a subtree.
 //!
-//! Locks and elections share contender.rs: a place in a queue is an ephemeral sequential node, and its czxid
-//! is a token that grows from place to place. A lost answer leaves no stray node behind, because the session
-//! repeats requests exactly once.
+//! Locks and elections share contender.rs: each waiter is an ephemeral sequential node, whose czxid is its
+//! fencing token. A lost response leaves no orphaned node, because the session applies retried writes exactly
+//! once.
 
 mod barrier;
 mod contender;

@@ -1,9 +1,9 @@
-//! Reads who is right before a contender, at the same cost however long the queue is.
+//! Finds a contender's nearest predecessors, at a cost that does not depend on the length of the queue.
 //!
-//! Children are listed in name order. If all have names as this SDK gives them, that is the order of the queue, and
-//! three short lists of one moment are enough: the first children, those right before the contender, and whether
-//! there is any that comes after all such names. Contenders of other clients may sort anywhere: with one of them in the
-//! queue, all of it must be read.
+//! Children are listed in name order. If all contenders use this SDK's naming scheme, that is also queue
+//! order, and three short lists in one atomic read are enough: the first children, those just before the
+//! contender, and any child that sorts after all SDK names. Contenders from other client libraries may sort
+//! anywhere, so if one is present the whole queue must be read.
 
 use quorate_core::command::{CONTENDER, queue_number};
 
@@ -11,25 +11,27 @@ use crate::calls::{Children, lists};
 use crate::client::Client;
 use crate::pending::Pending;
 
-/// Who is first, with up to two before it, shows in this many.
+/// The number of children to list from the front of the queue: enough for a contender and two predecessors.
 const FIRST: u32 = 3;
-/// Numbers right before the contender's own among which two contenders are looked for.
+/// How many sequence numbers before the contender's own are searched for two predecessors.
 const NEAR: u32 = 32;
-/// Comes after every name with our prefix and a number.
+/// A name that sorts after every contender name of this SDK.
 const AFTER_ALL: &str = "lock-:";
 
-/// Asks who is before the contender with this number.
+/// Queues the three list requests for the contender with sequence number `own`.
 pub(super) fn ask(client: &Client, parent: &str, own: u32) -> Pending<Vec<Children>> {
     lists(client, &pages(own).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
 }
 
-/// After which name the first children, foreign ones and the near ones are listed, and how many of each.
+/// Returns the start name and limit of each list: the front of the queue, foreign names, and nearby
+/// contenders.
 fn pages(own: u32) -> [(String, u32); 3] {
     let near = format!("{CONTENDER}{:010}", own.saturating_sub(NEAR + 1));
     [(String::new(), FIRST), (AFTER_ALL.to_owned(), 1), (near, NEAR)]
 }
 
-/// Returns the last two before the contender, or as many as there are. `None` if the whole queue must be read.
+/// Returns the two nearest predecessors, or all if there are fewer. Returns `None` if the whole queue must be
+/// read.
 pub(super) fn judge(answers: &[Children], own: u32) -> Option<Vec<String>> {
     let [first, foreign, near] = answers else { return None };
     if !first.children.first().is_some_and(|child| is_ours(&child.name)) || !foreign.children.is_empty() {
@@ -60,7 +62,7 @@ mod tests {
 
     use super::*;
 
-    /// What a member answers for a queue with these names.
+    /// Simulates the three lists for a queue with these names, and returns the predecessors found.
     fn judged(mut names: Vec<String>, own: u32) -> Option<Vec<String>> {
         names.sort_unstable();
         let page = |(after, limit): (String, u32)| {
@@ -82,8 +84,8 @@ mod tests {
         assert_eq!(judged(ours(7..4000), 9), Some(ours([7, 8])));
         assert_eq!(judged(ours(0..4000), 3999), Some(ours([3997, 3998])));
         assert_eq!(judged(ours([0, 1, 2, 9]), 9), Some(ours([1, 2])));
-        assert_eq!(judged(ours([5, 900]), 900), Some(ours([5])), "few are left before it");
-        assert_eq!(judged(ours([5, 6, 7, 900]), 900), None, "those before it are far away");
+        assert_eq!(judged(ours([5, 900]), 900), Some(ours([5])), "the only predecessor is at the front");
+        assert_eq!(judged(ours([5, 6, 7, 900]), 900), None, "the predecessors are outside the search window");
     }
 
     #[test]

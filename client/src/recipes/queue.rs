@@ -1,4 +1,4 @@
-//! A queue: items in the order in which they were added. One consumer gets each item.
+//! A distributed FIFO queue. Each item is delivered to one consumer.
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::error::Result;
 
 const PREFIX: &str = "item-";
-/// How many items are read together. If another consumer takes one, the next is at hand.
+/// The number of items to read at once, so that losing one to another consumer needs no new read.
 const LOOK_AHEAD: u32 = 16;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
@@ -21,12 +21,13 @@ pub struct Queue {
     path: String,
 }
 
-/// An item, still in the queue.
+/// An item of a [`Queue`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The item's node. Delete it in the transaction that does its work.
+    /// The path of the item's node. After [`Queue::peek`], delete it in the transaction that processes the
+    /// item.
     pub path: String,
-    /// The transaction that added it. It grows from item to item.
+    /// The zxid at which the item was added. Later items have higher tokens.
     pub token: Zxid,
     /// The item's data.
     pub data: Bytes,
@@ -41,7 +42,7 @@ impl Queue {
     /// Adds an item at the end. It stays after the session ends.
     ///
     /// # Errors
-    /// Those of [`Client::create`].
+    /// Same as [`Client::create`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the item may or may not have been added.
@@ -59,33 +60,33 @@ impl Queue {
         }
     }
 
-    /// Waits for an item and returns it. It stays in the queue.
+    /// Waits for an item and returns it without removing it.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn peek(&self) -> Result<Item> {
         Ok(self.some().await?.swap_remove(0))
     }
 
-    /// Waits for an item and removes it, so that no other consumer gets it. If this process dies before it
-    /// has done the work, the item is lost. Where that matters, use [`Queue::peek`], and delete the item in
-    /// the transaction that does its work.
+    /// Waits for an item and removes it, so that no other consumer gets it. If this process crashes before
+    /// processing the item, the item is lost. To avoid that, use [`Queue::peek`] and delete the item in the
+    /// transaction that processes it.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`; `OutcomeUnknown` if the session ended while an item was being
+    /// The session has ended; `NoAuth`; `OutcomeUnknown` if the session ended while an item was being
     /// taken.
     ///
     /// # Cancel safety
-    /// None: dropping the future may lose an item.
+    /// Not cancel safe: dropping the future may lose an item.
     pub async fn take(&self) -> Result<Item> {
         loop {
             for item in self.some().await? {
                 match self.client.delete(&item.path).await {
                     Ok(_) => return Ok(item),
-                    // Another was quicker.
+                    // Another consumer took the item first.
                     Err(error) if error.kind() == ErrorKind::NoNode => {}
                     Err(error) => return Err(error),
                 }
@@ -110,7 +111,7 @@ impl Queue {
                 .children
                 .into_iter()
                 .filter(|child| child.name.starts_with(PREFIX))
-                // An item that this client may not read is for others.
+                // Skip items that this client has no permission to read.
                 .filter_map(|item| {
                     Some(Item {
                         path: child(&self.path, &item.name),
@@ -123,7 +124,7 @@ impl Queue {
                 return Ok(items);
             }
             fired(changed).await?;
-            // From here on the watch told what is newer than what was read.
+            // The watch reports every change after the first read, so session consistency is now sufficient.
             consistency = Consistency::Session;
         }
     }

@@ -1,4 +1,4 @@
-//! A lock for many readers or one writer, in the order of asking.
+//! A fair distributed lock for many readers or one writer.
 
 use bytes::Bytes;
 use quorate_core::id::Zxid;
@@ -7,12 +7,13 @@ use super::contender::Contender;
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// The data of a reader's node. All other contenders are writers, those of [`super::Lock`] too.
+/// The data that marks a reader's node. Every other contender counts as a writer, including those of
+/// [`super::Lock`].
 const READER: &[u8] = b"r";
 const WRITER: &[u8] = b"w";
 
-/// A lock for readers and writers at a path. A reader waits for the writers before it, and a writer for all
-/// contenders before it, so none waits forever.
+/// A read-write lock at a path. A reader waits for all earlier writers, and a writer for all earlier
+/// contenders, so neither starves.
 #[derive(Clone, Debug)]
 pub struct ReadWriteLock {
     client: Client,
@@ -25,13 +26,13 @@ impl ReadWriteLock {
         ReadWriteLock { client: client.clone(), path: path.into() }
     }
 
-    /// Waits until there is no writer before this reader.
+    /// Acquires the lock for reading, after all earlier writers have released it.
     ///
     /// # Errors
-    /// The session's end; `GuardFailed` if another client deleted this contender's node.
+    /// The session has ended; `GuardFailed` if another client deleted this contender's node.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn read(&self) -> Result<ReadGuard> {
         let contender = Contender::join(&self.client, &self.path, Bytes::from_static(READER)).await?;
         loop {
@@ -42,13 +43,13 @@ impl ReadWriteLock {
         }
     }
 
-    /// Waits until there is no contender before this writer.
+    /// Acquires the lock for writing, after all earlier readers and writers have released it.
     ///
     /// # Errors
-    /// The session's end; `GuardFailed` if another client deleted this contender's node.
+    /// The session has ended; `GuardFailed` if another client deleted this contender's node.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn write(&self) -> Result<WriteGuard> {
         let contender = Contender::join(&self.client, &self.path, Bytes::from_static(WRITER)).await?;
         contender.reach_front().await?;
@@ -68,14 +69,13 @@ macro_rules! guard {
         }
 
         impl $guard {
-            /// The fencing token. In a transaction,
-            /// [`guard_created`](crate::Transaction::guard_created) of [`Self::path`] with it holds
-            /// for as long as the lock does.
+            /// Returns the fencing token. To make a transaction conditional on this lock, pass [`Self::path`]
+            /// and the token to [`guard_created`](crate::Transaction::guard_created).
             pub fn token(&self) -> Zxid {
                 self.contender.token()
             }
 
-            /// The contender's node.
+            /// Returns the path of the holder's contender node.
             pub fn path(&self) -> &str {
                 self.contender.path()
             }
@@ -83,7 +83,7 @@ macro_rules! guard {
             /// Waits until the lock is lost, and returns the reason.
             ///
             /// # Cancel safety
-            /// Nothing is lost.
+            /// This method is cancel safe.
             pub async fn lost(&self) -> Error {
                 self.contender.lost().await
             }
@@ -91,15 +91,15 @@ macro_rules! guard {
             /// Releases the lock, and waits until others can take it.
             ///
             /// # Errors
-            /// The session's end, which releases it too.
+            /// Fails if the session has ended, which also releases the lock.
             ///
             /// # Cancel safety
-            /// The release is queued when this is first polled.
+            /// The release is queued when the future is first polled.
             pub async fn release(self) -> Result<()> {
                 self.contender.leave().await
             }
         }
     };
 }
-guard!(ReadGuard, "Held together with other readers.");
-guard!(WriteGuard, "Held alone.");
+guard!(ReadGuard, "A guard for a read lock, which is shared with other readers.");
+guard!(WriteGuard, "A guard for a write lock, which is exclusive.");

@@ -1,4 +1,4 @@
-//! A semaphore: a limited number of holders at a time, in the order of asking.
+//! A fair distributed semaphore: a limited number of holders at a time.
 
 use bytes::Bytes;
 use quorate_core::id::Zxid;
@@ -24,11 +24,11 @@ impl Semaphore {
     /// Waits for a permit.
     ///
     /// # Errors
-    /// The session's end; `GuardFailed` if another client deleted this contender's node; `BadArguments` if
+    /// The session has ended; `GuardFailed` if another client deleted this contender's node; `BadArguments` if
     /// the number of permits is 0.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire(&self) -> Result<Permit> {
         if self.permits == 0 {
             return Err(Error::BadArguments("a semaphore needs at least one permit".into()));
@@ -46,10 +46,10 @@ impl Semaphore {
     /// Takes a permit if one is free.
     ///
     /// # Errors
-    /// The session's end.
+    /// The session has ended.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue.
+    /// Dropping the future removes this contender from the wait queue.
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
         let contender = Contender::join(&self.client, &self.path, Bytes::new()).await?;
         if contender.before(false).await?.len() < self.permits {
@@ -60,22 +60,22 @@ impl Semaphore {
     }
 }
 
-/// A permit. It is held as long as this value and the session live. Dropping it returns the permit without
-/// waiting.
+/// An acquired permit. It is held until this value is dropped or the session ends. Dropping it releases the
+/// permit in the background.
 #[derive(Debug)]
-#[must_use = "dropping it returns the permit"]
+#[must_use = "dropping it releases the permit"]
 pub struct Permit {
     contender: Contender,
 }
 
 impl Permit {
-    /// The fencing token. In a transaction, [`guard_created`](crate::Transaction::guard_created) of
-    /// [`Permit::path`] with it holds for as long as the permit does.
+    /// Returns the fencing token. To make a transaction conditional on this permit, pass [`Permit::path`] and
+    /// the token to [`guard_created`](crate::Transaction::guard_created).
     pub fn token(&self) -> Zxid {
         self.contender.token()
     }
 
-    /// The contender's node.
+    /// Returns the path of the holder's contender node.
     pub fn path(&self) -> &str {
         self.contender.path()
     }
@@ -83,18 +83,18 @@ impl Permit {
     /// Waits until the permit is lost, and returns the reason.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn lost(&self) -> Error {
         self.contender.lost().await
     }
 
-    /// Returns the permit, and waits until others can take it.
+    /// Releases the permit, and waits until others can acquire it.
     ///
     /// # Errors
-    /// The session's end, which returns it too.
+    /// Fails if the session has ended, which also releases the permit.
     ///
     /// # Cancel safety
-    /// The return is queued when this is first polled.
+    /// The release is queued when the future is first polled.
     pub async fn release(self) -> Result<()> {
         self.contender.leave().await
     }

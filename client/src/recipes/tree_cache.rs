@@ -23,36 +23,36 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
-/// The pause before it is read again what could not be read.
+/// The delay before retrying a failed read.
 const AGAIN: Duration = Duration::from_millis(100);
 
 /// A node in the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CachedNode {
-    /// Its data; null is not empty.
+    /// The node's data. `None` is null data, which differs from empty data.
     pub data: Option<Bytes>,
-    /// Its Stat when its data last changed. Changes of its children do not update it.
+    /// The node's Stat as of its last data change. Changes to its children do not update it.
     pub stat: Stat,
 }
 
-/// A copy of a subtree in memory. Reading it costs no network. It is as fresh as the events that have
-/// arrived. Dropping it ends the watch.
+/// An in-memory copy of a subtree. Reading it needs no network access, and reflects the events received so
+/// far. Dropping the cache removes its watch.
 #[derive(Debug)]
 pub struct TreeCache {
     nodes: Arc<RwLock<BTreeMap<String, CachedNode>>>,
-    /// What the cache shows, and why it no longer follows.
+    /// The zxid that the cache reflects, and the error that stopped its updates, if any.
     version: watch::Receiver<(Zxid, Option<Error>)>,
     task: JoinHandle<()>,
 }
 
 impl TreeCache {
-    /// Reads the subtree at `path` and follows it. The node need not exist yet.
+    /// Loads the subtree at `path` and keeps it up to date. The node need not exist yet.
     ///
     /// # Errors
-    /// The session's end, `NoAuth`.
+    /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn start(client: &Client, path: impl Into<String>) -> Result<TreeCache> {
         let path = path.into();
         let watch = client.watch(&path).recursive().with_value().await?;
@@ -79,7 +79,7 @@ impl TreeCache {
         Ok(TreeCache { nodes, version, task })
     }
 
-    /// Returns a node.
+    /// Returns the cached node at `path`, if there is one.
     pub fn get(&self, path: &str) -> Option<CachedNode> {
         self.nodes.read().unwrap_or_else(PoisonError::into_inner).get(path).cloned()
     }
@@ -101,14 +101,14 @@ impl TreeCache {
             .collect()
     }
 
-    /// Waits until the cache has changed since the last call, or since the start. Returns the transaction
-    /// that it shows.
+    /// Waits until the cache has changed since the last call, or since the start. Returns the zxid that the
+    /// cache reflects.
     ///
     /// # Errors
-    /// The session is over, and the cache no longer changes.
+    /// The session has ended, and the cache is no longer updated.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Zxid> {
         self.version.changed().await.map_err(|_| Error::Closed)?;
         match &*self.version.borrow_and_update() {
@@ -130,7 +130,7 @@ struct Follower {
     path: String,
     watch: Watch,
     nodes: Arc<RwLock<BTreeMap<String, CachedNode>>>,
-    /// An event came whose node could not be read.
+    /// Whether an event was dropped because a read failed. If so, the whole subtree must be reloaded.
     is_behind: bool,
 }
 
@@ -152,7 +152,7 @@ impl Follower {
         }
     }
 
-    /// Reads everything, and removes what was deleted behind our back.
+    /// Reloads the subtree, and evicts the nodes that no longer exist.
     async fn read_all_again(&mut self) -> Result<()> {
         let there = self.read_all().await?;
         let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
@@ -171,7 +171,7 @@ impl Follower {
             },
             EventKind::NodeDeleted => {
                 let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
-                // What was read later than this deletion may be the node's successor.
+                // Keep a cached node that was recreated after this deletion.
                 if nodes.get(&path).is_some_and(|node| node.stat.czxid < position.zxid) {
                     nodes.remove(&path);
                 }
@@ -181,7 +181,7 @@ impl Follower {
         Ok(position.zxid)
     }
 
-    /// Reads the whole subtree, level by level; which paths are there.
+    /// Reads the whole subtree into the cache, level by level, and returns the paths found.
     async fn read_all(&mut self) -> Result<BTreeSet<String>> {
         let mut level = if self.read(&self.path).await? { vec![self.path.clone()] } else { Vec::new() };
         let mut there: BTreeSet<String> = level.iter().cloned().collect();
@@ -190,7 +190,8 @@ impl Follower {
                 .iter()
                 .map(|path| {
                     let list = self.client.list(path).with_stat().with_data();
-                    // Queued at once, but each may see what this session writes meanwhile.
+                    // Pipeline the lists. Unlike `send`, `into_future` lets a retry see this session's later
+                    // writes.
                     list.consistency(Consistency::Session).into_future()
                 })
                 .collect();
@@ -198,13 +199,13 @@ impl Follower {
             for (parent, list) in level.iter().zip(lists) {
                 let children = match list.await {
                     Ok(list) => list.children,
-                    // Deleted meanwhile: the watch tells.
+                    // The node was deleted concurrently. The watch will report that.
                     Err(error) if error.kind() == ErrorKind::NoNode => continue,
                     Err(error) => return Err(error),
                 };
                 for found in children {
                     let path = child(parent, &found.name);
-                    // Nodes that may not be read, and all nodes below them, are left out.
+                    // Skip nodes that this client has no permission to read, and their descendants.
                     let Some(stat) = found.stat else { continue };
                     if stat.num_children > 0 {
                         next.push(path.clone());
@@ -218,7 +219,7 @@ impl Follower {
         Ok(there)
     }
 
-    /// Reads one node; whether it exists.
+    /// Reads one node into the cache, and returns whether it exists.
     async fn read(&self, path: &str) -> Result<bool> {
         match self.client.get(path).consistency(Consistency::Session).await {
             Ok(node) => {

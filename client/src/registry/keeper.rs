@@ -1,9 +1,9 @@
-//! Keeps an instance registered over any number of sessions.
+//! The background task that keeps an instance registered across sessions.
 //!
 //! Invariants:
-//! - the keeper replaces or deletes only a node that one of its own sessions owns, and guards the write with the
-//!   node's creation and version;
-//! - it creates the node again only after it has searched the change log for a deregistration.
+//! - the task replaces or deletes only a node that one of its own sessions owns, and guards the write with
+//!   the node's czxid and version;
+//! - it recreates the node only after searching the change log for a deregistration.
 //!
 //! A deletion event does not name its cause. So each registration also creates an ephemeral *marker* node. The end
 //! of the session deletes both in one transaction; a deregistration leaves the marker.
@@ -25,24 +25,25 @@ use crate::failover::backoff;
 use crate::session::SessionState;
 use crate::watch::{NodeEvent, WatchEvent};
 
-/// How many sessions are remembered whose registration has an unknown outcome.
+/// The maximum number of sessions to remember whose registration attempt had an unknown outcome.
 const SESSIONS_MAX: usize = 16;
-/// More than the change log holds for one node, so that a replay is never paused.
+/// The watch capacity for a replay. It exceeds what the change log holds for one node, so a replay never
+/// pauses.
 const REPLAY_MAX: usize = 1 << 20;
 
 pub(super) struct Keeper {
     pub(super) state: watch::Sender<RegistrationState>,
     pub(super) latest: watch::Sender<(Registry, Zxid)>,
-    /// Uses the newest session.
+    /// The registry handle of the newest session.
     registry: Registry,
     service: ServiceName,
     /// The last known record.
     instance: Instance,
     /// The sessions that may own the instance's node, oldest first.
     sessions: VecDeque<SessionId>,
-    /// Makes the markers of this keeper unique within a session.
+    /// Makes this task's marker paths unique within a session.
     nonce: u32,
-    /// There was no deregistration up to this transaction.
+    /// The zxid up to which the instance is known not to have been deregistered.
     checked: Zxid,
 }
 
@@ -68,7 +69,8 @@ impl Keeper {
         })
     }
 
-    /// Keeps the instance until its state is final or `stop` is dropped, then removes what is left of it.
+    /// Keeps the instance registered until its state is final or `stop` is dropped, then deletes its
+    /// remaining nodes.
     pub(super) async fn run(mut self, stop: oneshot::Receiver<()>) -> Result<()> {
         tokio::select! {
             last = self.keep() => self.publish(last),
@@ -77,7 +79,7 @@ impl Keeper {
         self.remove().await
     }
 
-    /// Returns the final state.
+    /// Keeps the instance registered, retrying transient errors, and returns the final state.
     async fn keep(&mut self) -> RegistrationState {
         let mut failures = 0;
         loop {
@@ -123,7 +125,7 @@ impl Keeper {
         self.register_again().await
     }
 
-    /// Follows the instance's node until it is removed. Fails when the session ends.
+    /// Watches the instance's node until it is removed or replaced. Fails when the session ends.
     async fn monitor(&mut self, registered: Zxid) -> Result<RegistrationState> {
         let client = self.registry.client.clone();
         let mut session = client.state();
@@ -142,7 +144,7 @@ impl Keeper {
                 }
                 Err(error) if error.kind() != ErrorKind::NoNode => return Err(error),
                 gone => {
-                    // This fails if it was the session's end that deleted the node.
+                    // The sync fails if the node was deleted because the session expired.
                     client.sync("/").await?;
                     let is_replaced = gone.is_ok();
                     return Ok(if is_replaced {
@@ -155,7 +157,7 @@ impl Keeper {
             tokio::select! {
                 event = events.next() => drop(event.unwrap_or(Err(Error::Closed))?),
                 _ = session.changed() => {}
-                // Keeps `checked` within the change log.
+                // Re-read periodically, so that `checked` stays within the range of the change log.
                 () = sleep(client.session_timeout()) => {}
             }
         }
@@ -203,7 +205,7 @@ impl Keeper {
         let write = write.map_err(|error| self.registry.refused(error))?;
         if !self.sessions.contains(&session) {
             if self.sessions.len() == SESSIONS_MAX {
-                // The first one has the last confirmed registration.
+                // Keep the first session, which owns the last confirmed registration.
                 self.sessions.remove(1);
             }
             self.sessions.push_back(session);
@@ -217,7 +219,8 @@ impl Keeper {
         Ok(None)
     }
 
-    /// Waits for a change of another process's registration of the id.
+    /// Waits until another process's registration of the same id changes. Returns `Replaced` immediately if
+    /// that registration has a higher generation.
     async fn wait_until_free(&mut self, other: &Entry) -> Result<Option<RegistrationState>> {
         if other.instance.generation > self.instance.generation {
             return Ok(Some(RegistrationState::Replaced));
@@ -231,7 +234,8 @@ impl Keeper {
         Ok(None)
     }
 
-    /// Searches the changes since `checked` for a removal that was not an expiry, and for the last record.
+    /// Replays the change log since `checked`, and returns the final state if the instance was removed other
+    /// than by an expiry. Also records the instance's last record.
     async fn find_removal(&mut self) -> Result<Option<RegistrationState>> {
         let events = self.replay(&self.path(), self.checked).await?;
         let own: Vec<&NodeEvent> =
@@ -258,7 +262,8 @@ impl Keeper {
         Ok(outlived.then_some(RegistrationState::Deregistered))
     }
 
-    /// Returns a node's events after a transaction; none if the change log does not cover it.
+    /// Returns a node's events after the zxid `after`, or no events if the change log does not cover that
+    /// zxid.
     async fn replay(&self, path: &str, after: Zxid) -> Result<Vec<NodeEvent>> {
         let client = &self.registry.client;
         if after > client.last_zxid() {
@@ -270,7 +275,7 @@ impl Keeper {
             Err(error) if error.kind() == ErrorKind::WatchGap => return Ok(Vec::new()),
             watch => watch?,
         };
-        // Events arrive before the responses that expose them.
+        // Events arrive before any response that reflects them, so after this sync the replay is complete.
         client.sync("/").await?;
         let mut events = Vec::new();
         while let Some(Some(event)) = tokio::task::unconstrained(watch.next()).now_or_never() {
@@ -281,8 +286,8 @@ impl Keeper {
         Ok(events)
     }
 
-    /// Deletes the instance and the marker, as far as the newest session owns them. A registration that is still
-    /// in flight is ordered before these requests.
+    /// Deletes the instance's node and its marker, if the newest session owns them. A registration that is
+    /// still in flight is ordered before these requests.
     async fn remove(&self) -> Result<()> {
         let client = &self.registry.client;
         let (path, session) = (self.path(), client.session_id());

@@ -1,4 +1,5 @@
-//! A registration that outlives its session. [`super::keeper`] is the task behind it.
+//! A registration that is restored automatically after a session expires. [`super::keeper`] has its
+//! background task.
 
 use std::time::Duration;
 
@@ -14,18 +15,21 @@ use crate::error::{Error, Result};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RegistrationState {
-    /// The instance is registered, since this transaction.
+    /// The instance is registered. Holds the zxid of the registration.
     Registered(Zxid),
-    /// The client has no connection. The instance may expire, and is then registered again.
+    /// The client is disconnected. If the session expires, the instance is registered again after
+    /// reconnecting.
     Disconnected,
-    /// The instance expired, and another process has registered its id. It is registered again when the id is
-    /// free.
+    /// The session expired, and another process has registered the same instance id. The instance is
+    /// registered again once the id is free.
     Conflict,
-    /// An operator deregistered the instance, or the cluster did after a drain window or failed checks. Final.
+    /// The instance was deregistered by an operator, or by the cluster after a drain or failed health checks.
+    /// This state is final.
     Deregistered,
-    /// Another registration has replaced the instance. Final.
+    /// Another registration has replaced the instance. This state is final.
     Replaced,
-    /// The client was closed, or the cluster rejects the registration, for example with `NoAuth`. Final.
+    /// The client was closed, or the cluster rejected the registration, for example with `NoAuth`. This state
+    /// is final.
     Failed(Error),
 }
 
@@ -44,32 +48,33 @@ pub struct KeptRegistration {
     service: ServiceName,
     id: String,
     state: watch::Receiver<RegistrationState>,
-    /// The session and the transaction of the latest registration.
+    /// The registry handle (and thus the session) and the zxid of the latest registration.
     latest: watch::Receiver<(Registry, Zxid)>,
-    /// Dropping it makes the task remove the instance and end.
+    /// Dropping this sender makes the task deregister the instance and exit.
     stop: oneshot::Sender<()>,
     task: JoinHandle<Result<()>>,
 }
 
 impl Registry {
-    /// Registers an instance like [`Registry::register`], and again in a new session
-    /// ([`Client::successor`](crate::Client::successor)) after an outage or a pause of any length.
+    /// Registers an instance like [`Registry::register`], and re-registers it in a new session
+    /// ([`Client::successor`](crate::Client::successor)) after an outage or a process pause of any length.
     ///
     /// # Notable behaviour
     /// - If the earlier registration still exists, one transaction replaces it. A registration of another
     ///   process is never replaced, whatever its generation.
-    /// - The instance keeps its last record, with an operator's changes of mode and weight. If it has a check
-    ///   and had expired, it is critical until the check passes.
-    /// - A deregistration is final, even if it happened while this client was disconnected. To tell it from an
-    ///   expiry, the session owns a second ephemeral node below the service, which only an expiry deletes in
-    ///   the same transaction. If the cluster's change log no longer reaches back, or that node may not be
-    ///   created, a removal during an outage that outlasted the session counts as an expiry.
+    /// - The instance keeps its last record, including an operator's changes to its mode and weight. If it
+    ///   had expired and has a health check, it is critical until the check passes.
+    /// - A deregistration is final, even if it happened while this client was disconnected. To distinguish it
+    ///   from an expiry, the session owns a second ephemeral node under the service: only an expiry deletes
+    ///   both nodes in one transaction. If the change log no longer covers the outage, or the client may not
+    ///   create that node, a deregistration during an outage longer than the session timeout is treated as an
+    ///   expiry.
     ///
     /// # Errors
-    /// As [`Registry::register`].
+    /// Same as [`Registry::register`].
     ///
     /// # Cancel safety
-    /// As [`Registry::register`].
+    /// Same as [`Registry::register`].
     pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<KeptRegistration> {
         let (service, id) = (self.name(service)?, instance.id.clone());
         let keeper = Keeper::register(self.clone(), service.clone(), instance).await?;
@@ -81,24 +86,24 @@ impl Registry {
 }
 
 impl KeptRegistration {
-    /// Returns the state and its changes.
+    /// Returns a receiver that tracks the registration's state.
     pub fn state(&self) -> watch::Receiver<RegistrationState> {
         self.state.clone()
     }
 
-    /// Returns the transaction of the latest registration.
+    /// Returns the zxid of the latest registration.
     pub fn registered(&self) -> Zxid {
         self.latest.borrow().1
     }
 
-    /// Changes the record. Later registrations keep the change.
+    /// Updates the instance's record. The change carries over when the instance is re-registered.
     ///
     /// # Errors
-    /// As [`Registration::update`](super::Registration::update). After `SessionExpired`, try again when the
+    /// Same as [`Registration::update`](super::Registration::update). After `SessionExpired`, try again when the
     /// state is [`RegistrationState::Registered`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown.
+    /// If the future is dropped, the write may or may not be applied.
     pub async fn update(&self, change: impl Fn(&mut Instance)) -> Result<()> {
         let (registry, registered) = self.latest.borrow().clone();
         registry.change(&self.service, &self.id, Some(registered), change).await
@@ -107,22 +112,22 @@ impl KeptRegistration {
     /// Drains the instance: it gets no new work, and the cluster removes it after `window`.
     ///
     /// # Errors
-    /// As [`KeptRegistration::update`].
+    /// Same as [`KeptRegistration::update`].
     ///
     /// # Cancel safety
-    /// As [`KeptRegistration::update`].
+    /// Same as [`KeptRegistration::update`].
     pub async fn drain(&self, window: Duration) -> Result<()> {
         let window_ms = u32::try_from(window.as_millis()).unwrap_or(u32::MAX);
         self.update(|instance| instance.mode = Mode::Draining { window_ms }).await
     }
 
-    /// Removes the instance and waits until others see it.
+    /// Deregisters the instance, and waits until the removal is committed.
     ///
     /// # Errors
-    /// The session's end, which removes it too.
+    /// Fails if the session has ended, which also removes the instance.
     ///
     /// # Cancel safety
-    /// The removal continues.
+    /// The removal continues in the background if the future is dropped.
     pub async fn deregister(self) -> Result<()> {
         drop(self.stop);
         self.task.await.unwrap_or(Err(Error::Closed))

@@ -1,5 +1,5 @@
-//! The service registry: registers instances that live as long as this client's session, and follows
-//! services.
+//! The service registry: registers instances for the lifetime of this client's session, and keeps local
+//! copies of services up to date.
 //!
 //! ```no_run
 //! # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -14,8 +14,8 @@
 //! # }
 //! ```
 //!
-//! The registry belongs to the whole cluster: a client's chroot does not apply. `quorate_core::registry`
-//! defines instances and services. [`crate::balance`] calls a service's instances.
+//! The registry is cluster-wide: a client's chroot does not apply. `quorate_core::registry` defines instances
+//! and services. [`crate::balance`] load-balances calls across a service's instances.
 
 mod keeper;
 mod kept;
@@ -48,25 +48,25 @@ use crate::error::{Error, Result};
 use crate::session::{Place, SessionState};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
-/// How often a write is tried again if other clients change the same node.
+/// The maximum number of attempts of a write that conflicts with other clients' writes.
 const TRIES: usize = 8;
-/// Events that may wait for a follower.
+/// The capacity of a [`ServiceFollower`]'s event queue.
 const EVENTS_WAITING: usize = 16_384;
-/// The pause before a follower reads again what it could not read.
+/// The delay before a [`ServiceFollower`] retries a failed read.
 const AGAIN: Duration = Duration::from_millis(100);
-/// Children read at once.
+/// The number of children to list per request.
 const PAGE: u32 = 1000;
 
-/// The registry, over a client's session. Cheap to clone.
+/// A handle to the service registry that uses a client's session. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Registry {
     client: Client,
 }
 
 impl Client {
-    /// The cluster's service registry.
+    /// Returns a handle to the cluster's service registry.
     pub fn registry(&self) -> Registry {
-        let chroot = Chroot::new("/").expect("the cluster's own root is a good one");
+        let chroot = Chroot::new("/").expect("the root path is a valid chroot");
         Registry { client: Client { chroot, ..self.clone() } }
     }
 }
@@ -76,8 +76,8 @@ impl Registry {
     /// registration is dropped. It replaces an instance with the same id and a lower generation.
     ///
     /// # Errors
-    /// `NodeExists` if another client has registered the same or a higher generation; `BadArguments` and
-    /// `TooLarge`, which name the field; the session's end.
+    /// `NodeExists` if another client has registered this id with the same or a higher generation;
+    /// `BadArguments` or `TooLarge` for an invalid field; the session has ended.
     ///
     /// # Cancel safety
     /// Dropping the future may leave the instance registered until the session ends.
@@ -87,25 +87,25 @@ impl Registry {
         Ok(Registration { registry: self.clone(), service, id: instance.id, registered, is_gone: false })
     }
 
-    /// Registers an instance that stays until it is removed. The cluster checks its health if the instance
-    /// has a check.
+    /// Registers a persistent instance, which is not tied to a session and stays until it is deregistered. If
+    /// the instance has a health check, the cluster runs it.
     ///
     /// # Errors
-    /// As [`Registry::register`].
+    /// Same as [`Registry::register`].
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown.
+    /// If the future is dropped, the write may or may not be applied.
     pub async fn register_lasting(&self, service: &str, instance: Instance) -> Result<()> {
         self.put(&self.name(service)?, &instance, None, None).await.map(drop)
     }
 
-    /// Removes an instance, even if another client registered it. Returns whether there was one.
+    /// Deregisters an instance, even if another client registered it. Returns whether the instance existed.
     ///
     /// # Errors
-    /// `NoAuth`; the session's end.
+    /// `NoAuth`; the session has ended.
     ///
     /// # Cancel safety
-    /// The removal is queued when this is first polled.
+    /// The removal is queued when the future is first polled.
     pub async fn deregister(&self, service: &str, id: &str) -> Result<bool> {
         match self.client.delete(&self.name(service)?.instance_path(id)).await {
             Ok(_) => Ok(true),
@@ -114,59 +114,59 @@ impl Registry {
         }
     }
 
-    /// Returns a service. An unknown service has no instances.
+    /// Reads the current state of a service. An unknown service is returned with no instances.
     ///
     /// # Errors
-    /// `NoAuth`; the session's end.
+    /// `NoAuth`; the session has ended.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn service(&self, service: &str) -> Result<Arc<Service>> {
         self.client.sync("/").await?;
         Ok(self.follow(service).await?.current())
     }
 
-    /// Follows a service. Reading the follower costs no network.
+    /// Watches a service and keeps a local copy of it up to date. Reading the copy needs no network access.
     ///
     /// # Errors
-    /// `NoAuth`; the session's end.
+    /// `NoAuth`; the session has ended.
     ///
     /// # Cancel safety
-    /// Nothing is left behind.
+    /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn follow(&self, service: &str) -> Result<ServiceFollower> {
         ServiceFollower::start(self.client.clone(), self.name(service)?).await
     }
 
-    /// Changes an instance's record with `change`, and tries again if another client changes it at the same
-    /// time.
+    /// Updates an instance's record by applying `change`. Retries if another client modifies the record
+    /// concurrently.
     ///
     /// # Errors
-    /// `NoNode` if it is not registered; `BadArguments` and `TooLarge` by field.
+    /// `NoNode` if the instance is not registered; `BadArguments` or `TooLarge` for an invalid field.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown.
+    /// If the future is dropped, the write may or may not be applied.
     pub async fn update(&self, service: &str, id: &str, change: impl Fn(&mut Instance)) -> Result<()> {
         self.change(&self.name(service)?, id, None, change).await
     }
 
-    /// Drains an instance, puts it into maintenance, or lets it serve again.
+    /// Sets an instance's mode: draining, in maintenance, or serving.
     ///
     /// # Errors
-    /// As [`Registry::update`].
+    /// Same as [`Registry::update`].
     ///
     /// # Cancel safety
-    /// As [`Registry::update`].
+    /// Same as [`Registry::update`].
     pub async fn set_mode(&self, service: &str, id: &str, mode: Mode) -> Result<()> {
         self.update(service, id, |instance| instance.mode = mode).await
     }
 
-    /// Sets the service's policy. One transaction replaces the whole policy.
+    /// Replaces the service's whole policy atomically.
     ///
     /// # Errors
-    /// `BadArguments` and `TooLarge` by field; `NoAuth`; the session's end.
+    /// `BadArguments` or `TooLarge` for an invalid field; `NoAuth`; the session has ended.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown.
+    /// If the future is dropped, the write may or may not be applied.
     pub async fn set_policy(&self, service: &str, policy: &Policy) -> Result<()> {
         let service = self.name(service)?;
         policy.validate().map_err(|error| self.refused(error))?;
@@ -190,7 +190,8 @@ impl Registry {
         Err(last.unwrap_or(Error::Closed))
     }
 
-    /// Changes an instance's record; only that of this registration, if one is given.
+    /// Updates an instance's record. If `registered` is set, fails unless the instance was registered at that
+    /// zxid.
     async fn change(
         &self,
         service: &ServiceName,
@@ -206,7 +207,7 @@ impl Registry {
             };
             if registered.is_some_and(|registered| registered != entry.registered) {
                 return no_node(format!(
-                    "the registration is lost: another instance {id:?} is registered in {service}"
+                    "this registration was replaced: {service} has a newer instance with id {id:?}"
                 ));
             }
             let mut instance = entry.instance.clone();
@@ -230,7 +231,7 @@ impl Registry {
         Err(last.unwrap_or(Error::Closed))
     }
 
-    /// Registers an instance; gives the transaction that did.
+    /// Registers an instance, and returns the zxid of the registration.
     async fn put(
         &self,
         service: &ServiceName,
@@ -261,8 +262,8 @@ impl Registry {
             }
             let standing = self.entry(service, &instance.id).await?;
             write = match standing {
-                // Our own instance, and another [`Registration`] may exist for it. That one must not remove
-                // this one.
+                // This session already owns the instance, possibly through another `Registration`. Recreate
+                // the node, so that dropping the old `Registration` does not remove the new one.
                 Some(own) if Some(own.owner) == session && own.instance.generation == instance.generation => {
                     registration::replace(service, instance, session, &own)
                 }
@@ -273,7 +274,7 @@ impl Registry {
         Err(last.unwrap_or(Error::Closed))
     }
 
-    /// An instance as it stands.
+    /// Reads an instance's current entry. Returns `None` if the instance is not registered.
     async fn entry(&self, service: &ServiceName, id: &str) -> Result<Option<Entry>> {
         let node = match self.client.get(&service.instance_path(id)).await {
             Ok(node) => node,
@@ -302,7 +303,8 @@ impl Registry {
         self.client.ensure_nodes(&service.instances_path(), nodes).await
     }
 
-    /// Writes a registration, and creates a [`keeper`]'s marker in the same transaction if that is allowed.
+    /// Writes a registration. Also creates the `marker` node (see [`keeper`]) in the same transaction, unless
+    /// an ACL or a quota forbids it.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {
             (Operation::Create(create), Some(path)) => (vec![MultiOperation::Create(create)], path.into()),
@@ -327,7 +329,7 @@ impl Registry {
         service.parse().map_err(|error| self.refused(error))
     }
 
-    /// What the cluster would have refused, refused here.
+    /// Wraps a client-side validation error as if the cluster had returned it.
     fn refused(&self, error: Refusal) -> Error {
         Error::Refused { error, zxid: self.client.last_zxid() }
     }
@@ -342,29 +344,29 @@ pub struct Registration {
     registry: Registry,
     service: ServiceName,
     id: String,
-    /// The transaction that did it: another's registration of the same id is not ours to remove.
+    /// The zxid of this registration. It guards against removing a later registration with the same id.
     registered: Zxid,
     is_gone: bool,
 }
 
 impl Registration {
-    /// The service.
+    /// Returns the service's name.
     pub fn service(&self) -> &ServiceName {
         &self.service
     }
 
-    /// The instance.
+    /// Returns the instance's id.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// Changes the record, such as weight, metadata, health or load.
+    /// Updates the instance's record, such as its weight, metadata, health or load.
     ///
     /// # Errors
-    /// `NoNode` if the registration is lost; `BadArguments` and `TooLarge` by field.
+    /// `NoNode` if the instance was removed or replaced; `BadArguments` or `TooLarge` for an invalid field.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown.
+    /// If the future is dropped, the write may or may not be applied.
     pub async fn update(&self, change: impl Fn(&mut Instance)) -> Result<()> {
         self.registry.change(&self.service, &self.id, Some(self.registered), change).await
     }
@@ -372,22 +374,22 @@ impl Registration {
     /// Drains the instance: it gets no new work, and the cluster removes it after `window`.
     ///
     /// # Errors
-    /// As [`Registration::update`].
+    /// Same as [`Registration::update`].
     ///
     /// # Cancel safety
-    /// As [`Registration::update`].
+    /// Same as [`Registration::update`].
     pub async fn drain(&self, window: Duration) -> Result<()> {
         let window_ms = u32::try_from(window.as_millis()).unwrap_or(u32::MAX);
         self.update(|instance| instance.mode = Mode::Draining { window_ms }).await
     }
 
-    /// Removes the instance and waits until others see it.
+    /// Deregisters the instance, and waits until the removal is committed.
     ///
     /// # Errors
-    /// The session's end, which removes it too.
+    /// Fails if the session has ended, which also removes the instance.
     ///
     /// # Cancel safety
-    /// The removal is queued when this is first polled.
+    /// The removal is queued when the future is first polled.
     pub async fn deregister(mut self) -> Result<()> {
         self.registry.client.delete_own(&self.path(), self.registered).await?;
         self.is_gone = true;
@@ -409,7 +411,7 @@ impl Drop for Registration {
 
 /// A copy of a service in memory, kept up to date by a watch. Dropping it ends the watch.
 ///
-/// Reading it costs no network and takes no lock.
+/// Reading the copy needs no network access and takes no lock.
 #[derive(Debug)]
 pub struct ServiceFollower {
     pub(crate) current: Current,
@@ -418,7 +420,7 @@ pub struct ServiceFollower {
     task: JoinHandle<()>,
 }
 
-/// Where the newest version of a service is found.
+/// The shared, atomically replaced latest version of a service.
 pub(crate) type Current = Arc<arc_swap::ArcSwap<Service>>;
 
 impl ServiceFollower {
@@ -441,7 +443,8 @@ impl ServiceFollower {
                         shared.store(service);
                         sender.send_replace((version, None));
                     }
-                    // Too many requests wait, say: the copy is of a moment ago until it can be read again.
+                    // For example, the request queue is full. The copy stays stale until a full reload
+                    // succeeds.
                     Err(error) if error.is_retryable() => {
                         source.is_behind = true;
                         tokio::time::sleep(AGAIN).await;
@@ -462,11 +465,11 @@ impl ServiceFollower {
     /// Waits until the service has changed since the last call (or since the start).
     ///
     /// # Errors
-    /// The session is over, and the copy no longer changes. Follow the service again with
-    /// [`Client::successor`]. A balanced channel does so by itself.
+    /// The session has ended, and the copy is no longer updated. Call [`Client::successor`] and follow the
+    /// service again. A balanced channel does this automatically.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn changed(&mut self) -> Result<Arc<Service>> {
         self.changes.changed().await.map_err(|_| Error::Closed)?;
         let end = self.changes.borrow_and_update().1.clone();
@@ -483,22 +486,23 @@ impl Drop for ServiceFollower {
     }
 }
 
-/// Keeps one service up to date.
+/// Applies watch events to the local copy of one service.
 struct Source {
     client: Client,
     name: ServiceName,
     watch: Watch,
-    /// An event whose transaction may have more events that have not arrived yet.
+    /// An event that is held back, because more events of its transaction may still be in flight.
     held: Option<NodeEvent>,
     catalog: Catalog,
-    /// Something was read: it may be newer than the events so far.
+    /// Whether a node was read during this catch-up round. Its data may be newer than the events received so
+    /// far.
     has_read: bool,
-    /// An event was lost, as what it needed could not be read.
+    /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
     is_behind: bool,
 }
 
 impl Source {
-    /// Waits for changes and takes in all that have come.
+    /// Waits for a change, applies all events that have arrived, and returns the new version of the service.
     async fn step(&mut self) -> Result<Arc<Service>> {
         if self.is_behind {
             self.held = None;
@@ -516,13 +520,14 @@ impl Source {
         self.catch_up().await
     }
 
-    /// A reply comes after the events of every change that it shows. So all events up to its transaction
-    /// have arrived, but perhaps not all of a later one.
+    /// Applies events up to a transaction boundary, and returns the resulting service. A response arrives
+    /// after the events of every change that it reflects. So all events up to its zxid have arrived, while
+    /// those of a later transaction may be incomplete.
     async fn catch_up(&mut self) -> Result<Arc<Service>> {
         loop {
             self.has_read = false;
             let shown = self.shown().await?;
-            // Unconstrained: what has come is not said to be still under way, however much it is.
+            // Bypass tokio's cooperative budget, which would report queued events as pending.
             while self.held.is_none()
                 && let Some(event) = tokio::task::unconstrained(self.watch.next()).now_or_never()
             {
@@ -536,14 +541,14 @@ impl Source {
             if !self.has_read {
                 return Ok(self.settle());
             }
-            // What was read meanwhile may be newer: up to there, then.
+            // A read in this round may have returned newer data, so catch up again.
             if let Some(event) = self.held.take() {
                 self.apply(event).await?;
             }
         }
     }
 
-    /// The last transaction that a read shows now.
+    /// Returns the last zxid that the member has applied, by sending a read.
     async fn shown(&self) -> Result<Zxid> {
         let request = ReadRequest::Exists { path: self.name.path(), watch: None };
         let asked = self.client.read(request, Consistency::Session, Place::Open, |answer, _| match answer {
@@ -590,7 +595,7 @@ impl Source {
         self.has_read = true;
         let service = self.name.path();
         self.read(&service).await?;
-        // The policy, and what instances and imports are below.
+        // The service's direct children are its policy and the parents of its instances and imports.
         self.read_children(&service).await?;
         self.read_children(&self.name.instances_path()).await?;
         self.read_children(&format!("{service}/imports")).await

@@ -1,9 +1,9 @@
 //! The session: one background task that owns the stream to a member, and the handle to it.
 //!
-//! - [`requests`]: requests without an answer, in call order, to send again after a lost connection;
+//! - [`requests`]: outstanding requests in call order, kept for resending after a reconnect;
 //! - [`watches`]: the registered watches, with the position that each has reached;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
-//! - [`opening`]: opens another session when this one has ended.
+//! - [`opening`]: opens a replacement session when this one has expired.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
 //! ends with the last [`Handle`].
@@ -36,42 +36,42 @@ use watches::WatchSender;
 pub enum SessionState {
     /// Attached to a member.
     Connected,
-    /// Between connections. Requests wait. Locks are still held, but may be lost at the session's deadline:
-    /// pause any work that needs them.
+    /// Reconnecting. Requests are queued. Locks are still held, but may be lost at the session's deadline, so
+    /// pause any work that relies on them.
     Suspended,
-    /// The session is over: the cluster ended it, or its deadline passed without an answer. In the second
-    /// case the cluster may keep the session for a while, and until then its ephemeral nodes stay and
-    /// unanswered writes may take effect.
+    /// The session has expired: either the cluster ended it, or its deadline passed without a heartbeat
+    /// response. In the second case the cluster may keep the session a little longer. Until then its
+    /// ephemeral nodes remain, and its writes in flight may still be applied.
     Expired,
     /// The client was closed.
     Closed,
 }
 
 impl SessionState {
-    /// Returns whether the session is over.
+    /// Returns whether the session has expired or was closed.
     pub fn is_over(self) -> bool {
         matches!(self, SessionState::Expired | SessionState::Closed)
     }
 }
 
-/// The answer to one request.
+/// The response to one request.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) zxid: Zxid,
     pub(crate) outcome: Outcome,
 }
 
-/// What was done or read.
+/// The result of a successful write or read.
 #[derive(Debug)]
 pub(crate) enum Outcome {
     Write(WriteResult),
     Read(ReadResult),
 }
 
-/// Where an answer goes.
+/// Delivers a response to the caller.
 pub(crate) type Responder = oneshot::Sender<Result<Answer>>;
 
-/// What a call asks of the task.
+/// A request from a caller to the session task, with the channel for its response.
 #[derive(Debug)]
 pub(crate) struct Job {
     pub(crate) ask: Ask,
@@ -81,24 +81,24 @@ pub(crate) struct Job {
 #[derive(Debug)]
 pub(crate) enum Ask {
     Write(Operation),
-    /// A read. If it registers a watch, the sender's key names the watch.
+    /// A read, with the sending end of the watch that it registers, if any.
     Read(ReadRequest, Consistency, Place, Option<WatchSender>),
     Auth(String, Bytes),
     Close,
 }
 
-/// What a read may see when it is sent again after a lost connection, if later writes of its session have
-/// taken effect meanwhile.
+/// Whether a read that is retried after a reconnect may see later writes of its own session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
-    /// Not those writes, because its caller may have sent them. It ends with [`Error::Overtaken`].
+    /// The read must not see later writes, because its caller may have pipelined them. If any were applied,
+    /// the read fails with [`Error::Overtaken`].
     Kept,
-    /// Those writes too. Its caller waits for it before sending anything else, so other tasks have sent
-    /// them at the same time.
+    /// The read may see later writes. Its caller awaits it before sending anything else, so those writes are
+    /// concurrent ones from other tasks.
     Open,
 }
 
-/// What a watch's stream asks of the task.
+/// A message from a watch's listener to the session task.
 #[derive(Debug)]
 pub(crate) enum Control {
     /// The listener was dropped.
@@ -107,7 +107,7 @@ pub(crate) enum Control {
     Resume(u64),
 }
 
-/// What the task publishes about the session.
+/// Session properties that the task publishes to the handles.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
     pub(crate) session: AtomicU64,
@@ -119,7 +119,7 @@ pub(crate) struct Facts {
     proved: Proved,
 }
 
-/// Credentials that were proved after the session was opened. Shows nothing when printed.
+/// Credentials that were added after the session was opened. The `Debug` output omits them.
 #[derive(Default)]
 struct Proved(Mutex<Vec<(String, Bytes)>>);
 
@@ -130,7 +130,7 @@ impl fmt::Debug for Proved {
 }
 
 impl Facts {
-    /// Keeps a credential for the session after this one.
+    /// Records an accepted credential, so that a replacement session can use it too.
     pub(crate) fn prove(&self, scheme: String, credential: Bytes) {
         self.proved.0.lock().unwrap_or_else(PoisonError::into_inner).push((scheme, credential));
     }
@@ -140,7 +140,7 @@ impl Facts {
     }
 }
 
-/// Access to a session. The task ends when the last one is dropped.
+/// A handle to the session task. The task ends when the last reference to the handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Handle {
     jobs: mpsc::Sender<Job>,
@@ -149,7 +149,7 @@ pub(crate) struct Handle {
     deadline: watch::Receiver<Instant>,
     facts: Arc<Facts>,
     opening: Opening,
-    /// Where the task runs.
+    /// The runtime that the session task runs on.
     runtime: tokio::runtime::Handle,
 }
 
@@ -177,14 +177,14 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
 }
 
 impl Handle {
-    /// Queues a request after all earlier ones. The receiver gets the answer.
+    /// Queues a request after all earlier ones, and returns the receiver for its response.
     pub(crate) fn ask(&self, ask: Ask) -> oneshot::Receiver<Result<Answer>> {
         let (respond, receiver) = oneshot::channel();
         match self.jobs.try_send(Job { ask, respond }) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(job)) => {
                 let limit = self.jobs.max_capacity();
-                // The caller holds the receiver: sending cannot fail.
+                // The receiver is still in scope, so this send cannot fail.
                 let _ = job.respond.send(Err(Error::TooManyRequests { limit }));
             }
             Err(mpsc::error::TrySendError::Closed(job)) => {
@@ -194,27 +194,27 @@ impl Handle {
         receiver
     }
 
-    /// Queues a write whose answer is not needed, after all earlier requests. It deletes the node of a
-    /// value that was dropped. If too many requests wait, it waits too, because the session would keep the
-    /// node otherwise. There is at most one for each dropped value.
+    /// Queues a cleanup write and discards its response. `Drop` implementations use this to delete their
+    /// node. If the queue is full, a spawned task waits for capacity, because the node would otherwise remain
+    /// until the session ends. There is at most one such task per dropped value.
     pub(crate) fn ask_surely(&self, operation: Operation) {
         let (respond, _) = oneshot::channel();
         if let Err(mpsc::error::TrySendError::Full(job)) =
             self.jobs.try_send(Job { ask: Ask::Write(operation), respond })
         {
             let jobs = self.jobs.clone();
-            // Ends with the session. Then the node is gone too.
+            // The task ends with the session at the latest, and the session's end deletes the node too.
             self.runtime.spawn(async move { drop(jobs.send(job).await) });
         }
     }
 
-    /// Where the session's task runs.
+    /// Returns the runtime that the session task runs on.
     pub(crate) fn runtime(&self) -> &tokio::runtime::Handle {
         &self.runtime
     }
 
-    /// Why the session is over; [`Error::Closed`] if the task is gone without a word (its runtime
-    /// has ended).
+    /// Returns the reason why the session ended, or [`Error::Closed`] if the task's runtime shut down before
+    /// it recorded one.
     pub(crate) fn ended(&self) -> Error {
         self.facts.ended.get().cloned().unwrap_or(Error::Closed)
     }

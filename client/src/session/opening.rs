@@ -1,4 +1,4 @@
-//! Remembers how a session was opened, so that another can be opened when it has ended.
+//! Opens a replacement for an expired session, with the same options and credentials.
 //!
 //! The new session starts without ephemeral nodes, locks and watches: they ended with the old one.
 
@@ -10,11 +10,12 @@ use crate::connector::Connector;
 use crate::error::{Error, Result};
 use crate::options::Options;
 
-/// Shows nothing when printed: it holds credentials.
+/// Holds what is needed to open a replacement session. The `Debug` output is empty because of the
+/// credentials.
 pub(crate) struct Opening {
     options: Options,
     connector: Connector,
-    /// The session after this one, as long as somebody has it.
+    /// The replacement session, as long as a client still holds it.
     successor: Mutex<Weak<Handle>>,
 }
 
@@ -35,7 +36,8 @@ impl fmt::Debug for Opening {
 }
 
 impl Handle {
-    /// The session to go on with: this one unless it is over, else one that is shared by all who ask.
+    /// Returns this handle unless its session has expired. Otherwise returns the replacement that all callers
+    /// share, and opens it if necessary.
     pub(crate) async fn successor(self: &Arc<Handle>) -> Result<Arc<Handle>> {
         let mut handle = self.clone();
         loop {
@@ -62,7 +64,8 @@ impl Handle {
         }
         let opened = Arc::new(open(options, self.opening.connector.clone()).await?);
         let mut known = self.opening.known();
-        // Of two who asked at once one is served by the other's; its own is closed by being dropped.
+        // If a concurrent caller opened a replacement first, use that one. Dropping `opened` closes its
+        // session.
         if let Some(other) = known.upgrade() {
             return Ok(other);
         }

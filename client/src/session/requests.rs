@@ -1,9 +1,10 @@
-//! Requests without an answer, in call order, to send again after a lost connection.
+//! Outstanding requests in call order, kept for resending after a reconnect.
 //!
 //! Invariants:
-//! - a request's xid is its place in the queue since the session began, so it is found by index;
+//! - a request's xid is its position among all requests of the session, so lookup by xid is an index
+//!   operation;
 //! - write numbers are 1, 2, 3, … in call order, and a write keeps its number when it is sent again;
-//! - `acknowledged` is the last write number for which this and all earlier answers have arrived;
+//! - `acknowledged` is the highest write number up to which all responses have arrived;
 //! - a read with [`Place::Kept`] is not sent again once a later write has taken effect.
 
 use std::collections::VecDeque;
@@ -14,57 +15,58 @@ use quorate_proto::v1;
 
 use super::{Place, Responder};
 
-/// A request on its way.
+/// A request that has no response yet.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) request: v1::Request,
     pub(crate) respond: Responder,
     pub(crate) purpose: Purpose,
-    /// Whether it was ever sent: from then on the outcome of a write is open.
+    /// Whether the request was sent at least once. From then on a write may have been applied.
     pub(crate) sent: bool,
-    /// For a read that must not see later writes: the number of the first of them, even if it is not queued
-    /// yet.
+    /// For a read that must not see later writes: the number of the next write after it, which may not be
+    /// queued yet.
     behind: Option<WriteNumber>,
 }
 
-/// What else the answer changes besides the caller's knowledge.
+/// The effect that a response has on the session, besides being returned to the caller.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    /// Nothing.
+    /// No effect.
     Call,
-    /// The watch with this key starts at the answer's zxid.
+    /// The watch with this key starts at the response's zxid.
     Watch(u64),
-    /// These credentials belong to every later connection.
+    /// The credential is sent on every later connection.
     Auth(v1::Credential),
-    /// The session is over.
+    /// The session is closed.
     Close,
 }
 
-/// See the file's comment.
+/// The queue of a session's outstanding requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    /// `None` is answered. The front, if there is one, is not.
+    /// `None` marks a completed request. The front entry is never `None`.
     entries: VecDeque<Option<Entry>>,
     /// The xid of the front entry.
     front: u64,
     /// The xid of the next entry to send.
     next: u64,
-    /// The xids of the writes behind `acknowledged`; `None` is answered.
+    /// The xids of the writes after `acknowledged`. `None` marks a completed write.
     writes: VecDeque<Option<u64>>,
     acknowledged: u64,
-    /// Writes up to here have applied already: their answers come unasked.
+    /// Writes up to this number were applied before the reconnect. The member resends their responses on its
+    /// own.
     applied: u64,
 }
 
 impl Requests {
-    /// Returns whether a caller waits for the answer to a close.
+    /// Returns whether a caller is waiting for the response to a close request.
     pub(crate) fn is_close_awaited(&self) -> bool {
         let is_awaited =
             |entry: &Entry| matches!(entry.purpose, Purpose::Close) && !entry.respond.is_closed();
         self.entries.iter().flatten().any(is_awaited)
     }
 
-    /// How many places are taken.
+    /// Returns the queue length, including completed requests that follow an outstanding one.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -77,13 +79,13 @@ impl Requests {
         self.next < self.front + self.entries.len() as u64
     }
 
-    /// The number of the next write.
+    /// Returns the number that the next write must use.
     pub(crate) fn next_write_number(&self) -> WriteNumber {
         WriteNumber(self.acknowledged + self.writes.len() as u64 + 1)
     }
 
-    /// Queues a request; one with a write number must have [`Requests::next_write_number`]. `place`
-    /// is a read's: a write has its place by its number.
+    /// Queues a request. A write must carry [`Requests::next_write_number`]. `place` applies only to reads,
+    /// because writes are ordered by their numbers.
     pub(crate) fn push(
         &mut self,
         mut request: v1::Request,
@@ -103,8 +105,8 @@ impl Requests {
         self.entries.push_back(Some(Entry { request, respond, purpose, sent: false, behind }));
     }
 
-    /// The next requests to send, at most `bytes_max` bytes of them (or one that is larger).
-    /// `adjust` may change a request before it goes.
+    /// Returns the next batch of requests to send: at most `bytes_max` bytes, or a single larger request.
+    /// `adjust` may modify each request before it is sent.
     pub(crate) fn take_unsent(
         &mut self,
         bytes_max: usize,
@@ -133,12 +135,12 @@ impl Requests {
         taken
     }
 
-    /// Prepares all unanswered requests to be sent again on a new connection. Writes up to `applied` have
-    /// taken effect: they are not sent again, and their answers arrive by themselves. Other writes of an
-    /// earlier connection can no longer take effect.
+    /// Prepares all outstanding requests for resending on a new connection. Writes up to `applied` have been
+    /// applied: they are not resent, and the member resends their responses. Any other write from an earlier
+    /// connection can no longer be applied.
     ///
     /// Returns the reads that must not be sent again, because a later write has taken effect.
-    #[must_use = "somebody waits for their answers"]
+    #[must_use = "the callers of these reads are waiting for a response"]
     pub(crate) fn rewind(&mut self, applied: WriteNumber) -> Vec<Entry> {
         self.applied = applied.0;
         let is_overtaken = |entry: &mut Entry| entry.behind.is_some_and(|write| write <= applied);
@@ -148,7 +150,7 @@ impl Requests {
         overtaken
     }
 
-    /// Removes the write that was answered. Returns `None` if it was answered before.
+    /// Removes and returns the write with this number. Returns `None` for a duplicate response.
     pub(crate) fn answer_write(&mut self, number: WriteNumber) -> Option<Entry> {
         let index = usize::try_from(number.0.checked_sub(self.acknowledged + 1)?).ok()?;
         let xid = self.writes.get_mut(index)?.take()?;
@@ -159,7 +161,7 @@ impl Requests {
         self.answer(xid)
     }
 
-    /// Removes the request that was answered. Returns `None` if it was answered before.
+    /// Removes and returns the request with this xid. Returns `None` for a duplicate response.
     pub(crate) fn answer(&mut self, xid: u64) -> Option<Entry> {
         let index = usize::try_from(xid.checked_sub(self.front)?).ok()?;
         let entry = self.entries.get_mut(index)?.take()?;
@@ -175,7 +177,7 @@ impl Requests {
         }
     }
 
-    /// Removes all requests without an answer.
+    /// Removes and returns all outstanding requests.
     pub(crate) fn drain(&mut self) -> impl Iterator<Item = Entry> + '_ {
         self.entries.drain(..).flatten()
     }
@@ -193,25 +195,35 @@ mod tests {
     fn write(requests: &mut Requests) -> u64 {
         let number = requests.next_write_number();
         let request = write_request(number, Operation::Delete { path: "/".into(), version: -1 });
-        requests.push(request.expect("a session's"), oneshot::channel().0, Purpose::Call, Place::Kept);
+        requests.push(
+            request.expect("a session may send this write"),
+            oneshot::channel().0,
+            Purpose::Call,
+            Place::Kept,
+        );
         number.0
     }
 
     fn read_at(requests: &mut Requests, place: Place) {
         let request = read_request(0, ReadRequest::WhoAmI, Consistency::Session);
-        requests.push(request.expect("no multi"), oneshot::channel().0, Purpose::Call, place);
+        requests.push(
+            request.expect("only multi reads can fail to encode"),
+            oneshot::channel().0,
+            Purpose::Call,
+            place,
+        );
     }
 
     fn read(requests: &mut Requests) {
         read_at(requests, Place::Open);
     }
 
-    /// A new connection: the xids of the reads that are too late for it.
+    /// Simulates a reconnect, and returns the xids of the reads that were overtaken by a write.
     fn overtaken(requests: &mut Requests, applied: u64) -> Vec<u64> {
         requests.rewind(WriteNumber(applied)).iter().map(|entry| entry.request.xid).collect()
     }
 
-    /// What would be sent now: the xids of reads, the numbers of writes below zero.
+    /// Takes the unsent requests, and returns each read as its xid and each write as its negated number.
     fn sent(requests: &mut Requests) -> Vec<i64> {
         let name = |request: &v1::Request| match request.write_number {
             0 => request.xid as i64,
@@ -242,8 +254,8 @@ mod tests {
         assert_eq!(requests.acknowledged(), 0);
         assert!(requests.answer_write(WriteNumber(1)).is_some());
         assert_eq!(requests.acknowledged(), 2);
-        assert!(requests.answer_write(WriteNumber(2)).is_none(), "answered before");
-        assert!(requests.answer_write(WriteNumber(5)).is_none(), "never asked");
+        assert!(requests.answer_write(WriteNumber(2)).is_none(), "a duplicate response is ignored");
+        assert!(requests.answer_write(WriteNumber(5)).is_none(), "a response to an unknown write is ignored");
         assert_eq!(write(&mut requests), 5);
         assert_eq!(requests.len(), 3);
     }
@@ -251,16 +263,16 @@ mod tests {
     #[test]
     fn a_new_connection_is_sent_what_has_no_answer_and_has_not_applied() {
         let mut requests = Requests::default();
-        write(&mut requests); // 1: answered
-        read(&mut requests); // xid 1: unanswered
-        write(&mut requests); // 2: applied, unanswered
+        write(&mut requests); // 1: completed
+        read(&mut requests); // xid 1: no response
+        write(&mut requests); // 2: applied, no response
         write(&mut requests); // 3: lost
         sent(&mut requests);
-        requests.answer_write(WriteNumber(1)).expect("asked");
+        requests.answer_write(WriteNumber(1)).expect("write 1 is outstanding");
         write(&mut requests); // 4: not sent yet
-        assert!(overtaken(&mut requests, 2).is_empty(), "this read may see what is behind it");
+        assert!(overtaken(&mut requests, 2).is_empty(), "this read may see later writes");
         assert_eq!(sent(&mut requests), [1, -3, -4]);
-        assert!(requests.answer_write(WriteNumber(2)).is_some(), "its answer comes unasked");
+        assert!(requests.answer_write(WriteNumber(2)).is_some(), "the member resends this response");
         assert!(requests.answer(1).is_some());
         assert_eq!(requests.drain().count(), 2);
     }
@@ -270,15 +282,15 @@ mod tests {
         let mut requests = Requests::default();
         read_at(&mut requests, Place::Kept); // xid 0
         write(&mut requests); // 1: applied
-        read_at(&mut requests, Place::Kept); // xid 2: behind it
+        read_at(&mut requests, Place::Kept); // xid 2: after write 1
         write(&mut requests); // 2: lost
         read_at(&mut requests, Place::Kept); // xid 4
         sent(&mut requests);
         assert_eq!(overtaken(&mut requests, 1), [0]);
         assert_eq!(sent(&mut requests), [2, -2, 4]);
-        assert!(requests.answer(0).is_none(), "it has been dealt with");
+        assert!(requests.answer(0).is_none(), "the overtaken read was removed");
 
-        // Asked again, and lost again: now the second write has overtaken, too.
+        // The connection fails again, and this time write 2 has been applied.
         assert_eq!(overtaken(&mut requests, 2), [2]);
         assert_eq!(sent(&mut requests), [4]);
         write(&mut requests); // 3: not sent
@@ -293,7 +305,7 @@ mod tests {
         read(&mut requests);
         write(&mut requests);
         sent(&mut requests);
-        requests.answer_write(WriteNumber(1)).expect("asked");
+        requests.answer_write(WriteNumber(1)).expect("write 1 is outstanding");
         assert_eq!(overtaken(&mut requests, 1), [0]);
         assert_eq!(sent(&mut requests), [1]);
     }
@@ -305,7 +317,7 @@ mod tests {
         for _ in 0..5 {
             let number = requests.next_write_number();
             let set = Operation::SetData { path: "/".into(), data: Some(data.clone()), version: -1 };
-            let request = write_request(number, set).expect("a session's");
+            let request = write_request(number, set).expect("a session may send this write");
             requests.push(request, oneshot::channel().0, Purpose::Call, Place::Kept);
         }
         assert_eq!(requests.take_unsent(2500, |_, _| {}).len(), 2);

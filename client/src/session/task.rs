@@ -1,12 +1,12 @@
-//! The session's task: one loop that sends, receives and keeps the session alive, and finds another member
-//! when the connection is lost.
+//! The session task: one loop that sends requests, receives responses and events, sends heartbeats, and
+//! reconnects to another member when the connection fails.
 //!
 //! Invariants:
-//! - the deadline counts from the *sending* of the last heartbeat that was answered (or of the accepted
-//!   Connect), so the cluster cannot have expired the session before it;
-//! - a write is sent again only under its number and only in its own session. When the session ends,
-//!   unanswered writes are reported as unknown;
-//! - events are delivered before the answers that arrived after them.
+//! - the deadline is measured from when the last acknowledged heartbeat (or the accepted `Connect`) was
+//!   *sent*, so the cluster cannot expire the session before it;
+//! - a write is resent only with its original number and only in its own session. When the session ends,
+//!   writes in flight fail with `OutcomeUnknown`;
+//! - events are delivered before any response that arrived after them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -33,27 +33,29 @@ use crate::connector::{Connection, Connector, refusal};
 use crate::error::{Error, Result};
 use crate::options::Options;
 
-/// Calls taken from their queue at once.
+/// The maximum number of jobs to dequeue at once.
 const JOBS_AT_ONCE: usize = 1024;
-/// Bytes of requests gathered in a frame; a single larger request is sent alone.
+/// The maximum size of the requests batched into one frame. A single larger request is sent alone.
 const FRAME_BYTES_MAX: usize = 256 << 10;
-/// Bytes of a request, with room for those sent with it: a member ends the connection of one that is larger.
+/// The maximum size of one request, leaving headroom for the rest of its frame. A member closes the
+/// connection on an oversized frame.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// About how long to wait before the next connection when the last one was of no use.
+/// The average delay before reconnecting if the last connection received nothing or the session moved.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long the last handle's drop may take to close the session; then it is left to its timeout.
+/// How long to try to close the session after the last handle is dropped. After that the session is left to
+/// expire.
 const FAREWELL: Duration = Duration::from_secs(2);
 
-/// A heartbeat that was sent and has not been answered.
+/// A heartbeat that was sent and not yet acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Heartbeat {
     sequence: u64,
-    /// When it was to be sent.
+    /// When the heartbeat became due. It may have been sent later.
     due: Instant,
     sent: Instant,
 }
 
-/// See the file's comment.
+/// The state of the background task that drives a session.
 #[derive(Debug)]
 pub(crate) struct Task {
     options: Options,
@@ -75,22 +77,22 @@ pub(crate) struct Task {
     deadline: Instant,
     heartbeats: VecDeque<Heartbeat>,
     heartbeat_sequence: u64,
-    /// Since when one is to be sent.
+    /// When the next heartbeat became due, if one is waiting to be sent.
     heartbeat_due: Option<Instant>,
-    /// When the member last sent anything on this connection, if it has.
+    /// When the last frame arrived on this connection, if any has.
     heard: Option<Instant>,
     acknowledged_sent: u64,
     /// No handle is left, so there are no more requests.
     closing: bool,
-    /// A member said that the session is over; else only its deadline has passed here.
+    /// Whether a member reported the expiry, as opposed to the local deadline passing.
     is_told_over: bool,
 }
 
-/// Why a connection is no longer served.
+/// The reason why `serve` returned.
 enum End {
-    /// Find another member.
+    /// The connection failed. The task reconnects to another member.
     Lost(Refusal),
-    /// The session is over.
+    /// The session has ended.
     Over(Error),
 }
 
@@ -139,19 +141,23 @@ impl Task {
         }
     }
 
-    /// Opens the session and leaves the rest to a task of its own.
+    /// Opens the session, then spawns the task that drives it.
     pub(crate) async fn start(mut self) -> Result<()> {
         let give_up = Instant::now() + self.options.connect_timeout;
         let mut last: Option<Refusal> = None;
         let connection = loop {
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                return Err(Error::Connect(last.map_or_else(|| "not tried".into(), |last| last.to_string())));
+                return Err(Error::Connect(last.map_or_else(
+                    || "the connect timeout elapsed before the first attempt".into(),
+                    |last| last.to_string(),
+                )));
             }
             match self.connector.attempt(self.hello(), left, left).await {
                 Ok(connection) => break connection,
                 Err(error) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
-                // An attempt that the deadline cut short says less than the one before it.
+                // Keep the previous error: it is more informative than that of an attempt cut short by the
+                // deadline.
                 Err(_) if last.is_some() && Instant::now() >= give_up => {}
                 Err(error) => last = Some(error),
             }
@@ -173,12 +179,13 @@ impl Task {
                 // Without a connection the session cannot be closed.
                 break Error::Closed;
             }
-            // Ends the old stream before the new one begins.
+            // Close the old stream before opening a new one.
             self.connector.abandon(connection);
             self.state.send_replace(SessionState::Suspended);
             if reason.kind == ErrorKind::SessionMoved || self.heard.is_none() {
-                // Another connection has the session (an attempt that we gave up, or another client with
-                // the password), or members end streams at once. Pause, to avoid a tight loop.
+                // Either another connection took over the session (an abandoned attempt of this client, or
+                // another client with the session password), or members close streams immediately. Sleep to
+                // avoid a tight loop.
                 tokio::time::sleep(PAUSE.mul_f64(0.5 + fastrand::f64())).await;
             }
             match self.reconnect().await {
@@ -191,7 +198,7 @@ impl Task {
         self.end(error);
     }
 
-    /// Serves one connection until it or the session ends.
+    /// Drives one connection until the connection fails or the session ends.
     async fn serve(&mut self, connection: &mut Connection) -> End {
         let Connection { outbound, inbound, .. } = connection;
         let mut jobs = Vec::with_capacity(JOBS_AT_ONCE);
@@ -218,7 +225,7 @@ impl Task {
                 Some(control) = self.control.recv() => self.control(control),
                 permit = outbound.reserve(), if self.has_something_to_send() => match permit {
                     Ok(permit) => permit.send(self.next_frame()),
-                    Err(_) => return End::Lost(Refusal::new(ErrorKind::Unavailable, "the stream was closed")),
+                    Err(_) => return End::Lost(Refusal::new(ErrorKind::Unavailable, "the request stream was closed")),
                 },
                 frame = inbound.message() => match frame {
                     Ok(Some(frame)) => {
@@ -233,14 +240,14 @@ impl Task {
                             }
                         }
                     }
-                    Ok(None) => return End::Lost(Refusal::new(ErrorKind::Unavailable, "the stream ended")),
+                    Ok(None) => return End::Lost(Refusal::new(ErrorKind::Unavailable, "the member ended the stream")),
                     Err(status) => return End::Lost(refusal(&status)),
                 },
                 _ = heartbeat.tick() => self.owe_heartbeat(),
                 () = &mut patience => match self.patience() {
                     Some(until) => patience.as_mut().reset(until),
                     None => {
-                        return End::Lost(Refusal::new(ErrorKind::Unavailable, "a heartbeat was not answered"));
+                        return End::Lost(Refusal::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
                     }
                 },
                 () = &mut deadline => {
@@ -254,10 +261,14 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Until when this member may still answer a heartbeat, asked when a third of the timeout is left; `None`
-    /// if it is to be left now. One that answers none, or takes none, does not keep the session alive,
-    /// whatever else it answers: another may, while there is time to find it. If it answers something,
-    /// a quarter of that time is its own; and it is not left for what was not asked in time.
+    /// Returns how long to keep waiting for the oldest outstanding heartbeat, or `None` to fail over now.
+    /// Called when a third of the session timeout is left.
+    ///
+    /// A member that does not acknowledge heartbeats does not keep the session alive, even if it serves
+    /// requests, so the client must fail over while there is time left. A member that has sent other frames
+    /// since the heartbeat became due gets a quarter of the remaining third as a grace period. The wait is
+    /// measured from when the heartbeat became due, so a stall of this process does not count against the
+    /// member.
     fn patience(&mut self) -> Option<Instant> {
         self.owe_heartbeat();
         let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due)?;
@@ -266,7 +277,7 @@ impl Task {
         (until > Instant::now()).then_some(until)
     }
 
-    /// Finds a member that takes the session, until the deadline.
+    /// Tries members until one resumes the session or the session's deadline passes.
     async fn reconnect(&mut self) -> Result<Connection> {
         loop {
             let left = self.deadline.saturating_duration_since(Instant::now());
@@ -289,13 +300,15 @@ impl Task {
                     return Err(Error::SessionExpired);
                 }
                 Ok(Err(error)) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
-                Ok(Err(error)) => tracing::debug!(session = %self.session, %error, "not attached"),
+                Ok(Err(error)) => {
+                    tracing::debug!(session = %self.session, %error, "failed to resume the session")
+                }
                 Err(_) => return Err(Error::SessionExpired),
             }
         }
     }
 
-    /// The first frame of a stream.
+    /// Builds the handshake frame that opens or resumes the session.
     fn hello(&self) -> v1::ClientFrame {
         let resume = (self.session != SessionId(0))
             .then(|| v1::ResumeSession { session_id: self.session.0, password: self.password.clone() });
@@ -313,7 +326,8 @@ impl Task {
         }
     }
 
-    /// A member has taken the session: everything without an answer is to be sent again.
+    /// Updates the state after a member has accepted the session, and schedules outstanding requests for
+    /// resending.
     fn attached(&mut self, connection: &Connection) {
         let connected = &connection.connected;
         let resumed = self.session != SessionId(0);
@@ -332,23 +346,24 @@ impl Task {
         if resumed {
             for entry in self.requests.rewind(WriteNumber(connected.last_applied_write)) {
                 if let Purpose::Watch(key) = entry.purpose {
-                    // Where it was left, if it was, it went with the connection.
+                    // If the old member registered this watch, the registration ended with that connection.
                     self.watches.forget(key);
                 }
-                // The caller may have gone.
+                // The caller may have dropped its future.
                 let _ = entry.respond.send(Err(Error::Overtaken));
             }
             self.watches.reconnected();
         }
-        tracing::debug!(session = %self.session, member = connected.member_id, resumed, "attached");
+        tracing::debug!(session = %self.session, member = connected.member_id, resumed, "session attached to a member");
     }
 
-    /// Queues a call's request.
+    /// Converts a job into a wire request and queues it.
     fn accept(&mut self, job: Job) {
         let Job { ask, respond } = job;
         let place = match &ask {
             Ask::Read(_, _, place, _) => *place,
-            // A write goes by its number; a credential is the same whenever it is proved.
+            // Writes are ordered by their numbers, and an auth request gives the same result whenever it is
+            // retried.
             Ask::Write(_) | Ask::Close | Ask::Auth(..) => Place::Open,
         };
         let (request, purpose) = match ask {
@@ -378,13 +393,15 @@ impl Task {
         };
         match request {
             Ok(request) if request.encoded_len() > REQUEST_BYTES_MAX => {
-                let detail =
-                    format!("a request of {} bytes, at most {REQUEST_BYTES_MAX}", request.encoded_len());
+                let detail = format!(
+                    "the request has {} bytes, but the limit is {REQUEST_BYTES_MAX}",
+                    request.encoded_len()
+                );
                 let error = quorate_core::error::Error::new(ErrorKind::TooLarge, detail);
                 drop(respond.send(Err(Error::Refused { error, zxid: Zxid(0) })));
             }
             Ok(request) => self.requests.push(request, respond, purpose, place),
-            // The caller may have gone.
+            // The caller may have dropped its future.
             Err(error) => drop(respond.send(Err(Error::BadArguments(error.to_string())))),
         }
     }
@@ -394,13 +411,13 @@ impl Task {
         write_request(self.requests.next_write_number(), close)
     }
 
-    /// Returns whether no handle is left and no caller waits for the session's end. Then the session is
-    /// closed without waiting.
+    /// Returns whether all handles were dropped and no caller is awaiting a close. The task then closes the
+    /// session on a best-effort basis.
     fn is_leaving(&self) -> bool {
         self.closing && !self.requests.is_close_awaited()
     }
 
-    /// Closes the session after all requests.
+    /// Queues a close request after all outstanding requests.
     fn say_goodbye(&mut self) {
         let request = self.goodbye().expect("a session may close itself");
         let (respond, _) = tokio::sync::oneshot::channel();
@@ -422,7 +439,7 @@ impl Task {
         let mut requests = self.watches.take_requests();
         let watches = &self.watches;
         requests.extend(self.requests.take_unsent(FRAME_BYTES_MAX, |purpose, request| {
-            // The watch must not repeat events of an earlier connection.
+            // Start after the last delivered event, so that a resent watch repeats no event.
             if let (Purpose::Watch(key), Some(v1::request::Operation::AddWatch(add))) =
                 (purpose, &mut request.operation)
             {
@@ -452,7 +469,7 @@ impl Task {
                 Some(Message::Reply(reply)) => self.reply(reply)?,
                 Some(Message::Event(event)) => self.event(event),
                 Some(Message::Heartbeat(answer)) => self.heartbeat_answered(&answer),
-                None => tracing::debug!("a message of a kind that this version does not know"),
+                None => tracing::debug!("ignoring a server message of an unknown type"),
             }
         }
         Ok(())
@@ -465,7 +482,7 @@ impl Task {
                 self.saw(event.body.position.zxid);
                 self.watches.event(&event);
             }
-            // To skip the event would lose it silently.
+            // Fail the affected watches, because skipping the event would lose it without notice.
             Err(error) => self.watches.fail_some(&watches, &Error::Protocol(error.to_string())),
         }
     }
@@ -489,14 +506,14 @@ impl Task {
                     number => self.requests.answer_write(number),
                 };
                 if let Some(entry) = entry {
-                    // The caller may have gone.
+                    // The caller may have dropped its future.
                     let _ = entry.respond.send(Err(Error::Protocol(error.to_string())));
                 }
                 return Ok(());
             }
         };
         self.saw(zxid);
-        // A second answer to a write that was sent twice.
+        // Ignore the duplicate response to a write that was sent twice.
         let Some(entry) = entry else { return Ok(()) };
         let closed = matches!(entry.purpose, Purpose::Close) && outcome.is_ok();
         match entry.purpose {
@@ -509,7 +526,7 @@ impl Task {
             }
             Purpose::Watch(key) => match &outcome {
                 Ok(_) => self.watches.stands(key, zxid),
-                // An exists registers its watch on a missing node too.
+                // An `exists` request registers its watch even if the node is missing.
                 Err(error) if error.kind == ErrorKind::NoNode && is_exists(&entry.request) => {
                     self.watches.stands(key, zxid);
                 }
@@ -520,7 +537,7 @@ impl Task {
             Ok(outcome) => Ok(Answer { zxid, outcome }),
             Err(error) => Err(Error::Refused { error, zxid }),
         };
-        // The caller may have gone.
+        // The caller may have dropped its future.
         let _ = entry.respond.send(answer);
         if closed { Err(End::Over(Error::Closed)) } else { Ok(()) }
     }
@@ -553,19 +570,19 @@ impl Task {
         }
     }
 
-    /// Ends the session: reports the error to all waiting callers and refuses new requests.
+    /// Ends the session: fails all outstanding requests and watches, and rejects new requests.
     fn end(mut self, error: Error) {
-        tracing::info!(session = %self.session, %error, "session over");
+        tracing::info!(session = %self.session, %error, "session ended");
         let _ = self.facts.ended.set(error.clone());
         self.jobs.close();
         for entry in self.requests.drain() {
             let error = match (&entry.purpose, entry.sent && entry.request.write_number != 0) {
-                // Whether by this request or not, it is closed.
+                // The session is known to have ended, so the close has achieved its goal.
                 (Purpose::Close, true) if self.is_told_over || error == Error::Closed => Error::Closed,
                 (_, true) => Error::OutcomeUnknown,
                 (_, false) => error.clone(),
             };
-            // The callers may have gone.
+            // The caller may have dropped its future.
             let _ = entry.respond.send(Err(error));
         }
         while let Ok(job) = self.jobs.try_recv() {
@@ -581,7 +598,7 @@ fn is_exists(request: &v1::Request) -> bool {
     matches!(request.operation, Some(v1::request::Operation::Exists(_)))
 }
 
-/// Whether no member will ever answer a Connect otherwise.
+/// Returns whether a handshake error is permanent, so that trying another member is pointless.
 fn is_final(error: &Refusal) -> bool {
     use ErrorKind::{AuthFailed, BadArguments, SessionExpired, Unimplemented};
     matches!(error.kind, AuthFailed | BadArguments | SessionExpired | Unimplemented)

@@ -1,10 +1,11 @@
 //! The watches of this session, and the position that each has reached.
 //!
 //! Invariants:
-//! - a watch's position grows only when its listener got an event, or when the member reports that there was
-//!   none. So registering the watch again after its position neither loses nor repeats an event;
-//! - a slow listener pauses its watch. Its queue is limited, and when it has caught up, the watch asks the
-//!   cluster for what it missed;
+//! - a watch's position advances only when an event is queued for its listener, or when the member reports
+//!   that there was none. Re-registering the watch at its position therefore neither loses nor repeats an
+//!   event;
+//! - a watch pauses when its listener's bounded queue is full. Once the listener has caught up, the watch is
+//!   re-registered and the cluster replays the missed events;
 //! - a watch gets a new id each time it is registered, so that late events for the old id are not mistaken
 //!   for new ones.
 
@@ -21,34 +22,34 @@ use tokio::sync::mpsc;
 
 use crate::error::Error;
 
-/// Marks the xids of our own requests that register watches again.
+/// The xid flag of internal requests that re-register a watch.
 const AGAIN: u64 = 1 << 63;
-/// Marks the xids of requests that remove watches. Their answers do not matter.
+/// The xid flag of internal requests that remove a watch. Their responses are ignored.
 const IGNORED: u64 = 1 << 62;
 
-/// What a listener gets.
+/// A message from the session task to a watch's listener.
 #[derive(Debug)]
 pub(crate) enum Told {
     Event(Arc<EventBody>),
     /// Events were lost. Later events are after this position.
     Gap(Position),
-    /// The queue was full. There are no more events until the listener has taken all before this and asks
-    /// for the rest.
+    /// The queue was full. No more events follow until the listener has reached this message and resumes the
+    /// watch.
     Paused,
-    /// The watch is over.
+    /// The watch has ended with this error.
     Failed(Error),
 }
 
 /// The sending end of a watch, created by the call that registers it.
 #[derive(Debug)]
 pub(crate) struct WatchSender {
-    /// The client's name for the watch, for as long as it lives.
+    /// The client-side id of the watch. Unlike its wire id, it never changes.
     pub(crate) key: u64,
     pub(crate) path: String,
     pub(crate) kind: WatchKind,
     pub(crate) since: Option<Position>,
     pub(crate) with_value: bool,
-    /// Its last place is kept for [`Told::Paused`].
+    /// The listener's queue. Its last slot is reserved for [`Told::Paused`].
     pub(crate) told: mpsc::Sender<Told>,
 }
 
@@ -59,26 +60,27 @@ struct Watch {
     position: Option<Position>,
     /// Whether the member has confirmed the watch on this connection.
     stands: bool,
-    /// Whether it was ever registered. Then it is registered again on a new connection.
+    /// Whether the watch was ever registered. If so, it is re-registered after a reconnect.
     stood: bool,
-    /// Whether the listener must still be told of a gap.
+    /// Whether a gap still has to be reported to the listener.
     gap: bool,
-    /// Whether the listener's queue was full and the listener has not asked for more yet.
+    /// Whether the listener's queue filled up and the listener has not resumed the watch yet.
     paused: bool,
 }
 
-/// See the file's comment.
+/// The client-side state of all watches of a session.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     by_key: HashMap<u64, Watch>,
     keys: HashMap<u64, u64>,
     wires: u64,
-    /// Requests of our own that wait to be sent.
+    /// Internal requests to add or remove watches that have not been sent yet.
     requests: Vec<v1::Request>,
 }
 
 impl Watches {
-    /// Notes that a call will register a watch, so that events may arrive. Returns the watch's id.
+    /// Adds a watch whose registration is about to be sent, so that its events can be routed. Returns its
+    /// wire id.
     pub(crate) fn expect(&mut self, sender: WatchSender) -> WatchId {
         let (key, position) = (sender.key, sender.since);
         let watch =
@@ -87,12 +89,12 @@ impl Watches {
         WatchId(self.rename(key))
     }
 
-    /// Returns the position from which a call that is sent again must register its watch.
+    /// Returns the position at which a resent request must register this watch.
     pub(crate) fn since(&self, key: u64) -> Option<Position> {
         self.by_key.get(&key)?.position
     }
 
-    /// Notes that the watch is registered. It starts after `zxid`, unless it was to start earlier.
+    /// Marks the watch as registered. It starts after `zxid`, unless it already has a position.
     pub(crate) fn stands(&mut self, key: u64, zxid: Zxid) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
         watch.stood = true;
@@ -103,15 +105,15 @@ impl Watches {
         }
     }
 
-    /// Forgets a watch whose call was refused.
+    /// Discards a watch's local state, without sending a request to the member.
     pub(crate) fn forget(&mut self, key: u64) {
         if let Some(watch) = self.by_key.remove(&key) {
             self.keys.remove(&watch.wire);
         }
     }
 
-    /// Removes a watch without a listener, here and on the member. If its call has no answer yet, the watch
-    /// is removed after the answer, so that the removal cannot come first.
+    /// Removes a watch whose listener was dropped, locally and on the member. If the registration is still in
+    /// flight, the removal is deferred until its response, so that the removal cannot arrive first.
     pub(crate) fn remove(&mut self, key: u64) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
         if !watch.stood {
@@ -123,7 +125,7 @@ impl Watches {
         self.forget(key);
     }
 
-    /// Registers the watch again after the last event that its listener got.
+    /// Resumes a paused watch by re-registering it after the last event that its listener received.
     pub(crate) fn resume(&mut self, key: u64) {
         if let Some(watch) = self.by_key.get_mut(&key)
             && std::mem::take(&mut watch.paused)
@@ -132,7 +134,7 @@ impl Watches {
         }
     }
 
-    /// Registers all watches again on a new connection, each after its position.
+    /// Re-registers all watches on a new connection, each at its own position.
     pub(crate) fn reconnected(&mut self) {
         self.requests.clear();
         let mut keys = Vec::with_capacity(self.by_key.len());
@@ -148,7 +150,7 @@ impl Watches {
         }
     }
 
-    /// Returns requests that must be sent before those of calls.
+    /// Takes the internal requests, which must be sent before the callers' requests.
     pub(crate) fn take_requests(&mut self) -> Vec<v1::Request> {
         std::mem::take(&mut self.requests)
     }
@@ -157,7 +159,7 @@ impl Watches {
         !self.requests.is_empty()
     }
 
-    /// Handles the answer with this xid, if it belongs to one of our own requests. Returns whether it did.
+    /// Handles a response if its xid belongs to an internal request. Returns whether it did.
     pub(crate) fn answered(
         &mut self,
         xid: u64,
@@ -204,7 +206,7 @@ impl Watches {
         }
     }
 
-    /// Notes that the member has sent every event up to this position.
+    /// Advances all active watches to `position`, up to which the member has sent every event.
     pub(crate) fn delivered_through(&mut self, position: Position) {
         for watch in self.by_key.values_mut().filter(|watch| watch.stands && !watch.gap) {
             watch.position = watch.position.max(Some(position));
@@ -220,10 +222,10 @@ impl Watches {
         }
     }
 
-    /// Ends all watches with the reason why the session is over.
+    /// Ends all watches with the error that ended the session.
     pub(crate) fn fail(&mut self, error: &Error) {
         for (_, watch) in self.by_key.drain() {
-            // A full queue says the same by its end.
+            // If the queue is full, the listener looks up the error when it sees the queue close.
             let _ = watch.sender.told.try_send(Told::Failed(error.clone()));
         }
         self.keys.clear();
@@ -238,12 +240,12 @@ impl Watches {
             Told::Failed(_) => (None, true),
         };
         if !ends && watch.sender.told.capacity() <= 1 {
-            // Removes the watch on the member. The listener asks for the rest when it has caught up.
+            // Remove the watch on the member. The listener resumes it after catching up.
             self.requests.push(removal(watch));
             watch.stands = false;
             watch.paused = true;
             if watch.gap {
-                // The gap must be reported first. From another position, events would come before it.
+                // Clear the position: resuming from it would deliver events before the gap is reported.
                 watch.position = None;
             }
             self.keys.remove(&watch.wire);
@@ -277,7 +279,7 @@ impl Watches {
             with_value: watch.sender.with_value,
         };
         let request = read_request(AGAIN | wire, request, Consistency::Session);
-        self.requests.push(request.expect("only multi reads can be refused"));
+        self.requests.push(request.expect("only multi reads can fail to encode"));
     }
 
     fn rename(&mut self, key: u64) -> u64 {
@@ -291,7 +293,7 @@ impl Watches {
     }
 }
 
-/// Whether a watch of this kind outlives its first event.
+/// Returns whether a watch of this kind stays registered after its first event.
 fn is_lasting(kind: WatchKind) -> bool {
     matches!(kind, WatchKind::Persistent | WatchKind::Recursive)
 }
@@ -303,7 +305,7 @@ fn removal(watch: &Watch) -> v1::Request {
         kind: Some(watch.sender.kind),
     };
     read_request(IGNORED | watch.wire, request, Consistency::Session)
-        .expect("only multi reads can be refused")
+        .expect("only multi reads can fail to encode")
 }
 
 #[cfg(test)]
@@ -319,7 +321,7 @@ mod tests {
         Position { zxid: Zxid(zxid), ordinal: 0 }
     }
 
-    /// The requests that wait, by the position from which each leaves a watch; `None` for a removal.
+    /// Takes the internal requests, and returns each one's xid and start position (`None` for a removal).
     fn sent(watches: &mut Watches) -> Vec<(u64, Option<Option<Position>>)> {
         let requests = watches.take_requests().into_iter();
         requests
@@ -350,22 +352,22 @@ mod tests {
         let WatchId(wire) = watches.expect(sender);
         watches.stands(KEY, Zxid(5));
         watches.event(&event(wire, 6));
-        // The queue holds one event and is full; the cluster no longer knows what came behind it.
+        // The queue is full with one event, and the change log no longer covers the events after it.
         watches.reconnected();
         let (again, since) = sent(&mut watches)[0];
         assert_eq!(since, Some(Some(at(6))));
-        let gap = quorate_core::error::Error::new(ErrorKind::WatchGap, "forgotten");
+        let gap = quorate_core::error::Error::new(ErrorKind::WatchGap, "the change log was truncated");
         assert!(watches.answered(again, Zxid(20), Some(&gap)));
         let (again, since) = sent(&mut watches)[0];
         assert_eq!(since, Some(None));
         assert!(watches.answered(again, Zxid(20), None));
-        assert_eq!(sent(&mut watches), [(IGNORED | (again & !AGAIN), None)], "paused");
+        assert_eq!(sent(&mut watches), [(IGNORED | (again & !AGAIN), None)], "the paused watch is removed");
 
         assert!(matches!(listener.try_recv(), Ok(Told::Event(_))));
         assert!(matches!(listener.try_recv(), Ok(Told::Paused)));
         watches.resume(KEY);
         let (again, since) = sent(&mut watches)[0];
-        assert_eq!(since, Some(None), "from anywhere else, events would be told before the gap");
+        assert_eq!(since, Some(None), "a start position would deliver events before the gap");
         watches.answered(again, Zxid(30), None);
         assert!(
             matches!(listener.try_recv(), Ok(Told::Gap(position)) if position == Position::after(Zxid(30)))

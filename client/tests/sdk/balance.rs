@@ -1,5 +1,4 @@
-//! A balanced channel to an instance that is slow or busy: which requests wait, how long, and when the
-//! instance is ejected.
+//! Tests of a balanced channel to a slow or busy instance: timeouts, the circuit breaker and ejection.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -19,10 +18,10 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
-/// So long an instance may take; far less than a request waits for one.
+/// The test timeout. It is shorter than the 5 s that a request waits for an available instance.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// Answers after as many milliseconds as the request's path says.
+/// A gRPC service that responds after the number of milliseconds given in the request path.
 #[derive(Clone)]
 struct Slow;
 
@@ -42,7 +41,7 @@ impl Service<http::Request<Body>> for Slow {
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         Box::pin(async move {
             let pause = request.uri().path().rsplit('/').next().and_then(|word| word.parse().ok());
-            tokio::time::sleep(Duration::from_millis(pause.expect("a number"))).await;
+            tokio::time::sleep(Duration::from_millis(pause.expect("the path ends in a number"))).await;
             Ok(Status::ok("").into_http())
         })
     }
@@ -65,26 +64,32 @@ impl Drop for World {
 async fn world(policy: Policy) -> World {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let port = listener.local_addr().expect("bound").port();
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is available");
+    let port = listener.local_addr().expect("the listener is bound").port();
     let served = tonic::transport::Server::builder().add_service(Slow);
     let server = tokio::spawn(async move {
-        served.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("until it is aborted");
+        served
+            .serve_with_incoming(TcpListenerStream::new(listener))
+            .await
+            .expect("the server runs until it is aborted");
     });
     let registry = client.registry();
-    registry.set_policy("orders", &policy).await.expect("set");
-    registry.register_lasting("orders", Instance::new("a", "127.0.0.1", port)).await.expect("registered");
-    let channel = balance::channel(&client, "orders").await.expect("followed");
+    registry.set_policy("orders", &policy).await.expect("set should succeed");
+    registry
+        .register_lasting("orders", Instance::new("a", "127.0.0.1", port))
+        .await
+        .expect("register should succeed");
+    let channel = balance::channel(&client, "orders").await.expect("follow should succeed");
     World { channel, _fake: fake, _client: client, server }
 }
 
-/// Calls a method that takes so long; how it ended.
+/// Sends a request that takes `pause_ms` to handle, and returns its status code.
 async fn call(channel: &Balanced, pause_ms: u64, deadline: Option<&str>) -> Code {
     let mut request = http::Request::post(format!("http://orders/slow/{pause_ms}"));
     if let Some(deadline) = deadline {
         request = request.header("grpc-timeout", deadline);
     }
-    let request = request.body(Body::empty()).expect("whole");
+    let request = request.body(Body::empty()).expect("the request is valid");
     match channel.clone().oneshot(request).await {
         Ok(response) => {
             Status::from_header_map(response.headers()).map_or(Code::Unknown, |status| status.code())
@@ -103,8 +108,8 @@ async fn a_request_that_misses_its_own_deadline_costs_nobody_the_connection() {
     });
     assert_eq!(call(&world.channel, 60_000, Some("50m")).await, Code::DeadlineExceeded);
     let available = world.channel.selection().candidates().any(|candidate| candidate.is_available());
-    assert!(available, "it answers others");
-    assert_eq!(other.await.expect("no panic"), Code::Ok);
+    assert!(available, "one timeout must not disconnect the instance");
+    assert_eq!(other.await.expect("the task should not panic"), Code::Ok);
 }
 
 #[tokio::test]
@@ -116,7 +121,7 @@ async fn an_instance_that_does_not_answer_within_the_policy_s_deadline_is_put_as
         assert_eq!(call(&world.channel, 60_000, None).await, Code::DeadlineExceeded);
     }
     let available = world.channel.selection().candidates().any(|candidate| candidate.is_available());
-    assert!(!available, "it has failed twice in a row");
+    assert!(!available, "two consecutive timeouts must eject the instance");
 }
 
 #[tokio::test]
@@ -130,45 +135,45 @@ async fn a_request_behind_the_circuit_breaker_goes_when_another_has_ended() {
     });
     let calls: Vec<_> = calls.collect();
     let answered = tokio::time::timeout(PATIENCE, futures_util::future::join_all(calls)).await;
-    for code in answered.expect("each in its turn") {
-        assert_eq!(code.expect("no panic"), Code::Ok);
+    for code in answered.expect("all waiting requests should complete") {
+        assert_eq!(code.expect("the task should not panic"), Code::Ok);
     }
 }
 
-/// The first bytes of every HTTP/2 client.
+/// The length of the HTTP/2 client connection preface.
 const PREFACE: usize = 24;
-/// The kind of frame that asks for an echo.
+/// The HTTP/2 frame type of PING.
 const PING: u8 = 6;
-/// Empty settings, and the answer to the client's.
+/// An empty SETTINGS frame, followed by the acknowledgement of the client's settings.
 const SETTINGS: [u8; 18] = [0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 4, 1, 0, 0, 0, 0];
 
 #[tokio::test]
 async fn a_connection_without_calls_sends_nothing() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let port = listener.local_addr().expect("bound").port();
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is available");
+    let port = listener.local_addr().expect("the listener is bound").port();
     client
         .registry()
         .register_lasting("quiet", Instance::new("a", "127.0.0.1", port))
         .await
-        .expect("registered");
-    let _channel = balance::channel(&client, "quiet").await.expect("followed");
-    let (mut stream, _) = listener.accept().await.expect("it connects");
+        .expect("register should succeed");
+    let _channel = balance::channel(&client, "quiet").await.expect("follow should succeed");
+    let (mut stream, _) = listener.accept().await.expect("the channel should connect");
     let mut begin = [0; PREFACE];
-    stream.read_exact(&mut begin).await.expect("a preface");
-    stream.write_all(&SETTINGS).await.expect("sent");
-    // gRPC's servers count pings, and end the connection after the third.
+    stream.read_exact(&mut begin).await.expect("the client should send the preface");
+    stream.write_all(&SETTINGS).await.expect("write should succeed");
+    // gRPC servers count pings on an idle connection, and close it after the third.
     let frames = async {
         loop {
             let mut header = [0; 9];
-            stream.read_exact(&mut header).await.expect("a frame");
-            assert_ne!(header[3], PING, "a ping without a call");
+            stream.read_exact(&mut header).await.expect("the frame header should be readable");
+            assert_ne!(header[3], PING, "the client sent a ping on an idle connection");
             let length = u32::from_be_bytes([0, header[0], header[1], header[2]]);
             let mut payload = vec![0; length as usize];
-            stream.read_exact(&mut payload).await.expect("all of it");
+            stream.read_exact(&mut payload).await.expect("the frame payload should be readable");
         }
     };
     let quiet: Result<(), _> = tokio::time::timeout(Duration::from_secs(12), frames).await;
-    assert!(quiet.is_err(), "nothing but the beginning came");
+    assert!(quiet.is_err(), "the connection should stay idle after the handshake");
 }

@@ -1,4 +1,4 @@
-//! The SDK against a member in this process whose faults a test can turn on, and against a real cluster.
+//! Tests of the SDK against an in-process fake member with fault injection, and against a real cluster.
 
 mod balance;
 mod real_cluster;

@@ -1,7 +1,7 @@
-//! The same tests against a real cluster, through proxies that cut connections, while the leader changes.
+//! Tests against a real cluster, through proxies that drop connections, while the leader changes.
 //!
-//! `quorated dev`, then `QUORATE_ENDPOINTS=127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420 cargo test -p quorate
-//! --test sdk real_cluster -- --ignored`
+//! Start `quorated dev`, then run `QUORATE_ENDPOINTS=127.0.0.1:7400,127.0.0.1:7410,127.0.0.1:7420 cargo test
+//! -p quorate --test sdk real_cluster -- --ignored`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
-/// Forwards to a member; cuts its connections when told to, and for good when dropped.
+/// A TCP proxy to one member. It drops its connections whenever `cut` changes or is dropped.
 struct Proxy {
     address: String,
     cut: watch::Sender<u64>,
@@ -23,8 +23,8 @@ struct Proxy {
 
 impl Proxy {
     async fn start(target: String) -> Proxy {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("bound").to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is available");
+        let address = listener.local_addr().expect("the listener is bound").to_string();
         let (cut, cuts) = watch::channel(0);
         tokio::spawn(async move {
             while let Ok((mut client, _)) = listener.accept().await {
@@ -44,7 +44,8 @@ impl Proxy {
 }
 
 fn members() -> Vec<String> {
-    let given = std::env::var("QUORATE_ENDPOINTS").expect("QUORATE_ENDPOINTS names the members");
+    let given =
+        std::env::var("QUORATE_ENDPOINTS").expect("QUORATE_ENDPOINTS must list the members' addresses");
     given.split(',').map(str::to_string).collect()
 }
 
@@ -59,22 +60,29 @@ async fn proxies() -> Vec<Proxy> {
 async fn client(proxies: &[Proxy]) -> Client {
     let endpoints = proxies.iter().map(|proxy| proxy.address.clone());
     let builder = Client::builder().endpoints(endpoints).session_timeout(Duration::from_secs(20));
-    builder.connect().await.expect("connected")
+    builder.connect().await.expect("connect should succeed")
 }
 
 async fn fresh_path(client: &Client, name: &str) -> String {
-    client.ensure_path("/sdk-test").await.expect("created");
+    client.ensure_path("/sdk-test").await.expect("create should succeed");
     let prefix = format!("/sdk-test/{name}-");
-    client.create(&prefix, "").mode(CreateMode::PersistentSequential).await.expect("created").path
+    client
+        .create(&prefix, "")
+        .mode(CreateMode::PersistentSequential)
+        .await
+        .expect("create should succeed")
+        .path
 }
 
-/// Cuts all connections every `pause`, and hands the leadership around, until dropped.
+/// Drops all connections at a fixed interval, and transfers leadership every fourth time, until it is
+/// dropped.
 struct Trouble(tokio::task::JoinHandle<()>);
 
 impl Trouble {
     fn start(proxies: Arc<Vec<Proxy>>, pause: Duration) -> Trouble {
         Trouble(tokio::spawn(async move {
-            let channel = Client::builder().endpoints(members()).channel().await.expect("a member");
+            let channel =
+                Client::builder().endpoints(members()).channel().await.expect("a member should be reachable");
             let mut cluster = ClusterClient::new(channel);
             for round in 0.. {
                 tokio::time::sleep(pause).await;
@@ -82,7 +90,7 @@ impl Trouble {
                     let asked = std::time::Instant::now();
                     let transferred = cluster.transfer_leader(TransferLeaderRequest { to: None }).await;
                     let leader = transferred.map(|answer| answer.into_inner().leader_id);
-                    println!("leadership: {leader:?} after {:?}", asked.elapsed());
+                    println!("leadership transfer: {leader:?} after {:?}", asked.elapsed());
                 }
                 for proxy in proxies.iter() {
                     proxy.cut.send_modify(|count| *count += 1);
@@ -99,7 +107,7 @@ impl Drop for Trouble {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a running cluster: see the file's comment"]
+#[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
 async fn writes_take_effect_once_and_in_order() {
     let proxies = Arc::new(proxies().await);
     let client = client(&proxies).await;
@@ -113,51 +121,57 @@ async fn writes_take_effect_once_and_in_order() {
             .map(|_| client.create(&prefix, "").mode(CreateMode::PersistentSequential).send())
             .collect();
         for call in calls {
-            names.push(call.await.expect("created once").path);
+            names.push(call.await.expect("create should succeed").path);
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     drop(trouble);
     let expected: Vec<String> = (0..2000).map(|number| format!("{prefix}{number:010}")).collect();
     assert_eq!(names, expected);
-    assert_eq!(client.count_descendants(&path).await.expect("counted"), 2000);
+    assert_eq!(client.count_descendants(&path).await.expect("count should succeed"), 2000);
     assert_eq!(client.session_id(), session);
-    client.delete_recursive(&path).await.expect("deleted");
+    client.delete_recursive(&path).await.expect("delete should succeed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a running cluster: see the file's comment"]
+#[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
 async fn a_watch_hears_everything_once() {
     let proxies = Arc::new(proxies().await);
     let listener = client(&proxies).await;
-    let direct = Client::builder().endpoints(members()).connect().await.expect("connected");
+    let direct = Client::builder().endpoints(members()).connect().await.expect("connect should succeed");
     let path = fresh_path(&direct, "watch").await;
-    let mut watch = listener.watch(&path).with_value().capacity(16).await.expect("watched");
+    let mut watch = listener.watch(&path).with_value().capacity(16).await.expect("watch should succeed");
     let trouble = Trouble::start(proxies.clone(), Duration::from_millis(400));
     let writer = tokio::spawn({
         let path = path.clone();
         async move {
             for number in 0..500 {
-                direct.set(&path, number.to_string()).await.expect("set");
+                direct.set(&path, number.to_string()).await.expect("set should succeed");
             }
             direct
         }
     });
     let mut last = Position::default();
     for number in 0..500 {
-        let told = tokio::time::timeout(Duration::from_secs(30), watch.next()).await.expect("told in time");
-        let WatchEvent::Node(event) = told.expect("not over").expect("alive") else { panic!("a gap") };
+        let told = tokio::time::timeout(Duration::from_secs(30), watch.next())
+            .await
+            .expect("an event should arrive in time");
+        let WatchEvent::Node(event) =
+            told.expect("the watch should be open").expect("the session should be alive")
+        else {
+            panic!("unexpected watch gap")
+        };
         assert!(event.position > last);
         last = event.position;
-        let Some(Value::Kept(Some(data))) = event.value else { panic!("no value") };
+        let Some(Value::Kept(Some(data))) = event.value else { panic!("the event has no value") };
         assert_eq!(data, number.to_string());
     }
     drop(trouble);
-    writer.await.expect("no panic").delete(&path).await.expect("deleted");
+    writer.await.expect("the task should not panic").delete(&path).await.expect("delete should succeed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a running cluster: see the file's comment"]
+#[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
 async fn a_lock_and_a_counter_stand_the_trouble() {
     let proxies = Arc::new(proxies().await);
     let first = client(&proxies).await;
@@ -172,40 +186,39 @@ async fn a_lock_and_a_counter_stand_the_trouble() {
             let counter = Counter::new(&client, format!("{path}/count"));
             let mut tokens = Vec::new();
             for _ in 0..10 {
-                let guard = lock.acquire().await.expect("acquired");
-                assert!(!inside.swap(true, Ordering::SeqCst), "alone");
-                counter.add(1).await.expect("added");
+                let guard = lock.acquire().await.expect("acquire should succeed");
+                assert!(!inside.swap(true, Ordering::SeqCst), "two clients hold the lock");
+                counter.add(1).await.expect("add should succeed");
                 inside.store(false, Ordering::SeqCst);
                 tokens.push(guard.token());
-                guard.release().await.expect("released");
+                guard.release().await.expect("release should succeed");
             }
             assert!(tokens.is_sorted());
         }));
     }
     for task in tasks {
-        task.await.expect("no panic");
+        task.await.expect("the task should not panic");
     }
     drop(trouble);
-    assert_eq!(Counter::new(&first, format!("{path}/count")).value().await.expect("read"), 40);
-    assert_eq!(first.list(&format!("{path}/lock")).await.expect("listed").children.len(), 0);
-    first.delete_recursive(&path).await.expect("deleted");
+    assert_eq!(Counter::new(&first, format!("{path}/count")).value().await.expect("read should succeed"), 40);
+    assert_eq!(first.list(&format!("{path}/lock")).await.expect("list should succeed").children.len(), 0);
+    first.delete_recursive(&path).await.expect("delete should succeed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a running cluster: see the file's comment"]
+#[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
 async fn a_session_ends_at_its_deadline_and_its_ephemerals_go() {
     let proxies = proxies().await;
     let endpoints: Vec<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
     let timeout = Duration::from_secs(4);
     let lonely = Client::builder().endpoints(endpoints).session_timeout(timeout).connect().await;
-    let lonely = lonely.expect("connected");
+    let lonely = lonely.expect("connect should succeed");
     let path = fresh_path(&lonely, "ends").await;
-    lonely.create(&format!("{path}/e"), "").mode(CreateMode::Ephemeral).await.expect("created");
-    let direct = Client::builder().endpoints(members()).connect().await.expect("connected");
-    let (_, gone) = direct.exists(&format!("{path}/e")).and_watch().await.expect("asked");
+    lonely.create(&format!("{path}/e"), "").mode(CreateMode::Ephemeral).await.expect("create should succeed");
+    let direct = Client::builder().endpoints(members()).connect().await.expect("connect should succeed");
+    let (_, gone) = direct.exists(&format!("{path}/e")).and_watch().await.expect("request should succeed");
 
-    // No way any more: the proxies' listeners are gone with this runtime's tasks only at the end,
-    // so every new connection is cut again and again.
+    // Isolate the client. The proxies keep listening until the runtime ends, so drop every new connection.
     let cutter = tokio::spawn(async move {
         loop {
             for proxy in &proxies {
@@ -217,18 +230,26 @@ async fn a_session_ends_at_its_deadline_and_its_ephemerals_go() {
     assert_eq!(lonely.ended().await, Error::SessionExpired);
     assert_eq!(*lonely.state().borrow(), SessionState::Expired);
     let known = std::time::Instant::now();
-    let exists = direct.exists(&format!("{path}/e")).await.expect("asked");
-    assert!(exists.is_some(), "the client knows of the end before anybody else sees it");
-    tokio::time::timeout(timeout * 3, gone).await.expect("expired").expect("told");
-    println!("the cluster followed after {:?}", known.elapsed());
+    let exists = direct.exists(&format!("{path}/e")).await.expect("request should succeed");
+    assert!(exists.is_some(), "the client must detect the expiry before the cluster does");
+    tokio::time::timeout(timeout * 3, gone)
+        .await
+        .expect("the session should expire")
+        .expect("an update should arrive");
+    println!("the cluster expired the session {:?} after the client", known.elapsed());
     cutter.abort();
-    direct.delete(&path).await.expect("deleted");
+    direct.delete(&path).await.expect("delete should succeed");
 }
 
 #[tokio::test]
-#[ignore = "needs a running cluster: see the file's comment"]
+#[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
 async fn the_services_without_a_session_are_reachable_through_a_channel() {
-    let channel = Client::builder().endpoints(members()).channel().await.expect("a member");
-    let status = ClusterClient::new(channel).status(StatusRequest {}).await.expect("told").into_inner();
+    let channel =
+        Client::builder().endpoints(members()).channel().await.expect("a member should be reachable");
+    let status = ClusterClient::new(channel)
+        .status(StatusRequest {})
+        .await
+        .expect("status should succeed")
+        .into_inner();
     assert_eq!(status.members.len(), members().len());
 }

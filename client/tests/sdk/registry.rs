@@ -1,4 +1,4 @@
-//! Following services after the end of a session: what continues by itself, and what must not.
+//! Tests of registrations, service followers and balanced channels, mainly after a session has ended.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -12,17 +12,17 @@ use tokio::time::timeout;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// An instance that anybody can connect to: the fake itself.
+/// Returns an instance whose address accepts connections: that of the fake member.
 fn instance(fake: &Fake, id: &str) -> Instance {
     let (address, port) = fake.address.rsplit_once(':').expect("host:port");
-    Instance::new(id, address, port.parse().expect("a port"))
+    Instance::new(id, address, port.parse().expect("the port is a number"))
 }
 
 async fn register(client: &Client, fake: &Fake, id: &str) {
-    client.registry().register_lasting("orders", instance(fake, id)).await.expect("registered");
+    client.registry().register_lasting("orders", instance(fake, id)).await.expect("register should succeed");
 }
 
-/// Waits until the channel picks among exactly these.
+/// Waits until the channel's candidates have exactly these ids.
 async fn until_ids(channel: &Balanced, wanted: &[&str]) {
     let waiting = async {
         loop {
@@ -43,19 +43,19 @@ async fn a_balanced_channel_follows_on_in_another_session_when_its_own_is_lost()
     let fake = Fake::start().await;
     let (client, other) = (fake.client().await, fake.client().await);
     register(&other, &fake, "a").await;
-    let channel = balance::channel(&client, "orders").await.expect("followed");
+    let channel = balance::channel(&client, "orders").await.expect("follow should succeed");
     until_ids(&channel, &["a"]).await;
     fake.member.expire(client.session_id());
     assert_eq!(client.ended().await, Error::SessionExpired);
     register(&other, &fake, "b").await;
     until_ids(&channel, &["a", "b"]).await;
-    // And again, by another way: nobody can be reached for longer than a session lives. What is known
-    // is used meanwhile.
-    let next = client.successor().await.expect("connected");
+    // Expire the second session too, this time while new sessions are rejected. The channel keeps using the
+    // instances that it knows.
+    let next = client.successor().await.expect("connect should succeed");
     fake.member.faults.refuse.store(true, Ordering::SeqCst);
     fake.member.expire(next.session_id());
     assert_eq!(next.ended().await, Error::SessionExpired);
-    other.registry().deregister("orders", "a").await.expect("removed");
+    other.registry().deregister("orders", "a").await.expect("deregister should succeed");
     until_ids(&channel, &["a", "b"]).await;
     fake.member.faults.refuse.store(false, Ordering::SeqCst);
     until_ids(&channel, &["b"]).await;
@@ -66,10 +66,10 @@ async fn a_balanced_channel_of_a_closed_client_opens_no_session() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     register(&client, &fake, "a").await;
-    let channel = balance::channel(&client, "orders").await.expect("followed");
+    let channel = balance::channel(&client, "orders").await.expect("follow should succeed");
     until_ids(&channel, &["a"]).await;
-    client.clone().close().await.expect("closed");
-    assert_eq!(client.successor().await.expect_err("it was closed"), Error::Closed);
+    client.clone().close().await.expect("close should succeed");
+    assert_eq!(client.successor().await.expect_err("the client was closed"), Error::Closed);
     until_ids(&channel, &["a"]).await;
     assert_eq!(fake.member.sessions(), 0);
 }
@@ -79,14 +79,14 @@ async fn nobody_may_own_anything_by_what_a_lost_session_told() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     register(&client, &fake, "a").await;
-    let follower = client.registry().follow("orders").await.expect("followed");
+    let follower = client.registry().follow("orders").await.expect("follow should succeed");
     assert!(follower.may_own("a", "key"));
     fake.member.expire(client.session_id());
     client.ended().await;
-    assert!(!follower.may_own("a", "key"), "the cluster counts this owner as gone");
-    assert!(follower.locate("key").is_some(), "what is known may still be used for finding others");
-    let next = client.successor().await.expect("connected");
-    let follower = next.registry().follow("orders").await.expect("followed");
+    assert!(!follower.may_own("a", "key"), "an expired session must not claim ownership");
+    assert!(follower.locate("key").is_some(), "lookups still use the last known instances");
+    let next = client.successor().await.expect("connect should succeed");
+    let follower = next.registry().follow("orders").await.expect("follow should succeed");
     assert!(follower.may_own("a", "key"));
 }
 
@@ -96,22 +96,22 @@ async fn a_registration_removes_only_what_it_registered() {
     let (one, two) = (fake.client().await, fake.client().await);
     let registered = async |client: &Client, generation| {
         let instance = Instance { generation, ..instance(&fake, "a") };
-        client.registry().register("orders", instance).await.expect("registered")
+        client.registry().register("orders", instance).await.expect("register should succeed")
     };
     let stands = async || {
-        let service = one.registry().service("orders").await.expect("read");
+        let service = one.registry().service("orders").await.expect("read should succeed");
         service.entry("a").is_some()
     };
     let old = registered(&one, 1).await;
     let newer = registered(&two, 2).await;
-    old.deregister().await.expect("nothing to remove is no failure");
-    assert!(stands().await, "another's, with a higher generation");
+    old.deregister().await.expect("deregistering a replaced instance succeeds");
+    assert!(stands().await, "another session's newer generation must remain");
     let again = registered(&two, 2).await;
     drop(newer);
-    two.sync("/").await.expect("behind it");
-    assert!(stands().await, "the same session's, of the same generation");
+    two.sync("/").await.expect("sync should succeed");
+    assert!(stands().await, "a newer registration in the same session must remain");
     drop(again);
-    two.sync("/").await.expect("behind it");
+    two.sync("/").await.expect("sync should succeed");
     assert!(!stands().await);
 }
 
@@ -121,16 +121,16 @@ async fn a_registration_changes_only_what_it_registered() {
     let (one, two) = (fake.client().await, fake.client().await);
     let registered = async |client: &Client, generation| {
         let instance = Instance { generation, ..instance(&fake, "a") };
-        client.registry().register("orders", instance).await.expect("registered")
+        client.registry().register("orders", instance).await.expect("register should succeed")
     };
     let old = registered(&one, 1).await;
-    old.update(|instance| instance.weight = 7).await.expect("its own");
+    old.update(|instance| instance.weight = 7).await.expect("the owner may update");
     let newer = registered(&two, 2).await;
-    let lost = old.drain(Duration::from_secs(30)).await.expect_err("the registration is lost");
+    let lost = old.drain(Duration::from_secs(30)).await.expect_err("the registration was replaced");
     assert_eq!(lost.kind(), ErrorKind::NoNode);
-    let service = one.registry().service("orders").await.expect("read");
-    assert_eq!(service.entry("a").expect("it stands").instance.mode, Mode::Serving);
-    newer.drain(Duration::from_secs(30)).await.expect("its own");
+    let service = one.registry().service("orders").await.expect("read should succeed");
+    assert_eq!(service.entry("a").expect("the instance is registered").instance.mode, Mode::Serving);
+    newer.drain(Duration::from_secs(30)).await.expect("the owner may drain");
 }
 
 #[tokio::test]
@@ -138,14 +138,14 @@ async fn who_may_not_create_at_the_top_registers_where_the_parents_stand() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let read_only = || vec![AclEntry { permissions: Permissions::READ, ..AclEntry::open().remove(0) }];
-    client.ensure_path("/quorate/registry").await.expect("created");
-    client.set_acl("/", read_only()).await.expect("closed");
+    client.ensure_path("/quorate/registry").await.expect("create should succeed");
+    client.set_acl("/", read_only()).await.expect("set_acl should succeed");
     register(&client, &fake, "a").await;
-    // Nor there, and this service is not known yet.
-    client.set_acl("/quorate/registry", read_only()).await.expect("closed");
+    // With the registry root read-only too, only existing namespaces accept registrations.
+    client.set_acl("/quorate/registry", read_only()).await.expect("set_acl should succeed");
     let registry = client.registry();
     let refused = registry.register_lasting("elsewhere/orders", instance(&fake, "a")).await;
-    assert_eq!(refused.expect_err("a new namespace").kind(), ErrorKind::NoAuth);
+    assert_eq!(refused.expect_err("a new namespace cannot be created").kind(), ErrorKind::NoAuth);
     register(&client, &fake, "b").await;
 }
 
@@ -158,8 +158,8 @@ async fn a_follower_shows_no_transaction_by_half() {
     for id in &ids {
         register(&other, &fake, id).await;
     }
-    let name: ServiceName = "orders".parse().expect("a name");
-    let mut follower = client.registry().follow("orders").await.expect("followed");
+    let name: ServiceName = "orders".parse().expect("the service name is valid");
+    let mut follower = client.registry().follow("orders").await.expect("follow should succeed");
     let writer = async {
         for weight in 2..=ROUNDS {
             let mut transaction = other.transaction();
@@ -167,12 +167,12 @@ async fn a_follower_shows_no_transaction_by_half() {
                 let record = Instance { weight, ..instance(&fake, id) }.encode();
                 transaction = transaction.set(&name.instance_path(id), record);
             }
-            transaction.await.expect("committed");
+            transaction.await.expect("commit should succeed");
         }
     };
     let reader = async {
         loop {
-            let service = follower.changed().await.expect("alive");
+            let service = follower.changed().await.expect("the session should be alive");
             let weights: Vec<u32> = service.entries().iter().map(|entry| entry.instance.weight).collect();
             assert!(weights.iter().all(|weight| *weight == weights[0]), "{weights:?}");
             if weights[0] == ROUNDS {
@@ -180,7 +180,7 @@ async fn a_follower_shows_no_transaction_by_half() {
             }
         }
     };
-    timeout(PATIENCE, async { tokio::join!(writer, reader) }).await.expect("in time");
+    timeout(PATIENCE, async { tokio::join!(writer, reader) }).await.expect("the operation timed out");
 }
 
 #[tokio::test]
@@ -188,11 +188,11 @@ async fn a_follower_outlives_a_moment_with_too_many_requests() {
     let fake = Fake::start().await;
     let other = fake.client().await;
     let client = Client::builder().endpoints([fake.address.clone()]).outstanding_max(4).connect().await;
-    let client = client.expect("connected");
+    let client = client.expect("connect should succeed");
     register(&other, &fake, "a").await;
-    let mut follower = client.registry().follow("orders").await.expect("followed");
+    let mut follower = client.registry().follow("orders").await.expect("follow should succeed");
 
-    // Events come, and no answers: so whatever the follower has to ask finds no room.
+    // Drop responses but deliver events, so that the follower's reads find the request queue full.
     fake.member.faults.mute.store(true, Ordering::SeqCst);
     let mut flood = JoinSet::new();
     for _ in 0..16 {
@@ -213,17 +213,20 @@ async fn a_follower_outlives_a_moment_with_too_many_requests() {
     flood.shutdown().await;
     fake.member.faults.mute.store(false, Ordering::SeqCst);
     fake.member.cut();
-    unheard.await.expect("no panic").expect("registered");
+    unheard.await.expect("the task should not panic").expect("register should succeed");
 
     let last = Instance::new("last", "127.0.0.1", 1);
-    other.registry().register_lasting("orders", last).await.expect("registered");
+    other.registry().register_lasting("orders", last).await.expect("register should succeed");
     let following = async {
         while follower.current().entry("last").is_none() {
-            follower.changed().await.expect("it still follows");
+            follower.changed().await.expect("the follower should still be running");
         }
     };
-    timeout(PATIENCE, following).await.expect("it hears of the last one");
-    let owner = |key: &str| follower.locate(key).expect("there are some").instance.id.clone();
-    let moved = (0..1000).map(|key| key.to_string()).find(|key| owner(key) == "last").expect("it has keys");
+    timeout(PATIENCE, following).await.expect("the follower should see the last instance");
+    let owner = |key: &str| follower.locate(key).expect("the service has instances").instance.id.clone();
+    let moved = (0..1000)
+        .map(|key| key.to_string())
+        .find(|key| owner(key) == "last")
+        .expect("the last instance owns a key");
     assert!(follower.may_own("last", &moved) && !follower.may_own("a", &moved));
 }

@@ -1,8 +1,8 @@
-//! A cluster of one member, in this process: the core's state behind the `Session` service, with faults that
-//! a test can turn on.
+//! An in-process fake of a one-member cluster: the core state machine behind the `Session` gRPC service, with
+//! fault injection.
 //!
-//! It is not the server: it replicates and stores nothing, and has no limits and no timeouts. It has the
-//! server's order: events before the replies that show them, replies in the order of the writes.
+//! Unlike the real server, it has no replication, storage, limits or timeouts. It keeps the same ordering
+//! guarantees: events precede the responses that reflect them, and responses follow write order.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 const MEMBER: MemberId = MemberId(1);
 
-/// The fake, listening. Dropping it stops it.
+/// A running fake member. Dropping it stops the server.
 pub struct Fake {
     pub address: String,
     pub member: Arc<Member>,
@@ -43,19 +43,19 @@ impl Drop for Fake {
     }
 }
 
-/// What can go wrong.
+/// The faults that a test can inject.
 #[derive(Default)]
 pub struct Faults {
-    /// Every Connect is refused.
+    /// Rejects every `Connect`.
     pub refuse: AtomicBool,
-    /// Heartbeats are not answered.
+    /// Ignores heartbeats.
     pub deaf: AtomicBool,
-    /// Frames are not read.
+    /// Stops reading frames.
     pub stuck: AtomicBool,
-    /// So many further writes apply; the next connection to send a write is cut instead, and with
-    /// it every reply that is not delivered yet. `u64::MAX`: none is cut.
+    /// The number of writes to apply, without responding, before the next write drops all connections.
+    /// `u64::MAX` disables this fault.
     pub writes_until_cut: AtomicU64,
-    /// While set, replies are not sent (events are).
+    /// Drops responses. Events are still sent.
     pub mute: AtomicBool,
 }
 
@@ -70,7 +70,7 @@ struct Inner {
     connections: HashMap<u64, Connection>,
     connection_last: u64,
     clock: i64,
-    /// Every write that arrived, repeats too.
+    /// The numbers of all received writes, including duplicates.
     arrived: Vec<u64>,
 }
 
@@ -84,8 +84,8 @@ struct Connection {
 
 impl Fake {
     pub async fn start() -> Fake {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-        let address = listener.local_addr().expect("bound").to_string();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is available");
+        let address = listener.local_addr().expect("the listener is bound").to_string();
         let member = Arc::new(Member {
             inner: Mutex::new(Inner {
                 state: State::new(),
@@ -126,21 +126,21 @@ impl Member {
         self.inner.lock().expect("no test panics while it holds the lock")
     }
 
-    /// Cuts all connections; what was not delivered is lost.
+    /// Drops all connections. Undelivered messages are lost.
     pub fn cut(&self) {
         let mut inner = self.lock();
         for (id, connection) in std::mem::take(&mut inner.connections) {
             inner.watches.remove_watcher(WatcherId(id));
-            let _ = connection.frames.send(Err(Status::unavailable("cut")));
+            let _ = connection.frames.send(Err(Status::unavailable("injected disconnect")));
         }
     }
 
-    /// Lets the connection be cut behind `writes` further writes, before they are answered.
+    /// Applies `writes` more writes without responding to them, then drops all connections at the next write.
     pub fn cut_behind(&self, writes: u64) {
         self.faults.writes_until_cut.store(writes, Ordering::SeqCst);
     }
 
-    /// Every write number that arrived, repeats too.
+    /// Returns the numbers of all received writes, including duplicates.
     pub fn arrived(&self) -> Vec<u64> {
         self.lock().arrived.clone()
     }
@@ -149,7 +149,7 @@ impl Member {
         self.lock().state.sessions().count()
     }
 
-    /// How many watches the member keeps.
+    /// Returns the number of registered watches.
     pub fn watches(&self) -> usize {
         let inner = self.lock();
         inner.connections.keys().map(|id| inner.watches.count_of(WatcherId(*id))).sum()
@@ -159,7 +159,7 @@ impl Member {
         self.lock().state.zxid()
     }
 
-    /// Someone else's write.
+    /// Applies a write as if another client had sent it.
     pub fn write(&self, operation: Operation) -> WriteReply {
         self.lock().call(operation)
     }
@@ -167,7 +167,7 @@ impl Member {
     /// Expires a session, as the leader would.
     pub fn expire(&self, session: SessionId) {
         let mut inner = self.lock();
-        let epoch = inner.state.session(session).expect("the session lives").epoch;
+        let epoch = inner.state.session(session).expect("the session exists").epoch;
         inner.apply(
             Origin::House,
             Vec::new(),
@@ -212,14 +212,14 @@ impl Inner {
         let origin = Origin::Call { member: MEMBER, ticket: 0, request: None };
         match self.apply(origin, Vec::new(), operation) {
             Answer::Reply(reply) => reply,
-            other => panic!("a call without a request id was answered {other:?}"),
+            other => panic!("unexpected result of a call without a request id: {other:?}"),
         }
     }
 
     fn attach(&mut self, operation: Operation) -> Result<Attachment, Refusal> {
         match self.call(operation).result? {
             WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) => Ok(attachment),
-            other => panic!("an attach was answered {other:?}"),
+            other => panic!("unexpected result of an attach: {other:?}"),
         }
     }
 
@@ -270,7 +270,7 @@ impl Inner {
 
 impl Connection {
     fn send(&self, message: v1::ServerMessage) {
-        // The client may have gone.
+        // The client may have disconnected.
         let _ = self.frames.send(Ok(v1::ServerFrame { greeting: None, messages: vec![message] }));
     }
 }
@@ -285,7 +285,7 @@ impl v1::session_server::Session for Door {
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
         let mut incoming = request.into_inner();
-        let first = incoming.message().await?.expect("a first frame");
+        let first = incoming.message().await?.expect("the client sends a handshake frame");
         let (sender, frames) = mpsc::unbounded_channel();
         let member = self.0.clone();
         match member.greet(first, sender.clone()) {
@@ -313,7 +313,7 @@ impl v1::session_server::Session for Door {
     }
 }
 
-/// The connection is cut.
+/// The error for a connection that was dropped.
 struct Cut;
 
 impl Member {
@@ -324,7 +324,7 @@ impl Member {
     ) -> Result<u64, Refusal> {
         let hello = first.connect.expect("the first frame carries a Connect");
         if self.faults.refuse.load(Ordering::SeqCst) {
-            return Err(Refusal::new(ErrorKind::Unavailable, "told to refuse"));
+            return Err(Refusal::new(ErrorKind::Unavailable, "injected handshake failure"));
         }
         let mut inner = self.lock();
         if inner.state.zxid().0 < hello.last_zxid_seen {
@@ -348,7 +348,8 @@ impl Member {
             .collect();
         for id in older {
             let moved = status_from_error(&ErrorKind::SessionMoved.into());
-            let _ = inner.connections.remove(&id).expect("just found").frames.send(Err(moved));
+            let _ =
+                inner.connections.remove(&id).expect("the id was collected above").frames.send(Err(moved));
             inner.watches.remove_watcher(WatcherId(id));
         }
         inner.connection_last += 1;
@@ -373,7 +374,7 @@ impl Member {
         connection.acknowledged = connection.acknowledged.max(WriteNumber(frame.acknowledged));
         let session = connection.session;
         for request in frame.requests {
-            match SessionRequest::from_wire(request, session).expect("the SDK says what the wire can say") {
+            match SessionRequest::from_wire(request, session).expect("the SDK sends valid requests") {
                 SessionRequest::Write { number, operation } => {
                     let left = self.faults.writes_until_cut.load(Ordering::SeqCst);
                     if left == 0 {
@@ -392,14 +393,14 @@ impl Member {
                     };
                     let origin = Origin::Session { session, epoch, number, acknowledged };
                     let answer = inner.apply(origin, identities, operation);
-                    // Replies that a cut is about to swallow are not sent at all.
+                    // Withhold responses while a disconnect is scheduled, as if the disconnect had lost them.
                     let muted = left != u64::MAX || self.faults.mute.load(Ordering::SeqCst);
                     match answer {
                         Answer::Reply(reply) | Answer::Repeat(reply) if !muted => {
                             inner.connections[&id].send(reply_to_write(number, reply).into());
                         }
                         Answer::Reply(_) | Answer::Repeat(_) => {}
-                        other => panic!("write {} was answered {other:?}", number.0),
+                        other => panic!("unexpected result of write {}: {other:?}", number.0),
                     }
                 }
                 SessionRequest::Read { xid, request, .. } => {
@@ -411,7 +412,7 @@ impl Member {
                 }
                 SessionRequest::Auth { xid, scheme, credential } => {
                     let identity = identity(&v1::Credential { scheme, credential });
-                    let connection = inner.connections.get_mut(&id).expect("served above");
+                    let connection = inner.connections.get_mut(&id).expect("the connection was found above");
                     connection.identities.push(identity.clone());
                     let result = Ok(ReadResult::Identities(vec![identity]));
                     connection.send(reply_to_read(xid, ReadReply { zxid: Zxid(0), result }).into());

@@ -1,4 +1,4 @@
-//! Watches lose and repeat no event, over lost connections and with slow listeners.
+//! Tests that watches neither lose nor repeat events, across reconnects and with slow listeners.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,10 +10,12 @@ use quorate_core::command::{Create, Operation};
 use quorate_core::settings::Setting;
 
 async fn next(watch: &mut Watch) -> NodeEvent {
-    let told = tokio::time::timeout(Duration::from_secs(5), watch.next()).await.expect("told in time");
-    match told.expect("not over").expect("no error") {
+    let told = tokio::time::timeout(Duration::from_secs(5), watch.next())
+        .await
+        .expect("an event should arrive in time");
+    match told.expect("the watch should be open").expect("no error is expected") {
         WatchEvent::Node(event) => event,
-        WatchEvent::Gap(position) => panic!("a gap behind {position:?}"),
+        WatchEvent::Gap(position) => panic!("unexpected watch gap at {position:?}"),
     }
 }
 
@@ -32,7 +34,7 @@ fn create(path: &str) -> Operation {
 
 fn text(event: &NodeEvent) -> &str {
     let Some(Value::Kept(Some(data))) = &event.value else { panic!("no value: {event:?}") };
-    std::str::from_utf8(data).expect("text")
+    std::str::from_utf8(data).expect("the value is UTF-8")
 }
 
 async fn no_watches(fake: &Fake) {
@@ -41,14 +43,14 @@ async fn no_watches(fake: &Fake) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(5), gone).await.expect("removed in time");
+    tokio::time::timeout(Duration::from_secs(5), gone).await.expect("the watches should be removed in time");
 }
 
 #[tokio::test]
 async fn a_watch_that_writes_sent_behind_it_have_overtaken_is_none() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "0").await.expect("created");
+    client.create("/w", "0").await.expect("create should succeed");
     let start = Position::after(fake.member.zxid());
     fake.member.faults.mute.store(true, Ordering::SeqCst);
     let once = client.get("/w").and_watch().send();
@@ -61,15 +63,15 @@ async fn a_watch_that_writes_sent_behind_it_have_overtaken_is_none() {
     fake.member.faults.mute.store(false, Ordering::SeqCst);
     fake.member.cut();
 
-    // Left now, neither would hear of what was sent behind it.
-    assert_eq!(once.await.expect_err("overtaken"), Error::Overtaken);
-    assert_eq!(lasting.await.expect_err("overtaken"), Error::Overtaken);
-    set.await.expect("set");
-    // This one says where it begins.
-    let mut placed = placed.await.expect("watched");
-    let told = placed.next().await.expect("not over").expect("alive");
+    // If these two watches were registered now, they would miss the write that was sent after them.
+    assert_eq!(once.await.expect_err("a later write was applied"), Error::Overtaken);
+    assert_eq!(lasting.await.expect_err("a later write was applied"), Error::Overtaken);
+    set.await.expect("set should succeed");
+    // The watch with an explicit start position can be retried safely.
+    let mut placed = placed.await.expect("watch should succeed");
+    let told = placed.next().await.expect("the watch should be open").expect("the session should be alive");
     assert!(matches!(told, WatchEvent::Node(event) if event.kind == EventKind::NodeDataChanged));
-    assert_eq!(fake.member.watches(), 1, "the others left nothing behind");
+    assert_eq!(fake.member.watches(), 1, "the failed watches must not stay registered");
     drop(placed);
     no_watches(&fake).await;
 }
@@ -78,11 +80,11 @@ async fn a_watch_that_writes_sent_behind_it_have_overtaken_is_none() {
 async fn a_persistent_watch_tells_all_four_kinds() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    let mut watch = client.watch("/w").await.expect("watched");
-    client.create("/w", "").await.expect("created");
-    client.create("/w/c", "").await.expect("created");
-    client.set("/w", "x").await.expect("set");
-    client.delete_recursive("/w").await.expect("deleted");
+    let mut watch = client.watch("/w").await.expect("watch should succeed");
+    client.create("/w", "").await.expect("create should succeed");
+    client.create("/w/c", "").await.expect("create should succeed");
+    client.set("/w", "x").await.expect("set should succeed");
+    client.delete_recursive("/w").await.expect("delete should succeed");
     let mut kinds = Vec::new();
     for _ in 0..5 {
         let event = next(&mut watch).await;
@@ -97,22 +99,25 @@ async fn a_persistent_watch_tells_all_four_kinds() {
 async fn an_event_comes_before_the_reply_that_shows_its_change() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let (_, mut changed) = client.get("/w").and_watch().await.expect("read");
-    client.set("/w", "x").await.expect("set");
+    client.create("/w", "").await.expect("create should succeed");
+    let (_, mut changed) = client.get("/w").and_watch().await.expect("read should succeed");
+    client.set("/w", "x").await.expect("set should succeed");
     let ready = futures_util::FutureExt::now_or_never(&mut changed);
-    assert_eq!(ready.expect("told already").expect("told").kind, EventKind::NodeDataChanged);
+    assert_eq!(
+        ready.expect("the event should precede the response").expect("an update should arrive").kind,
+        EventKind::NodeDataChanged
+    );
 }
 
 #[tokio::test]
 async fn a_watch_resumes_behind_its_position_without_loss_or_repeat() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let mut watch = client.watch("/w").with_value().await.expect("watched");
+    client.create("/w", "").await.expect("create should succeed");
+    let mut watch = client.watch("/w").with_value().await.expect("watch should succeed");
     let mut expected = 0;
     for round in 0..10 {
-        // Before, during and after the connection is down.
+        // Write before, during and after a disconnect.
         for phase in 0..3 {
             if phase == 1 {
                 fake.member.cut();
@@ -122,7 +127,7 @@ async fn a_watch_resumes_behind_its_position_without_loss_or_repeat() {
                 expected += 1;
             }
         }
-        client.exists("/w").await.expect("connected again");
+        client.exists("/w").await.expect("the client should reconnect");
     }
     let mut last = Position::default();
     for number in 0..expected {
@@ -131,25 +136,25 @@ async fn a_watch_resumes_behind_its_position_without_loss_or_repeat() {
         assert!(event.position > last);
         last = event.position;
     }
-    client.set("/w", "end").await.expect("set");
-    assert_eq!(text(&next(&mut watch).await), "end", "and nothing twice");
+    client.set("/w", "end").await.expect("set should succeed");
+    assert_eq!(text(&next(&mut watch).await), "end", "no event is delivered twice");
 }
 
 #[tokio::test]
 async fn a_quiet_watch_advances_with_the_heartbeats() {
     let fake = Fake::start().await;
     let client = fake.client_with_timeout(Duration::from_millis(600)).await;
-    client.create("/quiet", "").await.expect("created");
-    let mut watch = client.watch("/quiet").await.expect("watched");
-    client.create("/busy", "").await.expect("created");
+    client.create("/quiet", "").await.expect("create should succeed");
+    let mut watch = client.watch("/quiet").await.expect("watch should succeed");
+    client.create("/busy", "").await.expect("create should succeed");
     for number in 0..50 {
         fake.member.write(set("/busy", &format!("{number:01000}")));
     }
-    // Several heartbeats later the log forgets all of that; the quiet watch does not mind.
+    // Heartbeats advance the idle watch's position, so truncating the change log afterwards causes no gap.
     tokio::time::sleep(Duration::from_millis(700)).await;
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(1)));
     fake.member.cut();
-    client.exists("/").await.expect("connected again");
+    client.exists("/").await.expect("the client should reconnect");
     fake.member.write(set("/quiet", "x"));
     assert_eq!(next(&mut watch).await.kind, EventKind::NodeDataChanged);
 }
@@ -158,19 +163,19 @@ async fn a_quiet_watch_advances_with_the_heartbeats() {
 async fn a_gap_is_told_and_what_follows_it_is_not_lost() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let mut watch = client.watch("/w").with_value().await.expect("watched");
+    client.create("/w", "").await.expect("create should succeed");
+    let mut watch = client.watch("/w").with_value().await.expect("watch should succeed");
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(1)));
     fake.member.cut();
     for number in 0..10 {
         fake.member.write(set("/w", &number.to_string()));
     }
-    let told = watch.next().await.expect("not over").expect("alive");
+    let told = watch.next().await.expect("the watch should be open").expect("the session should be alive");
     let WatchEvent::Gap(position) = told else { panic!("not a gap: {told:?}") };
-    let node = client.get("/w").await.expect("read");
+    let node = client.get("/w").await.expect("read should succeed");
     assert_eq!(node.data.as_deref(), Some(&b"9"[..]));
     assert!(Position::after(node.zxid) >= position);
-    client.set("/w", "behind").await.expect("set");
+    client.set("/w", "behind").await.expect("set should succeed");
     assert_eq!(text(&next(&mut watch).await), "behind");
 }
 
@@ -178,19 +183,20 @@ async fn a_gap_is_told_and_what_follows_it_is_not_lost() {
 async fn a_watch_can_begin_in_the_past_or_be_refused() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let node = client.get("/w").await.expect("read");
-    client.set("/w", "1").await.expect("set");
-    client.set("/w", "2").await.expect("set");
+    client.create("/w", "").await.expect("create should succeed");
+    let node = client.get("/w").await.expect("read should succeed");
+    client.set("/w", "1").await.expect("set should succeed");
+    client.set("/w", "2").await.expect("set should succeed");
     let since = Position::after(node.zxid);
-    let mut watch = client.watch("/w").since(since).with_value().await.expect("watched");
+    let mut watch = client.watch("/w").since(since).with_value().await.expect("watch should succeed");
     assert_eq!(text(&next(&mut watch).await), "1");
     assert_eq!(text(&next(&mut watch).await), "2");
 
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(1)));
     fake.member.write(set("/w", "3"));
     fake.member.write(set("/w", "4"));
-    let refused = client.watch("/w").since(Position::after(Zxid(1))).await.expect_err("forgotten");
+    let refused =
+        client.watch("/w").since(Position::after(Zxid(1))).await.expect_err("the change log was truncated");
     assert_eq!(refused.kind(), ErrorKind::WatchGap);
 }
 
@@ -198,15 +204,15 @@ async fn a_watch_can_begin_in_the_past_or_be_refused() {
 async fn a_slow_listener_catches_up_without_loss() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let mut watch = client.watch("/w").with_value().capacity(3).await.expect("watched");
+    client.create("/w", "").await.expect("create should succeed");
+    let mut watch = client.watch("/w").with_value().capacity(3).await.expect("watch should succeed");
     for number in 0..100 {
-        client.set("/w", number.to_string()).await.expect("set");
+        client.set("/w", number.to_string()).await.expect("set should succeed");
     }
     for number in 0..100 {
         assert_eq!(text(&next(&mut watch).await), number.to_string());
     }
-    client.set("/w", "end").await.expect("set");
+    client.set("/w", "end").await.expect("set should succeed");
     assert_eq!(text(&next(&mut watch).await), "end");
 }
 
@@ -214,16 +220,17 @@ async fn a_slow_listener_catches_up_without_loss() {
 async fn a_long_past_is_told_through_a_short_queue() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    let created = client.create("/w", "").await.expect("created");
+    let created = client.create("/w", "").await.expect("create should succeed");
     for number in 0..50 {
-        client.set("/w", number.to_string()).await.expect("set");
+        client.set("/w", number.to_string()).await.expect("set should succeed");
     }
     let since = Position::after(created.stat.czxid);
-    let mut watch = client.watch("/w").since(since).with_value().capacity(4).await.expect("watched");
+    let mut watch =
+        client.watch("/w").since(since).with_value().capacity(4).await.expect("watch should succeed");
     for number in 0..50 {
         assert_eq!(text(&next(&mut watch).await), number.to_string());
     }
-    client.set("/w", "end").await.expect("set");
+    client.set("/w", "end").await.expect("set should succeed");
     assert_eq!(text(&next(&mut watch).await), "end");
     assert_eq!(fake.member.watches(), 1);
 }
@@ -232,13 +239,13 @@ async fn a_long_past_is_told_through_a_short_queue() {
 async fn a_slow_listener_catches_up_across_a_lost_connection() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let mut watch = client.watch("/w").with_value().capacity(2).await.expect("watched");
+    client.create("/w", "").await.expect("create should succeed");
+    let mut watch = client.watch("/w").with_value().capacity(2).await.expect("watch should succeed");
     for number in 0..20 {
         if number % 7 == 3 {
             fake.member.cut();
         }
-        client.set("/w", number.to_string()).await.expect("set");
+        client.set("/w", number.to_string()).await.expect("set should succeed");
     }
     for number in 0..20 {
         assert_eq!(text(&next(&mut watch).await), number.to_string());
@@ -249,40 +256,40 @@ async fn a_slow_listener_catches_up_across_a_lost_connection() {
 async fn one_shot_watches_fire_once_even_if_the_connection_was_down() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let (_, data) = client.get("/w").and_watch().await.expect("read");
-    let (stat, missing) = client.exists("/new").and_watch().await.expect("asked");
+    client.create("/w", "").await.expect("create should succeed");
+    let (_, data) = client.get("/w").and_watch().await.expect("read should succeed");
+    let (stat, missing) = client.exists("/new").and_watch().await.expect("request should succeed");
     assert!(stat.is_none());
-    let (_, children) = client.list("/w").and_watch().await.expect("listed");
+    let (_, children) = client.list("/w").and_watch().await.expect("list should succeed");
     fake.member.cut();
     fake.member.write(set("/w", "x"));
     fake.member.write(create("/new"));
     fake.member.write(create("/w/child"));
-    assert_eq!(data.await.expect("told").kind, EventKind::NodeDataChanged);
-    assert_eq!(missing.await.expect("told").kind, EventKind::NodeCreated);
-    assert_eq!(children.await.expect("told").kind, EventKind::NodeChildrenChanged);
+    assert_eq!(data.await.expect("an update should arrive").kind, EventKind::NodeDataChanged);
+    assert_eq!(missing.await.expect("an update should arrive").kind, EventKind::NodeCreated);
+    assert_eq!(children.await.expect("an update should arrive").kind, EventKind::NodeChildrenChanged);
 }
 
 #[tokio::test]
 async fn a_dropped_watch_is_removed_at_the_member() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
-    let watch = client.watch("/w").await.expect("watched");
-    let (_, changed) = client.get("/w").and_watch().await.expect("read");
+    client.create("/w", "").await.expect("create should succeed");
+    let watch = client.watch("/w").await.expect("watch should succeed");
+    let (_, changed) = client.get("/w").and_watch().await.expect("read should succeed");
     assert_eq!(fake.member.watches(), 2);
     drop(watch);
     drop(changed);
     no_watches(&fake).await;
-    // The connection breaks while it is being left again.
-    let watch = client.watch("/w").await.expect("watched");
+    // Drop a watch while it is being re-registered after a disconnect.
+    let watch = client.watch("/w").await.expect("watch should succeed");
     fake.member.cut();
     drop(watch);
-    client.exists("/").await.expect("connected again");
+    client.exists("/").await.expect("the client should reconnect");
     no_watches(&fake).await;
-    // Called and given up before the answer: nothing stays behind either.
+    // Drop a watch before its registration completes. It must be removed too.
     drop(client.watch("/w").send());
-    client.exists("/").await.expect("answered behind it");
+    client.exists("/").await.expect("exists should succeed");
     no_watches(&fake).await;
 }
 
@@ -290,7 +297,7 @@ async fn a_dropped_watch_is_removed_at_the_member() {
 async fn a_watch_ends_with_its_session() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    let mut watch = client.watch("/").recursive().await.expect("watched");
+    let mut watch = client.watch("/").recursive().await.expect("watch should succeed");
     fake.member.expire(client.session_id());
     assert_eq!(watch.next().await, Some(Err(quorate::Error::SessionExpired)));
     assert_eq!(watch.next().await, None);
@@ -300,15 +307,17 @@ async fn a_watch_ends_with_its_session() {
 async fn many_watches_share_an_event_and_each_hears_it_once() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    client.create("/w", "").await.expect("created");
+    client.create("/w", "").await.expect("create should succeed");
     let mut watches = Vec::new();
     for number in 0..10 {
         let call = client.watch("/w");
-        watches.push(if number % 2 == 0 { call.recursive().await } else { call.await }.expect("watched"));
+        watches.push(
+            if number % 2 == 0 { call.recursive().await } else { call.await }.expect("watch should succeed"),
+        );
     }
-    client.set("/w", "1").await.expect("set");
+    client.set("/w", "1").await.expect("set should succeed");
     fake.member.cut();
-    client.set("/w", "2").await.expect("set");
+    client.set("/w", "2").await.expect("set should succeed");
     for watch in &mut watches {
         assert_eq!(next(watch).await.stat.version, 1);
         assert_eq!(next(watch).await.stat.version, 2);
