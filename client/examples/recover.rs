@@ -20,6 +20,6 @@ async fn main() -> quorate::Result<()> {
             Error::Closed => return Ok(()),
             error => println!("{error}; opening a new session"),
         }
-        client = client.successor().await?;
+        client = client.ensure_session().await?;
     }
 }

@@ -13,8 +13,8 @@ async fn main() -> quorate::Result<()> {
 
     let mut watch = client.watch("/").recursive().with_value().await?;
     println!("watching; create a node with another client");
-    while let Some(told) = watch.next().await {
-        match told? {
+    while let Some(event) = watch.next().await {
+        match event? {
             WatchEvent::Node(event) => {
                 println!("{:>8} {:?} {} {:?}", event.position.zxid, event.kind, event.path, event.value);
             }

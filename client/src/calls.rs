@@ -18,11 +18,11 @@ use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::pending::Pending;
-use crate::session::{Answer, Outcome, Place};
+use crate::session::{Response, Outcome, ReadOrder};
 use crate::watch::AndWatch;
 
 /// The session task's response to a request, or the error.
-pub(crate) type Answered = Result<Answer>;
+pub(crate) type ResponseResult = Result<Response>;
 
 /// A node that was created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ macro_rules! read_call {
             /// # Errors
             /// The errors of the read itself, and [`Error::Overtaken`].
             pub fn send(self) -> Pending<$output> {
-                self.queue(Place::Kept)
+                self.queue(ReadOrder::Strict)
             }
         }
 
@@ -97,7 +97,7 @@ macro_rules! read_call {
             type IntoFuture = Pending<$output>;
 
             fn into_future(self) -> Pending<$output> {
-                self.queue(Place::Open)
+                self.queue(ReadOrder::Relaxed)
             }
         }
     };
@@ -136,7 +136,7 @@ write_call!(CreateCall -> Created);
 
 impl<'a> CreateCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str, data: Bytes) -> CreateCall<'a> {
-        let path = client.chroot.outward(path);
+        let path = client.chroot.to_server_path(path);
         let create = Create { path, data: Some(data), acl: AclEntry::open(), mode: CreateMode::Persistent };
         CreateCall { client, create }
     }
@@ -161,8 +161,8 @@ impl<'a> CreateCall<'a> {
 
     /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Created> {
-        self.client.write(Operation::Create(self.create), |answer, chroot| match answer_of_write(answer)? {
-            (WriteResult::Created { path, stat }, _) => Ok(Created { path: chroot.inward(path), stat }),
+        self.client.write(Operation::Create(self.create), |response, chroot| match write_result(response)? {
+            (WriteResult::Created { path, stat }, _) => Ok(Created { path: chroot.to_client_path(path), stat }),
             other => Err(unexpected(&other)),
         })
     }
@@ -181,7 +181,7 @@ write_call!(SetCall -> Stat);
 
 impl<'a> SetCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str, data: Bytes) -> SetCall<'a> {
-        SetCall { client, path: client.chroot.outward(path), data: Some(data), version: -1 }
+        SetCall { client, path: client.chroot.to_server_path(path), data: Some(data), version: -1 }
     }
 
     version!("the node's data");
@@ -195,7 +195,7 @@ impl<'a> SetCall<'a> {
     /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Stat> {
         let SetCall { client, path, data, version } = self;
-        client.write(Operation::SetData { path, data, version }, |answer, _| match answer_of_write(answer)? {
+        client.write(Operation::SetData { path, data, version }, |response, _| match write_result(response)? {
             (WriteResult::DataSet(stat), _) => Ok(stat),
             other => Err(unexpected(&other)),
         })
@@ -215,7 +215,7 @@ write_call!(SetAclCall -> Stat);
 
 impl<'a> SetAclCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str, acl: Vec<AclEntry>) -> SetAclCall<'a> {
-        SetAclCall { client, path: client.chroot.outward(path), acl, version: -1 }
+        SetAclCall { client, path: client.chroot.to_server_path(path), acl, version: -1 }
     }
 
     version!("the node's ACL (`Stat::aversion`)");
@@ -223,7 +223,7 @@ impl<'a> SetAclCall<'a> {
     /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Stat> {
         let SetAclCall { client, path, acl, version } = self;
-        client.write(Operation::SetAcl { path, acl, version }, |answer, _| match answer_of_write(answer)? {
+        client.write(Operation::SetAcl { path, acl, version }, |response, _| match write_result(response)? {
             (WriteResult::AclSet(stat), _) => Ok(stat),
             other => Err(unexpected(&other)),
         })
@@ -242,7 +242,7 @@ write_call!(DeleteCall -> Zxid);
 
 impl<'a> DeleteCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> DeleteCall<'a> {
-        DeleteCall { client, path: client.chroot.outward(path), version: -1 }
+        DeleteCall { client, path: client.chroot.to_server_path(path), version: -1 }
     }
 
     version!("the node's data");
@@ -250,7 +250,7 @@ impl<'a> DeleteCall<'a> {
     /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Zxid> {
         let DeleteCall { client, path, version } = self;
-        client.write(Operation::Delete { path, version }, |answer, _| match answer_of_write(answer)? {
+        client.write(Operation::Delete { path, version }, |response, _| match write_result(response)? {
             (WriteResult::Deleted, zxid) => Ok(zxid),
             other => Err(unexpected(&other)),
         })
@@ -272,7 +272,7 @@ write_call!(DeleteRecursiveCall -> u32);
 impl<'a> DeleteRecursiveCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> DeleteRecursiveCall<'a> {
         let limit = quorate_proto::convert::writes::DELETE_LIMIT_DEFAULT;
-        DeleteRecursiveCall { client, path: client.chroot.outward(path), version: -1, limit }
+        DeleteRecursiveCall { client, path: client.chroot.to_server_path(path), version: -1, limit }
     }
 
     version!("the data of the subtree's root");
@@ -288,7 +288,7 @@ impl<'a> DeleteRecursiveCall<'a> {
     pub fn send(self) -> Pending<u32> {
         let DeleteRecursiveCall { client, path, version, limit } = self;
         let operation = Operation::DeleteRecursive { path, version, limit };
-        client.write(operation, |answer, _| match answer_of_write(answer)? {
+        client.write(operation, |response, _| match write_result(response)? {
             (WriteResult::DeletedRecursive { count }, _) => Ok(count),
             other => Err(unexpected(&other)),
         })
@@ -307,14 +307,14 @@ read_call!(GetCall -> Node);
 
 impl<'a> GetCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> GetCall<'a> {
-        GetCall { client, path: client.chroot.outward(path), consistency: client.consistency }
+        GetCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
     }
 
     consistency!();
 
-    fn queue(self, place: Place) -> Pending<Node> {
+    fn queue(self, order: ReadOrder) -> Pending<Node> {
         let request = ReadRequest::Get { path: self.path, watch: None };
-        self.client.read(request, self.consistency, place, |answer, _| node(answer))
+        self.client.read(request, self.consistency, order, |response, _| node(response))
     }
 
     /// Also registers a one-shot watch, if the read succeeds. It fires when the data changes or the node is
@@ -325,10 +325,10 @@ impl<'a> GetCall<'a> {
     }
 }
 
-fn node(answer: Answered) -> Result<Node> {
-    let answer = answer?;
-    let zxid = answer.zxid;
-    match answer_of_read(Ok(answer))? {
+fn node(response: ResponseResult) -> Result<Node> {
+    let response = response?;
+    let zxid = response.zxid;
+    match read_result(Ok(response))? {
         ReadResult::Data { data, stat } => Ok(Node { data, stat, zxid }),
         other => Err(unexpected(&other)),
     }
@@ -346,14 +346,14 @@ read_call!(ExistsCall -> Option<Stat>);
 
 impl<'a> ExistsCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> ExistsCall<'a> {
-        ExistsCall { client, path: client.chroot.outward(path), consistency: client.consistency }
+        ExistsCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
     }
 
     consistency!();
 
-    fn queue(self, place: Place) -> Pending<Option<Stat>> {
+    fn queue(self, order: ReadOrder) -> Pending<Option<Stat>> {
         let request = ReadRequest::Exists { path: self.path, watch: None };
-        self.client.read(request, self.consistency, place, |answer, _| existing(answer))
+        self.client.read(request, self.consistency, order, |response, _| existing(response))
     }
 
     /// Also registers a one-shot watch. It fires when the node is created or deleted, or when its data
@@ -364,8 +364,8 @@ impl<'a> ExistsCall<'a> {
     }
 }
 
-fn existing(answer: Answered) -> Result<Option<Stat>> {
-    match answer_of_read(answer) {
+fn existing(response: ResponseResult) -> Result<Option<Stat>> {
+    match read_result(response) {
         Ok(ReadResult::Exists(stat)) => Ok(Some(stat)),
         Ok(other) => Err(unexpected(&other)),
         Err(error) if error.kind() == ErrorKind::NoNode => Ok(None),
@@ -391,7 +391,7 @@ impl<'a> ListCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> ListCall<'a> {
         ListCall {
             client,
-            path: client.chroot.outward(path),
+            path: client.chroot.to_server_path(path),
             after: None,
             limit: 0,
             with_stat: false,
@@ -437,8 +437,8 @@ impl<'a> ListCall<'a> {
         }
     }
 
-    fn queue(self, place: Place) -> Pending<Children> {
-        self.client.read(self.request(), self.consistency, place, |answer, _| children(answer))
+    fn queue(self, order: ReadOrder) -> Pending<Children> {
+        self.client.read(self.request(), self.consistency, order, |response, _| children(response))
     }
 
     /// Also registers a one-shot watch, if the read succeeds. It fires when a child is created or deleted,
@@ -449,10 +449,10 @@ impl<'a> ListCall<'a> {
     }
 }
 
-fn children(answer: Answered) -> Result<Children> {
-    let answer = answer?;
-    let zxid = answer.zxid;
-    children_in(answer_of_read(Ok(answer))?, zxid)
+fn children(response: ResponseResult) -> Result<Children> {
+    let response = response?;
+    let zxid = response.zxid;
+    children_in(read_result(Ok(response))?, zxid)
 }
 
 fn children_in(result: ReadResult, zxid: Zxid) -> Result<Children> {
@@ -465,10 +465,10 @@ fn children_in(result: ReadResult, zxid: Zxid) -> Result<Children> {
 /// Queues several list calls as one atomic multi-read, which sees this session's earlier writes.
 pub(crate) fn lists(client: &Client, calls: &[ListCall<'_>]) -> Pending<Vec<Children>> {
     let reads = ReadRequest::Multi(calls.iter().map(ListCall::request).collect());
-    client.read(reads, Consistency::Session, Place::Open, |answer, _| {
-        let answer = answer?;
-        let zxid = answer.zxid;
-        let results = match answer_of_read(Ok(answer))? {
+    client.read(reads, Consistency::Session, ReadOrder::Relaxed, |response, _| {
+        let response = response?;
+        let zxid = response.zxid;
+        let results = match read_result(Ok(response))? {
             ReadResult::Multi(results) => results,
             other => return Err(unexpected(&other)),
         };
@@ -492,14 +492,14 @@ read_call!(AclCall -> (Vec<AclEntry>, Stat));
 
 impl<'a> AclCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> AclCall<'a> {
-        AclCall { client, path: client.chroot.outward(path), consistency: client.consistency }
+        AclCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
     }
 
     consistency!();
 
-    fn queue(self, place: Place) -> Pending<(Vec<AclEntry>, Stat)> {
+    fn queue(self, order: ReadOrder) -> Pending<(Vec<AclEntry>, Stat)> {
         let request = ReadRequest::GetAcl { path: self.path };
-        self.client.read(request, self.consistency, place, |answer, _| match answer_of_read(answer)? {
+        self.client.read(request, self.consistency, order, |response, _| match read_result(response)? {
             ReadResult::Acl { acl, stat } => Ok((acl, stat)),
             other => Err(unexpected(&other)),
         })
@@ -518,23 +518,23 @@ read_call!(EphemeralsCall -> Vec<String>);
 
 impl<'a> EphemeralsCall<'a> {
     pub(crate) fn new(client: &'a Client) -> EphemeralsCall<'a> {
-        EphemeralsCall { client, prefix: client.chroot.outward("/"), consistency: client.consistency }
+        EphemeralsCall { client, prefix: client.chroot.to_server_path("/"), consistency: client.consistency }
     }
 
     consistency!();
 
     /// Lists only paths that start with this prefix.
     pub fn prefix(mut self, prefix: &str) -> Self {
-        self.prefix = self.client.chroot.outward(prefix);
+        self.prefix = self.client.chroot.to_server_path(prefix);
         self
     }
 
-    fn queue(self, place: Place) -> Pending<Vec<String>> {
+    fn queue(self, order: ReadOrder) -> Pending<Vec<String>> {
         let request = ReadRequest::Ephemerals { prefix: self.prefix };
-        self.client.read(request, self.consistency, place, |answer, chroot| match answer_of_read(answer)? {
+        self.client.read(request, self.consistency, order, |response, chroot| match read_result(response)? {
             ReadResult::Ephemerals(paths) => {
                 let inside = paths.into_iter().filter(|path| chroot.contains(path));
-                Ok(inside.map(|path| chroot.inward(path)).collect())
+                Ok(inside.map(|path| chroot.to_client_path(path)).collect())
             }
             other => Err(unexpected(&other)),
         })
@@ -553,14 +553,14 @@ read_call!(CountCall -> u64);
 
 impl<'a> CountCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str) -> CountCall<'a> {
-        CountCall { client, path: client.chroot.outward(path), consistency: client.consistency }
+        CountCall { client, path: client.chroot.to_server_path(path), consistency: client.consistency }
     }
 
     consistency!();
 
-    fn queue(self, place: Place) -> Pending<u64> {
+    fn queue(self, order: ReadOrder) -> Pending<u64> {
         let request = ReadRequest::CountDescendants { path: self.path };
-        self.client.read(request, self.consistency, place, |answer, _| match answer_of_read(answer)? {
+        self.client.read(request, self.consistency, order, |response, _| match read_result(response)? {
             ReadResult::Count(count) => Ok(count),
             other => Err(unexpected(&other)),
         })
@@ -568,8 +568,8 @@ impl<'a> CountCall<'a> {
 }
 
 /// Extracts a write's result and zxid from its response.
-pub(crate) fn answer_of_write(answer: Answered) -> Result<(WriteResult, Zxid)> {
-    let Answer { zxid, outcome } = answer?;
+pub(crate) fn write_result(response: ResponseResult) -> Result<(WriteResult, Zxid)> {
+    let Response { zxid, outcome } = response?;
     match outcome {
         Outcome::Write(result) => Ok((result, zxid)),
         Outcome::Read(result) => Err(unexpected(&result)),
@@ -577,8 +577,8 @@ pub(crate) fn answer_of_write(answer: Answered) -> Result<(WriteResult, Zxid)> {
 }
 
 /// Extracts a read's result from its response.
-pub(crate) fn answer_of_read(answer: Answered) -> Result<ReadResult> {
-    match answer?.outcome {
+pub(crate) fn read_result(response: ResponseResult) -> Result<ReadResult> {
+    match response?.outcome {
         Outcome::Read(result) => Ok(result),
         Outcome::Write(result) => Err(unexpected(&result)),
     }
@@ -590,11 +590,11 @@ pub(crate) fn unexpected(result: &dyn std::fmt::Debug) -> Error {
 }
 
 /// Strips the chroot prefix from all paths in a write's result.
-pub(crate) fn inward(result: WriteResult, chroot: &Chroot) -> WriteResult {
+pub(crate) fn to_client_path(result: WriteResult, chroot: &Chroot) -> WriteResult {
     match result {
-        WriteResult::Created { path, stat } => WriteResult::Created { path: chroot.inward(path), stat },
+        WriteResult::Created { path, stat } => WriteResult::Created { path: chroot.to_client_path(path), stat },
         WriteResult::Multi(results) => {
-            WriteResult::Multi(results.into_iter().map(|result| inward(result, chroot)).collect())
+            WriteResult::Multi(results.into_iter().map(|result| to_client_path(result, chroot)).collect())
         }
         other => other,
     }

@@ -20,7 +20,7 @@ impl Chroot {
 
     /// Converts a client path to a server path. A relative path is left unchanged, so that the server rejects
     /// it.
-    pub(crate) fn outward(&self, path: &str) -> String {
+    pub(crate) fn to_server_path(&self, path: &str) -> String {
         match path {
             "/" if !self.0.is_empty() => self.0.to_string(),
             _ if !path.starts_with('/') => path.to_string(),
@@ -30,12 +30,12 @@ impl Chroot {
 
     /// Returns whether a server path is the chroot or one of its descendants.
     pub(crate) fn contains(&self, path: &str) -> bool {
-        self.below(path).is_some()
+        self.strip(path).is_some()
     }
 
     /// Converts a server path to a client path. A path outside the chroot is left unchanged.
-    pub(crate) fn inward(&self, path: String) -> String {
-        match self.below(&path) {
+    pub(crate) fn to_client_path(&self, path: String) -> String {
+        match self.strip(&path) {
             Some("") if !self.0.is_empty() => "/".into(),
             Some(rest) if !self.0.is_empty() => rest.into(),
             _ => path,
@@ -44,7 +44,7 @@ impl Chroot {
 
     /// Returns the part of a server path after the chroot prefix, or `None` if the path is outside the
     /// chroot.
-    fn below<'a>(&self, path: &'a str) -> Option<&'a str> {
+    fn strip<'a>(&self, path: &'a str) -> Option<&'a str> {
         path.strip_prefix(&*self.0).filter(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 }
@@ -54,8 +54,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_go_out_and_come_back() {
-        for (root, path, outward) in [
+    fn paths_round_trip_through_a_chroot() {
+        for (root, path, to_server_path) in [
             ("", "/", "/"),
             ("/", "/a", "/a"),
             ("/app", "/", "/app"),
@@ -63,24 +63,24 @@ mod tests {
             ("/app", "/application", "/app/application"),
         ] {
             let chroot = Chroot::new(root).expect("the chroot is valid");
-            assert_eq!(chroot.outward(path), outward);
-            assert_eq!(chroot.inward(outward.into()), path);
+            assert_eq!(chroot.to_server_path(path), to_server_path);
+            assert_eq!(chroot.to_client_path(to_server_path.into()), path);
         }
     }
 
     #[test]
     fn a_sibling_with_the_same_prefix_is_not_inside() {
         let chroot = Chroot::new("/app").expect("the chroot is valid");
-        assert_eq!(chroot.inward("/application".into()), "/application");
+        assert_eq!(chroot.to_client_path("/application".into()), "/application");
         assert_eq!(
-            chroot.outward("relative"),
+            chroot.to_server_path("relative"),
             "relative",
             "a relative path is left for the server to reject"
         );
     }
 
     #[test]
-    fn a_relative_root_is_refused() {
+    fn a_relative_chroot_is_rejected() {
         assert!(Chroot::new("app").is_err());
     }
 }

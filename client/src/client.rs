@@ -17,14 +17,14 @@ use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 
 use crate::calls::{
-    AclCall, Answered, CountCall, CreateCall, DeleteCall, DeleteRecursiveCall, EphemeralsCall, ExistsCall,
-    GetCall, ListCall, SetAclCall, SetCall, answer_of_read, unexpected,
+    AclCall, ResponseResult, CountCall, CreateCall, DeleteCall, DeleteRecursiveCall, EphemeralsCall, ExistsCall,
+    GetCall, ListCall, SetAclCall, SetCall, read_result, unexpected,
 };
 use crate::chroot::Chroot;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
-use crate::session::{Ask, Handle, Place, SessionState};
+use crate::session::{JobKind, Handle, ReadOrder, SessionState};
 use crate::transaction::Transaction;
 use crate::watch::WatchCall;
 
@@ -56,7 +56,7 @@ impl Client {
     /// [`Error::BadArguments`] if `path` does not start with "/".
     pub fn chroot(&self, path: &str) -> Result<Client> {
         Chroot::new(path)?;
-        let chroot = Chroot::new(&self.chroot.outward(path))?;
+        let chroot = Chroot::new(&self.chroot.to_server_path(path))?;
         Ok(Client { chroot, ..self.clone() })
     }
 
@@ -165,8 +165,8 @@ impl Client {
     /// # Errors
     /// Fails if the session has ended.
     pub fn sync(&self, path: &str) -> Pending<Zxid> {
-        let request = ReadRequest::Sync { path: self.chroot.outward(path) };
-        self.read(request, Consistency::Linearizable, Place::Open, |answer, _| Ok(answer?.zxid))
+        let request = ReadRequest::Sync { path: self.chroot.to_server_path(path) };
+        self.read(request, Consistency::Linearizable, ReadOrder::Relaxed, |response, _| Ok(response?.zxid))
     }
 
     /// Authenticates an additional identity for all later requests, including those after a reconnect.
@@ -174,14 +174,14 @@ impl Client {
     /// # Errors
     /// `AuthFailed`. The member then closes the connection, and the session resumes without this credential.
     pub fn auth(&self, scheme: &str, credential: impl Into<Bytes>) -> Pending<()> {
-        let receiver = self.handle.ask(Ask::Auth(scheme.into(), credential.into()));
-        Pending::new(receiver, |answer| answer.map(drop))
+        let receiver = self.handle.submit(JobKind::Auth(scheme.into(), credential.into()));
+        Pending::new(receiver, |response| response.map(drop))
     }
 
     /// Returns the identities that this session has authenticated as.
     pub fn identities(&self) -> Pending<Vec<Identity>> {
-        self.read(ReadRequest::WhoAmI, Consistency::Session, Place::Open, |answer, _| {
-            match answer_of_read(answer)? {
+        self.read(ReadRequest::WhoAmI, Consistency::Session, ReadOrder::Relaxed, |response, _| {
+            match read_result(response)? {
                 ReadResult::Identities(identities) => Ok(identities),
                 other => Err(unexpected(&other)),
             }
@@ -193,8 +193,8 @@ impl Client {
     /// # Errors
     /// `NoAuth`.
     pub fn sessions(&self) -> Pending<Vec<SessionInfo>> {
-        self.read(ReadRequest::Sessions, self.consistency, Place::Open, |answer, _| {
-            match answer_of_read(answer)? {
+        self.read(ReadRequest::Sessions, self.consistency, ReadOrder::Relaxed, |response, _| {
+            match read_result(response)? {
                 ReadResult::Sessions(sessions) => Ok(sessions),
                 other => Err(unexpected(&other)),
             }
@@ -252,8 +252,8 @@ impl Client {
     /// # Cancel safety
     /// The session ends even if the future is dropped.
     pub fn close(self) -> Pending<()> {
-        let receiver = self.handle.ask(Ask::Close);
-        Pending::new(receiver, |answer| match answer {
+        let receiver = self.handle.submit(JobKind::Close);
+        Pending::new(receiver, |response| match response {
             Ok(_) | Err(Error::Closed) => Ok(()),
             Err(error) => Err(error),
         })
@@ -294,8 +294,14 @@ impl Client {
     ///
     /// # Cancel safety
     /// If the future is dropped after the session was opened, that session expires after its timeout.
+    pub async fn ensure_session(&self) -> Result<Client> {
+        Ok(Client { handle: self.handle.ensure_session().await?, ..self.clone() })
+    }
+
+    /// The former name of [`Client::ensure_session`].
+    #[deprecated(since = "0.3.0", note = "renamed to `ensure_session`")]
     pub async fn successor(&self) -> Result<Client> {
-        Ok(Client { handle: self.handle.successor().await?, ..self.clone() })
+    self.ensure_session().await
     }
 
     /// Returns the session's id.
@@ -323,12 +329,12 @@ impl Client {
         &self,
         request: ReadRequest,
         consistency: Consistency,
-        place: Place,
-        finish: impl FnOnce(Answered, &Chroot) -> Result<T> + Send + 'static,
+        order: ReadOrder,
+        finish: impl FnOnce(ResponseResult, &Chroot) -> Result<T> + Send + 'static,
     ) -> Pending<T> {
-        let receiver = self.handle.ask(Ask::Read(request, consistency, place, None));
+        let receiver = self.handle.submit(JobKind::Read(request, consistency, order, None));
         let chroot = self.chroot.clone();
-        Pending::new(receiver, move |answer| finish(answer, &chroot))
+        Pending::new(receiver, move |response| finish(response, &chroot))
     }
 
     /// Deletes the node at `path` if its czxid is `created`. Does nothing if the node was deleted or
@@ -343,8 +349,8 @@ impl Client {
 
     /// Queues the same deletion as [`Client::delete_own`] after all earlier requests, without waiting for the
     /// response.
-    pub(crate) fn take_away(&self, path: &str, created: Zxid) {
-        self.handle.ask_surely(self.deletion(path, created).into_operation());
+    pub(crate) fn queue_delete_own(&self, path: &str, created: Zxid) {
+        self.handle.submit_cleanup(self.deletion(path, created).into_operation());
     }
 
     fn deletion(&self, path: &str, created: Zxid) -> Transaction<'_> {
@@ -354,10 +360,10 @@ impl Client {
     pub(crate) fn write<T: 'static>(
         &self,
         operation: Operation,
-        finish: impl FnOnce(Answered, &Chroot) -> Result<T> + Send + 'static,
+        finish: impl FnOnce(ResponseResult, &Chroot) -> Result<T> + Send + 'static,
     ) -> Pending<T> {
-        let receiver = self.handle.ask(Ask::Write(operation));
+        let receiver = self.handle.submit(JobKind::Write(operation));
         let chroot = self.chroot.clone();
-        Pending::new(receiver, move |answer| finish(answer, &chroot))
+        Pending::new(receiver, move |response| finish(response, &chroot))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::error::{Error as Refusal, ErrorKind};
+use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_proto::v1::session_client::SessionClient;
 use quorate_proto::v1::{ClientFrame, Connected, ServerFrame, server_frame};
 use tokio::sync::mpsc;
@@ -18,7 +18,7 @@ use crate::tls;
 /// How long a member may take to accept a session.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The capacity of the outbound frame queue. It is small so that later requests are batched into one frame.
-const FRAMES_WAITING: usize = 2;
+const OUTBOUND_FRAMES_MAX: usize = 2;
 /// The maximum size of an inbound frame; a larger one closes the connection. It exceeds any list response.
 const FRAME_BYTES_MAX: usize = 256 << 20;
 
@@ -38,7 +38,7 @@ pub(crate) struct Connection {
     pub(crate) inbound: Streaming<ServerFrame>,
     pub(crate) connected: Connected,
     /// When the `Connect` message was sent. The session's first deadline is measured from this time.
-    pub(crate) asked_at: Instant,
+    pub(crate) connect_sent_at: Instant,
 }
 
 impl Connector {
@@ -53,14 +53,14 @@ impl Connector {
         hello: ClientFrame,
         time_left: Duration,
         handshake_max: Duration,
-    ) -> Result<Connection, Refusal> {
+    ) -> Result<Connection, Rejection> {
         let deadline = Instant::now() + time_left;
         let member = self.failover.search(&[], time_left).await;
-        let member = member.map_err(|error| Refusal::new(ErrorKind::Unavailable, error.reason))?;
+        let member = member.map_err(|error| Rejection::new(ErrorKind::Unavailable, error.reason))?;
         let deadline = deadline.min(Instant::now() + handshake_max.min(HANDSHAKE_TIMEOUT));
-        let connection = tokio::time::timeout_at(deadline, greet(member.clone(), hello, self.compression))
+        let connection = tokio::time::timeout_at(deadline, handshake(member.clone(), hello, self.compression))
             .await
-            .unwrap_or_else(|_| Err(Refusal::new(ErrorKind::Unavailable, "the session handshake timed out")));
+            .unwrap_or_else(|_| Err(Rejection::new(ErrorKind::Unavailable, "the session handshake timed out")));
         match connection {
             Ok(_) => self.failures = 0,
             Err(_) => self.failover.abandon(&member),
@@ -80,42 +80,42 @@ impl Connector {
     }
 }
 
-async fn greet(
+async fn handshake(
     member: failover::Connection,
     hello: ClientFrame,
     compression: Option<CompressionEncoding>,
-) -> Result<Connection, Refusal> {
+) -> Result<Connection, Rejection> {
     let mut client = SessionClient::new(member.channel()).max_decoding_message_size(FRAME_BYTES_MAX);
     if let Some(encoding) = compression {
         client = client.send_compressed(encoding).accept_compressed(encoding);
     }
 
-    let (outbound, frames) = mpsc::channel(FRAMES_WAITING);
-    let asked_at = Instant::now();
+    let (outbound, frames) = mpsc::channel(OUTBOUND_FRAMES_MAX);
+    let connect_sent_at = Instant::now();
     outbound.try_send(hello).expect("a new queue is not full");
-    let response = client.open(ReceiverStream::new(frames)).await.map_err(|s| refusal(&s))?;
+    let response = client.open(ReceiverStream::new(frames)).await.map_err(|s| stream_error(&s))?;
     let mut inbound = response.into_inner();
 
-    let greeting = inbound.message().await.map_err(|status| refusal(&status))?;
+    let greeting = inbound.message().await.map_err(|status| stream_error(&status))?;
     match greeting.and_then(|frame| frame.greeting) {
         Some(server_frame::Greeting::Connected(connected)) => {
-            Ok(Connection { member, outbound, inbound, connected, asked_at })
+            Ok(Connection { member, outbound, inbound, connected, connect_sent_at })
         }
         Some(server_frame::Greeting::Refused(detail)) => Err(detail.try_into().unwrap_or_else(|error| {
-            Refusal::new(
+            Rejection::new(
                 ErrorKind::Unavailable,
                 format!("the member rejected the session with an invalid error: {error}"),
             )
         })),
-        None => Err(Refusal::new(ErrorKind::Unavailable, "the stream ended during the session handshake")),
+        None => Err(Rejection::new(ErrorKind::Unavailable, "the stream ended during the session handshake")),
     }
 }
 
 /// Converts the status that ended a session stream into an error. Transport errors become `Unavailable`
 /// rather than `OutcomeUnknown`, because resuming the session reveals the outcome of its requests.
-pub(crate) fn refusal(status: &tonic::Status) -> Refusal {
+pub(crate) fn stream_error(status: &tonic::Status) -> Rejection {
     if let Some(why) = tls::explain(status) {
-        return Refusal::new(ErrorKind::Unavailable, why);
+        return Rejection::new(ErrorKind::Unavailable, why);
     }
     let mut error = failover::classify(status);
     if error.kind == ErrorKind::OutcomeUnknown {

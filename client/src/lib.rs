@@ -65,7 +65,7 @@ pub use watch::{NodeEvent, OneShot, Watch, WatchEvent};
 
 pub use quorate_core::acl::{AclEntry, Identity, Permissions};
 pub use quorate_core::change::{EventKind, Value};
-pub use quorate_core::error::{Error as Refusal, ErrorKind};
+pub use quorate_core::error::{Error as Rejection, ErrorKind};
 pub use quorate_core::id::{MemberId, Position, SessionId, Timestamp, Zxid};
 pub use quorate_core::reply::{Child, SessionInfo, WriteResult};
 pub use quorate_core::request::Consistency;
@@ -76,3 +76,7 @@ pub use quorate_proto::convert::error_from_status;
 /// The generated gRPC clients and messages, for calls without a session. [`ClientBuilder::channel`]
 /// connects them.
 pub use quorate_proto::v1 as proto;
+
+/// The former name of [`Rejection`].
+#[deprecated(since = "0.3.0", note = "renamed to `Rejection`")]
+pub type Refusal = Rejection;

@@ -168,7 +168,7 @@ impl ClientBuilder {
     /// certificates.
     #[cfg(feature = "tls")]
     pub fn tls(mut self, config: tonic::transport::ClientTlsConfig) -> ClientBuilder {
-        self.tls = Tls::given(config);
+        self.tls = Tls::from_config(config);
         self
     }
 

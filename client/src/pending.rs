@@ -8,9 +8,9 @@ use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
 use crate::error::{Error, Result};
-use crate::session::Answer;
+use crate::session::Response;
 
-type Finish<T> = Box<dyn FnOnce(Result<Answer>) -> Result<T> + Send>;
+type Finish<T> = Box<dyn FnOnce(Result<Response>) -> Result<T> + Send>;
 
 /// The future of a queued request. The request is ordered after all earlier ones, and is sent even if this
 /// future is never polled.
@@ -25,14 +25,14 @@ type Finish<T> = Box<dyn FnOnce(Result<Answer>) -> Result<T> + Send>;
 /// Dropping the future discards the response but does not cancel the request: a write is still applied.
 #[must_use = "dropping it discards the response, including any error"]
 pub struct Pending<T> {
-    receiver: oneshot::Receiver<Result<Answer>>,
+    receiver: oneshot::Receiver<Result<Response>>,
     finish: Option<Finish<T>>,
 }
 
 impl<T> Pending<T> {
     pub(crate) fn new(
-        receiver: oneshot::Receiver<Result<Answer>>,
-        finish: impl FnOnce(Result<Answer>) -> Result<T> + Send + 'static,
+        receiver: oneshot::Receiver<Result<Response>>,
+        finish: impl FnOnce(Result<Response>) -> Result<T> + Send + 'static,
     ) -> Pending<T> {
         Pending { receiver, finish: Some(Box::new(finish)) }
     }
@@ -42,14 +42,14 @@ impl<T> Future for Pending<T> {
     type Output = Result<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
-        let answer = match Pin::new(&mut self.receiver).poll(context) {
+        let response = match Pin::new(&mut self.receiver).poll(context) {
             Poll::Pending => return Poll::Pending,
-            Poll::Ready(Ok(answer)) => answer,
+            Poll::Ready(Ok(response)) => response,
             // The session task was dropped without responding, because its runtime shut down.
             Poll::Ready(Err(_)) => Err(Error::Closed),
         };
         let finish = self.finish.take().expect("a future is not polled again once it is ready");
-        Poll::Ready(finish(answer))
+        Poll::Ready(finish(response))
     }
 }
 

@@ -12,25 +12,25 @@ pub use files::TlsFiles;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tls {
     #[cfg(feature = "tls")]
-    chosen: Option<Chosen>,
+    chosen: Option<TlsSource>,
 }
 
 #[cfg(feature = "tls")]
 #[derive(Clone, Debug)]
-enum Chosen {
-    Given(tonic::transport::ClientTlsConfig),
+enum TlsSource {
+    Config(tonic::transport::ClientTlsConfig),
     Files(TlsFiles),
 }
 
 impl Tls {
     #[cfg(feature = "tls")]
-    pub(crate) fn given(config: tonic::transport::ClientTlsConfig) -> Tls {
-        Tls { chosen: Some(Chosen::Given(config)) }
+    pub(crate) fn from_config(config: tonic::transport::ClientTlsConfig) -> Tls {
+        Tls { chosen: Some(TlsSource::Config(config)) }
     }
 
     #[cfg(feature = "tls")]
     pub(crate) fn files(files: TlsFiles) -> Tls {
-        Tls { chosen: Some(Chosen::Files(files)) }
+        Tls { chosen: Some(TlsSource::Files(files)) }
     }
 
     /// Returns the scheme of endpoints that are given without one.
@@ -48,11 +48,11 @@ impl Tls {
         #[cfg(feature = "tls")]
         if endpoint.uri().scheme_str() == Some("https") {
             let config = match &self.chosen {
-                Some(Chosen::Given(config)) => config.clone(),
-                Some(Chosen::Files(files)) => files.load()?,
+                Some(TlsSource::Config(config)) => config.clone(),
+                Some(TlsSource::Files(files)) => files.load()?,
                 None => TlsFiles::default().load()?,
             };
-            return endpoint.clone().tls_config(config).map_err(|error| Error::BadArguments(told(&error)));
+            return endpoint.clone().tls_config(config).map_err(|error| Error::BadArguments(describe(&error)));
         }
         if cfg!(not(feature = "tls")) && endpoint.uri().scheme_str() == Some("https") {
             return Err(Error::BadArguments(format!(
@@ -79,7 +79,7 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
 }
 
 /// Formats an error as its TLS explanation if it has one, otherwise as its chain of sources.
-pub(crate) fn told(error: &(dyn std::error::Error + 'static)) -> String {
+pub(crate) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
     explain(error).unwrap_or_else(|| chain(error).map(ToString::to_string).collect::<Vec<_>>().join(": "))
 }
 
@@ -109,14 +109,14 @@ mod files {
     /// # async fn example() -> quorate::Result<()> {
     /// use quorate::tls::TlsFiles;
     ///
-    /// let tls = TlsFiles::new().authority("ca.pem").certificate("client.pem", "client-key.pem");
+    /// let tls = TlsFiles::new().ca_certificate("ca.pem").certificate("client.pem", "client-key.pem");
     /// let client = quorate::Client::builder().endpoints(["quorate-1:7400"]).tls_files(tls).connect().await?;
     /// # Ok(())
     /// # }
     /// ```
     #[derive(Clone, Debug, Default, PartialEq, Eq)]
     pub struct TlsFiles {
-        authority: Option<PathBuf>,
+        ca_certificate: Option<PathBuf>,
         certificate: Option<(PathBuf, PathBuf)>,
         server_name: Option<String>,
     }
@@ -130,9 +130,15 @@ mod files {
 
         /// Sets the file with the CA certificate, or CA bundle, that members' certificates are verified
         /// against.
-        pub fn authority(mut self, path: impl Into<PathBuf>) -> TlsFiles {
-            self.authority = Some(path.into());
+        pub fn ca_certificate(mut self, path: impl Into<PathBuf>) -> TlsFiles {
+            self.ca_certificate = Some(path.into());
             self
+        }
+
+        /// The former name of [`TlsFiles::ca_certificate`].
+        #[deprecated(since = "0.3.0", note = "renamed to `ca_certificate`")]
+        pub fn authority(self, path: impl Into<PathBuf>) -> TlsFiles {
+        self.ca_certificate(path)
         }
 
         /// Sets the client certificate and its private key, for mutual TLS.
@@ -152,15 +158,15 @@ mod files {
         /// # Errors
         /// [`Error::BadArguments`], with the file's path, if a file is unreadable or invalid.
         pub fn load(&self) -> Result<ClientTlsConfig> {
-            let mut config = match &self.authority {
+            let mut config = match &self.ca_certificate {
                 Some(path) => {
                     ClientTlsConfig::new().ca_certificate(Certificate::from_pem(read(path, CERTIFICATE)?))
                 }
                 None => ClientTlsConfig::new().with_native_roots(),
             };
             if let Some((certificate, key)) = &self.certificate {
-                let shown = Identity::from_pem(read(certificate, CERTIFICATE)?, read(key, PRIVATE_KEY)?);
-                config = config.identity(shown);
+                let identity = Identity::from_pem(read(certificate, CERTIFICATE)?, read(key, PRIVATE_KEY)?);
+                config = config.identity(identity);
             }
             if let Some(name) = &self.server_name {
                 config = config.domain_name(name);
@@ -169,13 +175,13 @@ mod files {
         }
     }
 
-    fn read(path: &Path, wanted: &str) -> Result<String> {
+    fn read(path: &Path, label: &str) -> Result<String> {
         let bad = |why: &dyn std::fmt::Display| Error::BadArguments(format!("{}: {why}", path.display()));
         let contents = std::fs::read(path).map_err(|error| bad(&error))?;
         let text = decode(&contents).unwrap_or_default();
-        match text.contains(&format!("{wanted}-----")) && !text.contains("ENCRYPTED") {
+        match text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") {
             true => Ok(text),
-            false => Err(bad(&why_not(&path.display().to_string(), &contents, wanted))),
+            false => Err(bad(&why_not(&path.display().to_string(), &contents, label))),
         }
     }
 
@@ -185,7 +191,7 @@ mod files {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner: Option<&(dyn StdError + 'static)> = inner.map(|inner| inner as _);
         let Some(error) = inner.unwrap_or(error).downcast_ref::<TlsError>() else {
-            return refused_as(inner?.to_string().strip_prefix("received fatal alert: ")?);
+            return explain_alert(inner?.to_string().strip_prefix("received fatal alert: ")?);
         };
         Some(match error {
             TlsError::InvalidMessage(_) => {
@@ -200,13 +206,13 @@ mod files {
             TlsError::InconsistentKeys(_) => {
                 "the client's private key does not match its certificate: use a matching pair of files".into()
             }
-            TlsError::AlertReceived(alert) => return refused_as(&format!("{alert:?}")),
+            TlsError::AlertReceived(alert) => return explain_alert(&format!("{alert:?}")),
             other => format!("TLS: {other}"),
         })
     }
 
     /// Explains why a member aborted the handshake, given the name of its TLS alert (RFC 8446, section 6.2).
-    fn refused_as(alert: &str) -> Option<String> {
+    fn explain_alert(alert: &str) -> Option<String> {
         Some(match alert {
             "CertificateRequired" => "the member requires a client certificate, but none was provided".into(),
             "UnknownCA" | "BadCertificate" | "CertificateUnknown" | "DecryptError" => {

@@ -9,7 +9,7 @@ use quorate_core::id::Zxid;
 use quorate_core::reply::WriteResult;
 use quorate_core::znode::CreateMode;
 
-use crate::calls::{answer_of_write, inward, unexpected};
+use crate::calls::{write_result, to_client_path, unexpected};
 use crate::client::Client;
 use crate::error::Result;
 use crate::pending::Pending;
@@ -57,7 +57,7 @@ impl<'a> Transaction<'a> {
         mode: CreateMode,
         acl: Vec<AclEntry>,
     ) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Create(Create { path, data: Some(data.into()), acl, mode }))
     }
 
@@ -68,7 +68,7 @@ impl<'a> Transaction<'a> {
 
     /// Sets a node's data if it has this version.
     pub fn set_version(self, path: &str, data: impl Into<Bytes>, version: i32) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::SetData { path, data: Some(data.into()), version })
     }
 
@@ -79,37 +79,37 @@ impl<'a> Transaction<'a> {
 
     /// Deletes a childless node if it has this version.
     pub fn delete_version(self, path: &str, version: i32) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Delete { path, version })
     }
 
     /// Requires that the node exists and has this version (−1: any).
     pub fn check(self, path: &str, version: i32) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Check { path, version })
     }
 
     /// Requires that the lock at `path` is held with exactly this fencing token.
     pub fn guard_lock(self, path: &str, token: Zxid) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Guard(Guard::Lock { path, token }))
     }
 
     /// Requires that the node's data was last modified at `zxid` (its mzxid).
     pub fn guard_modified(self, path: &str, zxid: Zxid) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Guard(Guard::Modified { path, zxid }))
     }
 
     /// Requires that the node was created at `zxid` (its czxid).
     pub fn guard_created(self, path: &str, zxid: Zxid) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Guard(Guard::Created { path, zxid }))
     }
 
     /// Requires that the node does not exist.
     pub fn guard_absent(self, path: &str) -> Self {
-        let path = self.client.chroot.outward(path);
+        let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Guard(Guard::Absent { path }))
     }
 
@@ -120,9 +120,9 @@ impl<'a> Transaction<'a> {
     /// [`quorate_core::error::Error::operation`]; `GuardFailed`; `TooLarge`.
     pub fn send(self) -> Pending<Committed> {
         let client = self.client;
-        client.write(self.into_operation(), |answer, chroot| match answer_of_write(answer)? {
+        client.write(self.into_operation(), |response, chroot| match write_result(response)? {
             (WriteResult::Multi(results), zxid) => {
-                let results = results.into_iter().map(|result| inward(result, chroot)).collect();
+                let results = results.into_iter().map(|result| to_client_path(result, chroot)).collect();
                 Ok(Committed { zxid, results })
             }
             other => Err(unexpected(&other)),

@@ -14,13 +14,13 @@ use quorate_core::znode::Stat;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 
-use crate::calls::Answered;
+use crate::calls::ResponseResult;
 use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::pending::Pending;
-use crate::session::watches::{Told, WatchSender};
-use crate::session::{Ask, Control, Facts, Place};
+use crate::session::watches::{WatchMessage, WatchSender};
+use crate::session::{JobKind, Control, SharedState, ReadOrder};
 
 /// The default of [`WatchCall::capacity`].
 const CAPACITY: usize = 1024;
@@ -68,7 +68,7 @@ pub struct WatchCall<'a> {
 
 impl<'a> WatchCall<'a> {
     pub(crate) fn new(client: &'a Client, path: &str, kind: WatchKind) -> WatchCall<'a> {
-        let path = client.chroot.outward(path);
+        let path = client.chroot.to_server_path(path);
         let consistency = client.consistency;
         WatchCall { client, path, kind, since: None, with_value: false, capacity: CAPACITY, consistency }
     }
@@ -113,20 +113,20 @@ impl<'a> WatchCall<'a> {
     /// Same as [`Client::watch`]. Also [`Error::Overtaken`] if the watch has no [`WatchCall::since`] and a
     /// retry after a reconnect would miss later writes.
     pub fn send(self) -> Pending<Watch> {
-        self.queue(Place::Kept)
+        self.queue(ReadOrder::Strict)
     }
 
-    fn queue(self, place: Place) -> Pending<Watch> {
+    fn queue(self, order: ReadOrder) -> Pending<Watch> {
         let WatchCall { client, path, kind, since, with_value, capacity, consistency } = self;
-        let (consistency, place) = match since {
+        let (consistency, order) = match since {
             // A watch with an explicit start position gets the same events whenever it is registered.
-            Some(_) => (Consistency::Session, Place::Open),
-            None => (consistency, place),
+            Some(_) => (Consistency::Session, ReadOrder::Relaxed),
+            None => (consistency, order),
         };
         let request = ReadRequest::AddWatch { id: WatchId(0), path: path.clone(), kind, since, with_value };
         let (sender, listener) = listen(client, path, kind, since, with_value, capacity);
-        let receiver = client.handle.ask(Ask::Read(request, consistency, place, Some(sender)));
-        Pending::new(receiver, move |answer| answer.map(|_| Watch { listener, is_over: false }))
+        let receiver = client.handle.submit(JobKind::Read(request, consistency, order, Some(sender)));
+        Pending::new(receiver, move |response| response.map(|_| Watch { listener, is_over: false }))
     }
 }
 
@@ -135,7 +135,7 @@ impl IntoFuture for WatchCall<'_> {
     type IntoFuture = Pending<Watch>;
 
     fn into_future(self) -> Pending<Watch> {
-        self.queue(Place::Open)
+        self.queue(ReadOrder::Relaxed)
     }
 }
 
@@ -169,9 +169,9 @@ impl Stream for Watch {
         if self.is_over {
             return Poll::Ready(None);
         }
-        let told = self.listener.poll(context);
-        self.is_over = matches!(told, Poll::Ready(Err(_)));
-        told.map(Some)
+        let message = self.listener.poll(context);
+        self.is_over = matches!(message, Poll::Ready(Err(_)));
+        message.map(Some)
     }
 }
 
@@ -191,7 +191,7 @@ impl Future for OneShot {
     type Output = Result<NodeEvent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<NodeEvent>> {
-        self.listener.poll(context).map(|told| match told? {
+        self.listener.poll(context).map(|message| match message? {
             WatchEvent::Node(event) => Ok(event),
             WatchEvent::Gap(_) => Err(Error::Protocol("unexpected gap event for a one-shot watch".into())),
         })
@@ -207,7 +207,7 @@ pub struct AndWatch<'a, T> {
     path: String,
     kind: WatchKind,
     consistency: Consistency,
-    finish: fn(Answered) -> Result<T>,
+    finish: fn(ResponseResult) -> Result<T>,
 }
 
 impl<'a, T: 'static> AndWatch<'a, T> {
@@ -218,7 +218,7 @@ impl<'a, T: 'static> AndWatch<'a, T> {
         path: String,
         kind: WatchKind,
         consistency: Consistency,
-        finish: fn(Answered) -> Result<T>,
+        finish: fn(ResponseResult) -> Result<T>,
     ) -> AndWatch<'a, T> {
         AndWatch { client, request, path, kind, consistency, finish }
     }
@@ -228,14 +228,14 @@ impl<'a, T: 'static> AndWatch<'a, T> {
     /// # Errors
     /// The errors of the read itself, and [`Error::Overtaken`]. After an error no watch is registered.
     pub fn send(self) -> Pending<(T, OneShot)> {
-        self.queue(Place::Kept)
+        self.queue(ReadOrder::Strict)
     }
 
-    fn queue(self, place: Place) -> Pending<(T, OneShot)> {
+    fn queue(self, order: ReadOrder) -> Pending<(T, OneShot)> {
         let AndWatch { client, request, path, kind, consistency, finish } = self;
         let (sender, listener) = listen(client, path, kind, None, false, 1);
-        let receiver = client.handle.ask(Ask::Read(request, consistency, place, Some(sender)));
-        Pending::new(receiver, move |answer| Ok((finish(answer)?, OneShot { listener })))
+        let receiver = client.handle.submit(JobKind::Read(request, consistency, order, Some(sender)));
+        Pending::new(receiver, move |response| Ok((finish(response)?, OneShot { listener })))
     }
 }
 
@@ -244,7 +244,7 @@ impl<T: 'static> IntoFuture for AndWatch<'_, T> {
     type IntoFuture = Pending<(T, OneShot)>;
 
     fn into_future(self) -> Pending<(T, OneShot)> {
-        self.queue(Place::Open)
+        self.queue(ReadOrder::Relaxed)
     }
 }
 
@@ -252,8 +252,8 @@ impl<T: 'static> IntoFuture for AndWatch<'_, T> {
 #[derive(Debug)]
 struct Listener {
     key: u64,
-    told: mpsc::Receiver<Told>,
-    facts: Arc<Facts>,
+    queue: mpsc::Receiver<WatchMessage>,
+    shared: Arc<SharedState>,
     control: mpsc::WeakUnboundedSender<Control>,
     chroot: Chroot,
     with_value: bool,
@@ -268,34 +268,34 @@ fn listen(
     capacity: usize,
 ) -> (WatchSender, Listener) {
     // One extra slot is reserved for the `Paused` notification.
-    let (sender, told) = mpsc::channel(capacity + 1);
+    let (sender, queue) = mpsc::channel(capacity + 1);
     let key = client.handle.next_watch_key();
     let listener = Listener {
         key,
-        told,
-        facts: client.handle.facts(),
+        queue,
+        shared: client.handle.shared(),
         control: client.handle.control(),
         chroot: client.chroot.clone(),
         with_value,
     };
-    (WatchSender { key, path, kind, since, with_value, told: sender }, listener)
+    (WatchSender { key, path, kind, since, with_value, queue: sender }, listener)
 }
 
 impl Listener {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchEvent>> {
         loop {
-            return match self.told.poll_recv(context) {
+            return match self.queue.poll_recv(context) {
                 Poll::Pending => Poll::Pending,
-                Poll::Ready(Some(Told::Event(body))) => Poll::Ready(Ok(WatchEvent::Node(self.event(&body)))),
-                Poll::Ready(Some(Told::Gap(position))) => Poll::Ready(Ok(WatchEvent::Gap(position))),
-                Poll::Ready(Some(Told::Failed(error))) => Poll::Ready(Err(error)),
-                Poll::Ready(Some(Told::Paused)) => {
-                    self.ask(Control::Resume(self.key));
+                Poll::Ready(Some(WatchMessage::Event(body))) => Poll::Ready(Ok(WatchEvent::Node(self.event(&body)))),
+                Poll::Ready(Some(WatchMessage::Gap(position))) => Poll::Ready(Ok(WatchEvent::Gap(position))),
+                Poll::Ready(Some(WatchMessage::Failed(error))) => Poll::Ready(Err(error)),
+                Poll::Ready(Some(WatchMessage::Paused)) => {
+                    self.send_control(Control::Resume(self.key));
                     continue;
                 }
                 // The queue was full when the session ended, so the task could not enqueue the error.
                 Poll::Ready(None) => {
-                    Poll::Ready(Err(self.facts.ended.get().cloned().unwrap_or(Error::Closed)))
+                    Poll::Ready(Err(self.shared.ended.get().cloned().unwrap_or(Error::Closed)))
                 }
             };
         }
@@ -305,13 +305,13 @@ impl Listener {
         NodeEvent {
             position: body.position,
             kind: body.kind,
-            path: self.chroot.inward(body.path.to_string()),
+            path: self.chroot.to_client_path(body.path.to_string()),
             stat: body.stat,
             value: self.with_value.then(|| body.value.clone()),
         }
     }
 
-    fn ask(&self, control: Control) {
+    fn send_control(&self, control: Control) {
         // If the upgrade fails, the session has ended and the watch no longer exists.
         if let Some(sender) = self.control.upgrade() {
             let _ = sender.send(control);
@@ -323,7 +323,7 @@ impl Drop for Listener {
     fn drop(&mut self) {
         // Close the queue first. If the registration is still in flight, the task sees the closed queue when
         // the response arrives, and removes the watch then.
-        self.told.close();
-        self.ask(Control::Remove(self.key));
+        self.queue.close();
+        self.send_control(Control::Remove(self.key));
     }
 }

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-/// Returns the path and text, without indentation, of each file in `folder` that has this extension.
-fn texts(folder: &str, extension: &str) -> Vec<(String, String)> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
-    let entries = fs::read_dir(&folder).expect("the directory is in the repository");
+/// Returns the path and text, without indentation, of each file in `directory` that has this extension.
+fn texts(directory: &str, extension: &str) -> Vec<(String, String)> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
+    let entries = fs::read_dir(&directory).expect("the directory is in the repository");
     let paths = entries.map(|entry| entry.expect("the directory can be read").path());
     paths
         .filter(|path| path.extension().is_some_and(|found| found == extension))
@@ -26,8 +26,8 @@ fn every_rust_block_in_the_docs_is_part_of_an_example() {
         for block in text.split("```rust\n").skip(1) {
             let code = block.split("```").next().unwrap_or_default();
             blocks += 1;
-            let is_there = examples.iter().any(|(_, example)| example.contains(code));
-            assert!(is_there, "{page}: no file in client/examples has these lines:\n{code}");
+            let is_in_example = examples.iter().any(|(_, example)| example.contains(code));
+            assert!(is_in_example, "{page}: no file in client/examples has these lines:\n{code}");
         }
     }
     assert!(blocks > 0, "the docs contain no Rust blocks");

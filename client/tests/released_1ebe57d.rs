@@ -2,6 +2,7 @@
 //!
 //! released_b77a135.rs covers the older items.
 
+#![allow(deprecated)]
 #![allow(dead_code)]
 
 use std::path::PathBuf;

@@ -5,6 +5,7 @@
 //!   caller only reads may grow;
 //! - choices that a caller has to tell apart are matched without a last resort; refusals may get new kinds.
 
+#![allow(deprecated)]
 #![allow(dead_code, clippy::too_many_lines)]
 
 use std::collections::BTreeMap;

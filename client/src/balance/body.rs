@@ -13,50 +13,50 @@ use tonic::{Code, Status};
 use super::call::InFlight;
 
 /// The maximum size of a request body that is buffered for retries.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+const REPLAY_BYTES_MAX: usize = 64 * 1024;
 
 /// A replayable request body. Each attempt reads it through its own copy.
 #[derive(Clone, Debug)]
-pub(super) struct Replayed {
-    shared: Arc<Mutex<Kept>>,
+pub(super) struct ReplayBody {
+    shared: Arc<Mutex<Buffer>>,
     /// The number of frames that this copy has yielded.
-    given: usize,
+    frames_read: usize,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Buffer {
     rest: Body,
     frames: Vec<Bytes>,
     bytes: usize,
     is_over: bool,
     /// Whether the body cannot be replayed, because it is too large, has trailers or failed.
-    is_lost: bool,
+    is_unreplayable: bool,
 }
 
-impl Replayed {
-    pub(super) fn new(body: Body) -> Replayed {
+impl ReplayBody {
+    pub(super) fn new(body: Body) -> ReplayBody {
         let is_over = body.is_end_stream();
-        let kept = Kept { rest: body, frames: Vec::new(), bytes: 0, is_over, is_lost: false };
-        Replayed { shared: Arc::new(Mutex::new(kept)), given: 0 }
+        let buffer = Buffer { rest: body, frames: Vec::new(), bytes: 0, is_over, is_unreplayable: false };
+        ReplayBody { shared: Arc::new(Mutex::new(buffer)), frames_read: 0 }
     }
 
     /// Returns a copy that starts at the beginning of the body, or `None` if the body cannot be replayed.
-    pub(super) fn again(&self) -> Option<Replayed> {
-        (!self.kept().is_lost).then(|| Replayed { shared: self.shared.clone(), given: 0 })
+    pub(super) fn replay(&self) -> Option<ReplayBody> {
+        (!self.buffer().is_unreplayable).then(|| ReplayBody { shared: self.shared.clone(), frames_read: 0 })
     }
 
     /// Returns whether no attempt has read any of the body. If so, no instance can have executed the request.
-    pub(super) fn is_untouched(&self) -> bool {
-        let kept = self.kept();
-        kept.frames.is_empty() && !kept.is_lost
+    pub(super) fn is_unread(&self) -> bool {
+        let buffer = self.buffer();
+        buffer.frames.is_empty() && !buffer.is_unreplayable
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn buffer(&self) -> MutexGuard<'_, Buffer> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl http_body::Body for Replayed {
+impl http_body::Body for ReplayBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -64,70 +64,70 @@ impl http_body::Body for Replayed {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let given = self.given;
-        let mut kept = self.kept();
-        if let Some(frame) = kept.frames.get(given).cloned() {
-            drop(kept);
-            self.given += 1;
+        let frames_read = self.frames_read;
+        let mut buffer = self.buffer();
+        if let Some(frame) = buffer.frames.get(frames_read).cloned() {
+            drop(buffer);
+            self.frames_read += 1;
             return Poll::Ready(Some(Ok(Frame::data(frame))));
         }
-        if kept.is_over {
+        if buffer.is_over {
             return Poll::Ready(None);
         }
-        let frame = ready!(Pin::new(&mut kept.rest).poll_frame(context));
+        let frame = ready!(Pin::new(&mut buffer.rest).poll_frame(context));
         let outcome = match frame {
             None => {
-                kept.is_over = true;
+                buffer.is_over = true;
                 None
             }
             Some(Err(error)) => {
-                kept.is_lost = true;
+                buffer.is_unreplayable = true;
                 Some(Err(error))
             }
             Some(Ok(frame)) => match frame.into_data() {
                 Ok(data) => {
-                    kept.bytes += data.len();
-                    kept.is_lost |= kept.bytes > KEPT_BYTES_MAX;
-                    if kept.is_lost {
-                        kept.frames.clear();
+                    buffer.bytes += data.len();
+                    buffer.is_unreplayable |= buffer.bytes > REPLAY_BYTES_MAX;
+                    if buffer.is_unreplayable {
+                        buffer.frames.clear();
                     } else {
-                        kept.frames.push(data.clone());
+                        buffer.frames.push(data.clone());
                     }
                     Some(Ok(Frame::data(data)))
                 }
                 Err(other) => {
-                    kept.is_lost = true;
+                    buffer.is_unreplayable = true;
                     Some(Ok(other))
                 }
             },
         };
-        drop(kept);
+        drop(buffer);
         if outcome.is_some() {
-            self.given += 1;
+            self.frames_read += 1;
         }
         Poll::Ready(outcome)
     }
 
     fn is_end_stream(&self) -> bool {
-        let kept = self.kept();
-        kept.is_over && self.given >= kept.frames.len()
+        let buffer = self.buffer();
+        buffer.is_over && self.frames_read >= buffer.frames.len()
     }
 }
 
 /// A response body that marks its request as complete when the body ends.
 #[derive(Debug)]
-pub(super) struct Tracked {
+pub(super) struct TrackedBody {
     inner: Body,
     in_flight: Option<InFlight>,
 }
 
-impl Tracked {
-    pub(super) fn new(inner: Body, in_flight: InFlight) -> Tracked {
-        Tracked { inner, in_flight: Some(in_flight) }
+impl TrackedBody {
+    pub(super) fn new(inner: Body, in_flight: InFlight) -> TrackedBody {
+        TrackedBody { inner, in_flight: Some(in_flight) }
     }
 }
 
-impl http_body::Body for Tracked {
+impl http_body::Body for TrackedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -183,19 +183,19 @@ mod tests {
         }
     }
 
-    async fn frame(body: &mut Replayed) -> Option<Bytes> {
+    async fn frame(body: &mut ReplayBody) -> Option<Bytes> {
         let frame = std::future::poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await;
         frame.map(|frame| frame.expect("no error is expected").into_data().expect("the frame has data"))
     }
 
     #[tokio::test]
-    async fn a_body_that_was_sent_by_half_is_sent_again_whole() {
-        let body = Replayed::new(Body::new(Frames(vec![b"a", b"b", b"c"])));
-        assert!(body.is_untouched());
-        let mut first = body.again().expect("the body is buffered");
+    async fn a_partly_sent_body_is_replayed_in_full() {
+        let body = ReplayBody::new(Body::new(Frames(vec![b"a", b"b", b"c"])));
+        assert!(body.is_unread());
+        let mut first = body.replay().expect("the body is buffered");
         assert_eq!(frame(&mut first).await.as_deref(), Some(&b"a"[..]));
-        assert!(!body.is_untouched());
-        let mut second = body.again().expect("the body is buffered");
+        assert!(!body.is_unread());
+        let mut second = body.replay().expect("the body is buffered");
         for expected in [&b"a"[..], b"b", b"c"] {
             assert_eq!(frame(&mut second).await.as_deref(), Some(expected));
         }
@@ -205,14 +205,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_body_is_sent_once_only() {
-        static LARGE: [u8; KEPT_BYTES_MAX] = [7; KEPT_BYTES_MAX];
-        let body = Replayed::new(Body::new(Frames(vec![&LARGE, b"b", b"c"])));
-        let mut first = body.again().expect("the body is buffered");
-        assert_eq!(frame(&mut first).await.map(|data| data.len()), Some(KEPT_BYTES_MAX));
+        static LARGE: [u8; REPLAY_BYTES_MAX] = [7; REPLAY_BYTES_MAX];
+        let body = ReplayBody::new(Body::new(Frames(vec![&LARGE, b"b", b"c"])));
+        let mut first = body.replay().expect("the body is buffered");
+        assert_eq!(frame(&mut first).await.map(|data| data.len()), Some(REPLAY_BYTES_MAX));
         for expected in [&b"b"[..], b"c"] {
             assert_eq!(frame(&mut first).await.as_deref(), Some(expected));
         }
         assert_eq!(frame(&mut first).await, None);
-        assert!(body.again().is_none() && !body.is_untouched());
+        assert!(body.replay().is_none() && !body.is_unread());
     }
 }

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use tower::Service;
 use tower::retry::budget::{Budget, TpsBudget};
 
-use super::body::{Replayed, Tracked, code_of};
+use super::body::{ReplayBody, TrackedBody, code_of};
 use super::selection::Candidate;
 use super::target::Target;
 use super::{Balanced, Key, Shared};
@@ -75,15 +75,15 @@ impl Budgets {
         }
     }
 
-    fn of(&self, wanted: RetryBudget) -> Arc<TpsBudget> {
+    fn of(&self, config: RetryBudget) -> Arc<TpsBudget> {
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         match &*current {
-            Some((known, budget)) if *known == wanted => budget.clone(),
+            Some((known, budget)) if *known == config => budget.clone(),
             _ => {
-                let part = wanted.permille as f32 / 1000.0;
-                let least = wanted.per_second_min.min(1_000_000);
+                let part = config.permille as f32 / 1000.0;
+                let least = config.per_second_min.min(1_000_000);
                 let budget = Arc::new(TpsBudget::new(BUDGET_WINDOW, least, part));
-                *current = Some((wanted, budget.clone()));
+                *current = Some((config, budget.clone()));
                 budget
             }
         }
@@ -125,9 +125,9 @@ impl InFlight {
         match code {
             // These codes indicate a fault of the instance rather than of the request.
             Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
-                self.target.fail(latency);
+                self.target.record_failure(latency);
             }
-            _ => self.target.succeed(latency),
+            _ => self.target.record_success(latency),
         }
     }
 }
@@ -172,7 +172,7 @@ impl Shared {
         let key = parts.extensions.get::<Key>().map(|key| key.0.clone());
         let header = self.header.as_ref().and_then(|name| parts.headers.get(name));
         let hash = key.map(hash_key).or_else(|| header.map(|value| hash_key(value.as_bytes())));
-        let body = Replayed::new(body);
+        let body = ReplayBody::new(body);
         let retries = self.current.load().policy().retry_budget;
         let budget = self.budget.of(retries);
         budget.deposit();
@@ -182,12 +182,12 @@ impl Shared {
             let copy = body
                 .again()
                 .ok_or_else(|| Status::internal("cannot retry: the request body was not buffered"))?;
-            let mut again = http::Request::new(Body::new(copy));
-            *again.method_mut() = parts.method.clone();
-            *again.uri_mut() = parts.uri.clone();
-            *again.headers_mut() = parts.headers.clone();
-            *again.extensions_mut() = parts.extensions.clone();
-            let failure = match send(&candidate, again, deadline).await {
+            let mut request = http::Request::new(Body::new(copy));
+            *request.method_mut() = parts.method.clone();
+            *request.uri_mut() = parts.uri.clone();
+            *request.headers_mut() = parts.headers.clone();
+            *request.extensions_mut() = parts.extensions.clone();
+            let failure = match send(&candidate, request, deadline).await {
                 Ok(response) => match code_of(response.headers()) {
                     Code::Unavailable => Err(response),
                     _ => return Ok(response),
@@ -199,8 +199,8 @@ impl Shared {
             let may_repeat = match &failure {
                 // The instance responded with `UNAVAILABLE`. Retry only if the caller declared its calls
                 // idempotent.
-                Err(_) => self.retries_unanswered && body.again().is_some(),
-                Ok(_) => body.is_untouched() || self.retries_unanswered && body.again().is_some(),
+                Err(_) => self.is_idempotent && body.replay().is_some(),
+                Ok(_) => body.is_unread() || self.is_idempotent && body.replay().is_some(),
             };
             if !may_repeat || attempt >= retries.attempts_max || !budget.withdraw() {
                 return match failure {
@@ -217,7 +217,7 @@ impl Shared {
         if let Some(candidate) = self.current.load().pick(hash) {
             return Ok(candidate.clone());
         }
-        let _place = self.budget.wait(self.current.load().policy().circuit_breaker)?;
+        let _waiting = self.budget.wait(self.current.load().policy().circuit_breaker)?;
         let mut ready = self.ready.clone();
         let waiting = async {
             loop {
@@ -287,7 +287,7 @@ async fn send(
     };
     match deadline.limit(sent).await {
         Ok(Ok(response)) => {
-            candidate.target.hear();
+            candidate.target.record_response();
             let has_ended = response.headers().contains_key("grpc-status");
             let code = code_of(response.headers());
             let (parts, body) = response.into_parts();
@@ -296,24 +296,24 @@ async fn send(
                     in_flight.finish(code);
                     body
                 }
-                false => Body::new(Tracked::new(body, in_flight)),
+                false => Body::new(TrackedBody::new(body, in_flight)),
             };
             Ok(http::Response::from_parts(parts, body))
         }
         // The instance did not respond within the caller's `grpc-timeout`.
         Ok(Err(error)) if is_timeout(&error) => {
-            candidate.target.miss(number, in_flight.since.elapsed());
+            candidate.target.record_timeout(number, in_flight.since.elapsed());
             in_flight.finish(Code::DeadlineExceeded);
             Err(Status::deadline_exceeded("no response within the request's deadline"))
         }
         Ok(Err(error)) => {
-            candidate.target.break_off(number);
+            candidate.target.mark_broken(number);
             in_flight.finish(Code::Unavailable);
             let id = &candidate.entry.instance.id;
             Err(Status::unavailable(format!("instance {id}: {}", chain(&error))))
         }
         Err(status) => {
-            candidate.target.miss(number, in_flight.since.elapsed());
+            candidate.target.record_timeout(number, in_flight.since.elapsed());
             in_flight.finish(Code::DeadlineExceeded);
             Err(status)
         }
@@ -342,7 +342,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn requests_are_limited_as_the_policy_says() {
+    async fn the_rate_limit_follows_the_policy() {
         let budgets = Budgets::default();
         let limit = Some(RateLimit { per_second: 10, burst: 3 });
         let admitted = |count: usize| (0..count).filter(|_| budgets.admit(limit).is_ok()).count();
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_wait() {
+    fn the_circuit_breaker_limits_waiting_requests() {
         let budgets = Budgets::default();
         let breaker = Some(CircuitBreaker { requests: 1, pending: 1 });
         let first = budgets.wait(breaker).expect("one request may wait");

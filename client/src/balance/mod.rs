@@ -19,9 +19,9 @@
 //! - [`selection`]: the instances that are currently eligible, by zone, cluster, priority and version;
 //! - [`picker`]: picks one of them; implement [`Picker`] for a custom algorithm;
 //! - registry: if the client's session expires, the channel keeps using the known instances, opens a new
-//!   session ([`Client::successor`]) and watches the service again;
+//!   session ([`Client::ensure_session`]) and watches the service again;
 //! - retries: a request that was never sent is retried on another instance, within the policy's retry budget.
-//!   With [`Builder::retry_unanswered`], so is a request that was sent but got no response.
+//!   With [`Builder::assume_idempotent`], so is a request that was sent but got no response.
 
 mod body;
 mod call;
@@ -47,10 +47,10 @@ pub use selection::{Candidate, Selection};
 use target::Targets;
 
 /// The default time that a request waits for an available instance.
-const WAIT: Duration = Duration::from_secs(5);
-/// The initial backoff between attempts to watch the service again. It doubles up to [`AGAIN_MAX`].
-const AGAIN_FIRST: Duration = Duration::from_millis(200);
-const AGAIN_MAX: Duration = Duration::from_secs(2);
+const WAIT_DEFAULT: Duration = Duration::from_secs(5);
+/// The initial backoff between attempts to watch the service again. It doubles up to [`REWATCH_BACKOFF_MAX`].
+const REWATCH_BACKOFF_MIN: Duration = Duration::from_millis(200);
+const REWATCH_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// A request's key, for ring hash and Maglev. Put it into the request's extensions.
 ///
@@ -80,7 +80,7 @@ pub struct Builder {
     picker: Option<Arc<dyn Picker>>,
     locale: selection::Locale,
     header: Option<http::HeaderName>,
-    retries_unanswered: bool,
+    is_idempotent: bool,
     wait: Duration,
 }
 
@@ -93,8 +93,8 @@ impl Builder {
             picker: None,
             locale: selection::Locale::default(),
             header: None,
-            retries_unanswered: false,
-            wait: WAIT,
+            is_idempotent: false,
+            wait: WAIT_DEFAULT,
         }
     }
 
@@ -124,9 +124,15 @@ impl Builder {
 
     /// Declares the service's calls idempotent, so that the channel also retries requests that were sent but
     /// got no response or `UNAVAILABLE`. Such a request may be executed twice.
-    pub fn retry_unanswered(mut self) -> Builder {
-        self.retries_unanswered = true;
+    pub fn assume_idempotent(mut self) -> Builder {
+        self.is_idempotent = true;
         self
+    }
+
+    /// The former name of [`Builder::assume_idempotent`].
+    #[deprecated(since = "0.3.0", note = "renamed to `assume_idempotent`")]
+    pub fn retry_unanswered(self) -> Builder {
+    self.assume_idempotent()
     }
 
     /// Sets how long a request waits for an available instance: 5 s by default.
@@ -143,32 +149,32 @@ impl Builder {
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn connect(self) -> Result<Balanced> {
-        let following = Following { client: self.client, service: self.service };
-        let follower = following.follow().await?;
+        let subscription = Subscription { client: self.client, service: self.service };
+        let follower = subscription.follow().await?;
         let changed = Arc::new(Notify::new());
         let freed = Arc::new(Notify::new());
         let mut targets = Targets::new(changed.clone(), freed.clone());
         let first = Arc::new(targets.select(follower.current(), &self.locale, self.picker.as_ref()));
         let current = Arc::new(ArcSwap::new(first));
         let (sender, ready) = watch::channel(());
-        let keeper = Keeper {
-            following,
+        let updater = SelectionTask {
+            subscription,
             follower,
             targets,
             locale: self.locale,
             picker: self.picker,
             current: current.clone(),
             changed: changed.clone(),
-            told: sender,
+            updated: sender,
         };
-        let task = OwnedTask(tokio::spawn(keeper.run()));
+        let task = OwnedTask(tokio::spawn(updater.run()));
         let shared = Shared {
             current,
             ready,
             changed,
             freed,
             header: self.header,
-            retries_unanswered: self.retries_unanswered,
+            is_idempotent: self.is_idempotent,
             wait: self.wait,
             budget: call::Budgets::default(),
             _task: task,
@@ -194,7 +200,7 @@ struct Shared {
     /// Notified when a request completes.
     freed: Arc<Notify>,
     header: Option<http::HeaderName>,
-    retries_unanswered: bool,
+    is_idempotent: bool,
     wait: Duration,
     budget: call::Budgets,
     _task: OwnedTask,
@@ -219,22 +225,22 @@ impl Drop for OwnedTask {
 
 /// The name of the watched service, and the client whose session watches it.
 #[derive(Clone)]
-struct Following {
+struct Subscription {
     client: Client,
     service: String,
 }
 
-impl Following {
+impl Subscription {
     async fn follow(&self) -> Result<ServiceFollower> {
         self.client.registry().follow(&self.service).await
     }
 
     /// Watches the service again after the session has ended, retrying indefinitely. Returns `None` if the
     /// client was closed.
-    async fn again(mut self) -> Option<(Following, ServiceFollower)> {
-        let mut pause = AGAIN_FIRST;
+    async fn rewatch(mut self) -> Option<(Subscription, ServiceFollower)> {
+        let mut pause = REWATCH_BACKOFF_MIN;
         loop {
-            let error = match self.client.successor().await {
+            let error = match self.client.ensure_session().await {
                 Ok(client) => {
                     self.client = client;
                     match self.follow().await {
@@ -247,43 +253,43 @@ impl Following {
             };
             tracing::debug!(service = self.service, %error, "failed to watch the service; retrying");
             tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
-            pause = (pause * 2).min(AGAIN_MAX);
+            pause = (pause * 2).min(REWATCH_BACKOFF_MAX);
         }
     }
 }
 
 /// A pending attempt to watch the service again.
-type Again = Pin<Box<dyn Future<Output = Option<(Following, ServiceFollower)>> + Send>>;
+type Rewatch = Pin<Box<dyn Future<Output = Option<(Subscription, ServiceFollower)>> + Send>>;
 
 /// The background task that keeps the selection up to date.
-struct Keeper {
-    following: Following,
+struct SelectionTask {
+    subscription: Subscription,
     follower: ServiceFollower,
     targets: Targets,
     locale: selection::Locale,
     picker: Option<Arc<dyn Picker>>,
     current: Arc<ArcSwap<Selection>>,
     changed: Arc<Notify>,
-    told: watch::Sender<()>,
+    updated: watch::Sender<()>,
 }
 
-impl Keeper {
+impl SelectionTask {
     async fn run(mut self) {
         let mut is_followed = true;
-        let mut again: Option<Again> = None;
+        let mut rewatch: Option<Rewatch> = None;
         loop {
             let wake = self.targets.next_change();
             tokio::select! {
                 // After the session ends, the last known instances stay in use until the watch is restored.
                 changed = self.follower.changed(), if is_followed => if let Err(error) = changed {
-                    tracing::info!(service = self.following.service, %error, "the service watch ended; restarting it");
+                    tracing::info!(service = self.subscription.service, %error, "the service watch ended; restarting it");
                     is_followed = false;
-                    again = Some(Box::pin(self.following.clone().again()));
+                    rewatch = Some(Box::pin(self.subscription.clone().rewatch()));
                 },
-                renewed = wait_for(&mut again) => {
-                    again = None;
-                    if let Some((following, follower)) = renewed {
-                        (self.following, self.follower, is_followed) = (following, follower, true);
+                renewed = wait_for(&mut rewatch) => {
+                    rewatch = None;
+                    if let Some((subscription, follower)) = renewed {
+                        (self.subscription, self.follower, is_followed) = (subscription, follower, true);
                     }
                 }
                 () = self.changed.notified() => {}
@@ -292,14 +298,14 @@ impl Keeper {
             let service = self.follower.current();
             let selection = self.targets.select(service, &self.locale, self.picker.as_ref());
             self.current.store(Arc::new(selection));
-            self.told.send_replace(());
+            self.updated.send_replace(());
         }
     }
 }
 
-async fn wait_for(again: &mut Option<Again>) -> Option<(Following, ServiceFollower)> {
-    match again {
-        Some(again) => again.await,
+async fn wait_for(rewatch: &mut Option<Rewatch>) -> Option<(Subscription, ServiceFollower)> {
+    match rewatch {
+        Some(rewatch) => rewatch.await,
         None => std::future::pending().await,
     }
 }

@@ -40,9 +40,15 @@ impl Choice<'_> {
     }
 
     /// Returns whether a candidate is connected, not ejected, and below the circuit breaker's limit.
-    pub fn is_open(&self, index: usize) -> bool {
+    pub fn is_eligible(&self, index: usize) -> bool {
         let candidate = &self.pool.candidates[index];
         candidate.is_available() && candidate.in_flight() < self.limit
+    }
+
+    /// The former name of [`Choice::is_eligible`].
+    #[deprecated(since = "0.3.0", note = "renamed to `is_eligible`")]
+    pub fn is_open(&self, index: usize) -> bool {
+    self.is_eligible(index)
     }
 
     /// Returns a random candidate, by weight.
@@ -58,7 +64,7 @@ impl Choice<'_> {
         if one == two && self.pool.candidates.len() > 1 {
             two = (one + 1) % self.pool.candidates.len();
         }
-        let cost = |index: usize| match self.is_open(index) {
+        let cost = |index: usize| match self.is_eligible(index) {
             true => cost(&self.pool.candidates[index]),
             false => f64::INFINITY,
         };
@@ -83,20 +89,20 @@ pub(super) fn of(balancing: Balancing) -> Arc<dyn Picker> {
 /// Picks each instance in turn.
 #[derive(Debug)]
 pub struct RoundRobin {
-    turn: AtomicU64,
+    counter: AtomicU64,
 }
 
 impl Default for RoundRobin {
     /// Starts at a random offset, so that clients do not all start with the same instance.
     fn default() -> RoundRobin {
-        RoundRobin { turn: AtomicU64::new(fastrand::u64(..1 << 32)) }
+        RoundRobin { counter: AtomicU64::new(fastrand::u64(..1 << 32)) }
     }
 }
 
 impl Picker for RoundRobin {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
         let count = choice.candidates().len() as u64;
-        (count > 0).then(|| (self.turn.fetch_add(1, Ordering::Relaxed) % count) as usize)
+        (count > 0).then(|| (self.counter.fetch_add(1, Ordering::Relaxed) % count) as usize)
     }
 }
 
@@ -105,12 +111,12 @@ impl Picker for RoundRobin {
 /// never cluster, so every run of picks gives each candidate close to its share.
 #[derive(Debug)]
 pub struct WeightedRoundRobin {
-    turn: AtomicU64,
+    counter: AtomicU64,
 }
 
 impl Default for WeightedRoundRobin {
     fn default() -> WeightedRoundRobin {
-        WeightedRoundRobin { turn: AtomicU64::new(fastrand::u64(..)) }
+        WeightedRoundRobin { counter: AtomicU64::new(fastrand::u64(..)) }
     }
 }
 
@@ -120,8 +126,8 @@ const GOLDEN_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 impl Picker for WeightedRoundRobin {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
         let total = *choice.pool.weights.last()?;
-        let place = self.turn.fetch_add(GOLDEN_STEP, Ordering::Relaxed);
-        let point = ((u128::from(place) * u128::from(total)) >> 64) as u64;
+        let position = self.counter.fetch_add(GOLDEN_STEP, Ordering::Relaxed);
+        let point = ((u128::from(position) * u128::from(total)) >> 64) as u64;
         Some(choice.pool.weights.partition_point(|sum| *sum <= point))
     }
 }
@@ -159,7 +165,7 @@ impl Picker for LeastRequest {
 
 /// The latency, in seconds, assumed for an instance that has requests in flight but has never responded. It
 /// is higher than any real latency.
-const UNKNOWN: f64 = 1000.0;
+const UNKNOWN_LATENCY: f64 = 1000.0;
 
 /// Picks the one of two random instances that has the lower product of latency and requests in flight. An
 /// instance that was never called ranks first, and one whose first response is still outstanding ranks last.
@@ -170,7 +176,7 @@ impl Picker for PeakEwma {
     fn pick(&self, choice: &Choice<'_>) -> Option<usize> {
         choice.better_of_two(|candidate| {
             let in_flight = candidate.in_flight();
-            let unknown = if in_flight == 0 { 0.0 } else { UNKNOWN };
+            let unknown = if in_flight == 0 { 0.0 } else { UNKNOWN_LATENCY };
             candidate.latency().unwrap_or(unknown) * (in_flight + 1) as f64
         })
     }
@@ -200,11 +206,11 @@ impl Picker for ByKey {
         let hash = choice.hash.unwrap_or_else(|| fastrand::u64(..));
         let placed = choice.pool.in_flight() + 1;
         let total = *choice.pool.weights.last()?;
-        let has_room = |index: usize| {
+        let has_capacity = |index: usize| {
             let candidate = &choice.candidates()[index];
             let weight = u32::try_from(candidate.weight).unwrap_or(u32::MAX);
-            choice.is_open(index) && candidate.in_flight() < self.slack.capacity(placed, weight, total)
+            choice.is_eligible(index) && candidate.in_flight() < self.slack.capacity(placed, weight, total)
         };
-        choice.pool.walk(hash).find(|index| has_room(*index))
+        choice.pool.walk(hash).find(|index| has_capacity(*index))
     }
 }

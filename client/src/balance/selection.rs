@@ -54,7 +54,7 @@ impl fmt::Debug for Candidate {
 }
 
 /// An instance's registry entry, its target, and its slow-start weight factor (0 to 1).
-pub(super) type Known = (Arc<Entry>, Arc<Target>, f64);
+pub(super) type WeightedTarget = (Arc<Entry>, Arc<Target>, f64);
 
 /// An immutable view of the instances that are currently eligible.
 pub struct Selection {
@@ -83,7 +83,7 @@ impl Selection {
     pub(super) fn new(
         service: &Service,
         policy: Policy,
-        known: Vec<Known>,
+        known: Vec<WeightedTarget>,
         locale: &Locale,
         picker: Option<&Arc<dyn Picker>>,
     ) -> Selection {
@@ -93,7 +93,7 @@ impl Selection {
             Candidate { weight: weight.max(1), entry, target }
         });
         let candidates: Vec<Candidate> = weighed.collect();
-        let of_release = |version: &str| -> Vec<Candidate> {
+        let of_version = |version: &str| -> Vec<Candidate> {
             let is_one = |candidate: &&Candidate| candidate.entry.instance.version == version;
             candidates.iter().filter(is_one).cloned().collect()
         };
@@ -101,7 +101,7 @@ impl Selection {
             .split
             .iter()
             .filter(|part| part.weight > 0)
-            .map(|part| (part.weight, Pool::new(of_release(&part.version), service, &policy)))
+            .map(|part| (part.weight, Pool::new(of_version(&part.version), service, &policy)))
             // The traffic share of a version without instances is spread over the other versions.
             .filter(|(_, pool)| !pool.candidates.is_empty())
             .collect();
@@ -127,12 +127,12 @@ impl Selection {
         let pool = self.pool()?;
         let limit = self.policy.circuit_breaker.map_or(u64::MAX, |breaker| breaker.requests.into());
         let choice = Choice { pool, hash, limit };
-        let picked = self.picker.pick(&choice).filter(|picked| choice.is_open(*picked));
+        let picked = self.picker.pick(&choice).filter(|picked| choice.is_eligible(*picked));
         // If the pick has failed since the selection was built, or is at its limit, fall back to any eligible
         // candidate.
         let picked = picked.or_else(|| {
             let (count, start) = (pool.candidates.len(), fastrand::usize(..pool.candidates.len().max(1)));
-            (0..count).map(|step| (start + step) % count).find(|index| choice.is_open(*index))
+            (0..count).map(|step| (start + step) % count).find(|index| choice.is_eligible(*index))
         });
         picked.map(|index| &pool.candidates[index])
     }
@@ -208,7 +208,7 @@ impl KeyedPlacement {
 
 /// Returns the instances in this caller's nearest usable failover tier. Critical instances count towards the
 /// size of their tier, but are not returned.
-fn nearest(service: &Service, known: Vec<Known>, policy: &Policy, locale: &Locale) -> Vec<Known> {
+fn nearest(service: &Service, known: Vec<WeightedTarget>, policy: &Policy, locale: &Locale) -> Vec<WeightedTarget> {
     let is_known: BTreeSet<String> = known.iter().map(|(entry, ..)| entry.instance.id.clone()).collect();
     let critical = service.entries().iter().filter(|entry| {
         entry.instance.status() == Status::Critical && !is_known.contains(&entry.instance.id)
@@ -220,7 +220,7 @@ fn nearest(service: &Service, known: Vec<Known>, policy: &Policy, locale: &Local
     });
     let tiers = tiers(policy, locale, known.chain(critical), |(entry, _)| entry);
     let first = tiers.into_iter().next().into_iter().flatten();
-    let mut near: Vec<Known> =
+    let mut near: Vec<WeightedTarget> =
         first.filter_map(|(entry, target)| target.map(|(target, part)| (entry, target, part))).collect();
     near.sort_by(|a, b| a.0.instance.id.cmp(&b.0.instance.id));
     near

@@ -22,12 +22,12 @@ use super::{OwnedTask, Picker};
 use crate::registry::{Entry, Service};
 
 /// The timeout for connecting to an instance.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
-/// The initial reconnect backoff. It doubles up to [`PAUSE_MAX`].
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The initial reconnect backoff. It doubles up to [`BACKOFF_MAX`].
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The idle time before TCP keepalive probes start, and the timeout of HTTP/2 pings.
-const PROBE: Duration = Duration::from_secs(10);
+const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The HTTP/2 ping interval. gRPC servers close a connection that pings more often than every 5 minutes, or
 /// while no call is active.
 const PING: Duration = Duration::from_secs(310);
@@ -35,9 +35,9 @@ const PING: Duration = Duration::from_secs(310);
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
 /// The maximum ejection time, as a multiple of the base ejection time. An instance's ejection count is reset
 /// after it has been back in service for this long.
-const LONGEST: u32 = 10;
+const EJECTION_FACTOR_MAX: u32 = 10;
 /// A request that times out sooner than this does not count as a sign of a broken connection.
-const UNANSWERED_MIN: Duration = Duration::from_millis(500);
+const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The time constant of the exponentially weighted average latency.
 const DECAY: Duration = Duration::from_secs(10);
 
@@ -56,9 +56,9 @@ pub(super) struct Target {
     pub(super) in_flight: AtomicU64,
     failures: AtomicU32,
     /// The number of consecutive requests that timed out.
-    unanswered: AtomicU32,
+    timeouts: AtomicU32,
     /// How many more of the service's instances may be ejected. Maintained by [`Targets`].
-    room: Arc<AtomicU32>,
+    ejection_budget: Arc<AtomicU32>,
     outlier: Mutex<Outlier>,
     times: Mutex<Times>,
 }
@@ -68,8 +68,8 @@ struct Times {
     ejections: u32,
     ejected_until: Option<Instant>,
     /// When the ejection count is reset, unless the instance is ejected again before then.
-    forgiven_at: Option<Instant>,
-    back_since: Option<Instant>,
+    ejections_reset_at: Option<Instant>,
+    slow_start_since: Option<Instant>,
     /// The peak EWMA of the latency, in seconds, as of `measured`.
     latency: f64,
     measured: Option<Instant>,
@@ -78,7 +78,7 @@ struct Times {
 impl Target {
     /// Returns the connection's sequence number and its channel, or `None` if disconnected.
     pub(super) fn channel(&self) -> Option<(u64, Channel)> {
-        self.present().clone()
+        self.lock_channel().clone()
     }
 
     /// Records the start of a request.
@@ -99,10 +99,10 @@ impl Target {
 
     /// Marks connection `number` as broken, unless it was already replaced. The instance is not picked until
     /// it has reconnected.
-    pub(super) fn break_off(&self, number: u64) {
+    pub(super) fn mark_broken(&self, number: u64) {
         {
-            let mut channel = self.present();
-            if channel.as_ref().is_none_or(|(present, _)| *present != number) {
+            let mut channel = self.lock_channel();
+            if channel.as_ref().is_none_or(|(lock_channel, _)| *lock_channel != number) {
                 return;
             }
             *channel = None;
@@ -114,49 +114,49 @@ impl Target {
 
     /// Records that a request on connection `number` timed out after `after`. Several consecutive timeouts
     /// close the connection, which TCP alone would keep retrying for minutes.
-    pub(super) fn miss(&self, number: u64, after: Duration) {
-        if after < UNANSWERED_MIN {
+    pub(super) fn record_timeout(&self, number: u64, after: Duration) {
+        if after < COUNTED_TIMEOUT_MIN {
             return;
         }
-        let most = self.outlier.lock().unwrap_or_else(PoisonError::into_inner).failures;
-        if most > 0 && self.unanswered.fetch_add(1, Ordering::Relaxed) + 1 >= most {
-            self.unanswered.store(0, Ordering::Relaxed);
-            self.break_off(number);
+        let limit = self.outlier.lock().unwrap_or_else(PoisonError::into_inner).failures;
+        if limit > 0 && self.timeouts.fetch_add(1, Ordering::Relaxed) + 1 >= limit {
+            self.timeouts.store(0, Ordering::Relaxed);
+            self.mark_broken(number);
         }
     }
 
     /// Resets the count of consecutive timeouts after any response.
-    pub(super) fn hear(&self) {
-        self.unanswered.store(0, Ordering::Relaxed);
+    pub(super) fn record_response(&self) {
+        self.timeouts.store(0, Ordering::Relaxed);
     }
 
     /// Records a successful request and its latency.
-    pub(super) fn succeed(&self, latency: Duration) {
+    pub(super) fn record_success(&self, latency: Duration) {
         self.failures.store(0, Ordering::Relaxed);
         self.measure(latency);
     }
 
     /// Records a failure caused by the instance, and ejects the instance after too many consecutive failures.
-    pub(super) fn fail(&self, latency: Duration) {
+    pub(super) fn record_failure(&self, latency: Duration) {
         self.measure(latency);
         let failures = self.failures.fetch_add(1, Ordering::Relaxed) + 1;
         let outlier = *self.outlier.lock().unwrap_or_else(PoisonError::into_inner);
         if outlier.failures == 0 || failures < outlier.failures || self.is_ejected.load(Ordering::Acquire) {
             return;
         }
-        let took = self.room.fetch_update(Ordering::AcqRel, Ordering::Acquire, |room| room.checked_sub(1));
+        let took = self.ejection_budget.fetch_update(Ordering::AcqRel, Ordering::Acquire, |ejection_budget| ejection_budget.checked_sub(1));
         if took.is_err() {
             return;
         }
         let mut times = self.times();
         let (now, once) = (Instant::now(), Duration::from_millis(outlier.ejection_ms.into()));
-        if times.forgiven_at.is_some_and(|at| now >= at) {
+        if times.ejections_reset_at.is_some_and(|at| now >= at) {
             times.ejections = 0;
         }
         times.ejections += 1;
-        let until = now + once * times.ejections.min(LONGEST);
-        (times.ejected_until, times.forgiven_at) = (Some(until), Some(until + once * LONGEST));
-        times.back_since = None;
+        let until = now + once * times.ejections.min(EJECTION_FACTOR_MAX);
+        (times.ejected_until, times.ejections_reset_at) = (Some(until), Some(until + once * EJECTION_FACTOR_MAX));
+        times.slow_start_since = None;
         drop(times);
         self.failures.store(0, Ordering::Relaxed);
         self.is_ejected.store(true, Ordering::Release);
@@ -168,13 +168,13 @@ impl Target {
     pub(super) fn latency(&self) -> Option<f64> {
         let times = self.times();
         let since = times.measured?.elapsed();
-        Some(times.latency * kept_after(since))
+        Some(times.latency * decay_factor(since))
     }
 
     fn measure(&self, latency: Duration) {
         let (now, latency) = (Instant::now(), latency.as_secs_f64());
         let mut times = self.times();
-        let kept = times.measured.map_or(0.0, |at| kept_after(now.duration_since(at)));
+        let kept = times.measured.map_or(0.0, |at| decay_factor(now.duration_since(at)));
         times.latency = match latency > times.latency {
             true => latency,
             false => times.latency * kept + latency * (1.0 - kept),
@@ -182,7 +182,7 @@ impl Target {
         times.measured = Some(now);
     }
 
-    fn present(&self) -> MutexGuard<'_, Option<(u64, Channel)>> {
+    fn lock_channel(&self) -> MutexGuard<'_, Option<(u64, Channel)>> {
         self.channel.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -194,13 +194,13 @@ impl Target {
     fn refresh(&self, now: Instant, slow_start: Duration) -> f64 {
         let mut times = self.times();
         if times.ejected_until.is_some_and(|until| now >= until) {
-            (times.ejected_until, times.back_since) = (None, Some(now));
+            (times.ejected_until, times.slow_start_since) = (None, Some(now));
             self.is_ejected.store(false, Ordering::Release);
         }
-        let Some(since) = times.back_since else { return 1.0 };
+        let Some(since) = times.slow_start_since else { return 1.0 };
         let back = now.duration_since(since);
         if back >= slow_start {
-            times.back_since = None;
+            times.slow_start_since = None;
             return 1.0;
         }
         (back.as_secs_f64() / slow_start.as_secs_f64()).max(0.1)
@@ -208,16 +208,16 @@ impl Target {
 
     /// Connects to the instance, and reconnects whenever the connection is marked as broken.
     async fn run(self: Arc<Target>, endpoint: Endpoint) {
-        let mut pause = PAUSE_FIRST;
+        let mut pause = BACKOFF_MIN;
         let mut number = 0;
         loop {
             match endpoint.connect().await {
                 Ok(channel) => {
-                    pause = PAUSE_FIRST;
+                    pause = BACKOFF_MIN;
                     number += 1;
                     {
-                        let mut present = self.present();
-                        *present = Some((number, channel));
+                        let mut lock_channel = self.lock_channel();
+                        *lock_channel = Some((number, channel));
                         self.is_connected.store(true, Ordering::Release);
                     }
                     self.changed.notify_one();
@@ -227,7 +227,7 @@ impl Target {
                 Err(error) => {
                     tracing::debug!(%error, uri = %endpoint.uri(), "failed to connect to an instance");
                     tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
+                    pause = (pause * 2).min(BACKOFF_MAX);
                 }
             }
         }
@@ -235,7 +235,7 @@ impl Target {
 }
 
 /// Returns the factor by which the average latency decays over `since`.
-fn kept_after(since: Duration) -> f64 {
+fn decay_factor(since: Duration) -> f64 {
     (-since.as_secs_f64() / DECAY.as_secs_f64()).exp()
 }
 
@@ -244,13 +244,13 @@ fn kept_after(since: Duration) -> f64 {
 pub(super) struct Targets {
     changed: Arc<Notify>,
     freed: Arc<Notify>,
-    by_id: BTreeMap<String, Held>,
-    room: Arc<AtomicU32>,
+    by_id: BTreeMap<String, TargetEntry>,
+    ejection_budget: Arc<AtomicU32>,
     slow_start: Duration,
 }
 
 #[derive(Debug)]
-struct Held {
+struct TargetEntry {
     endpoint: String,
     target: Arc<Target>,
     _task: OwnedTask,
@@ -261,7 +261,7 @@ impl Targets {
     /// request completes.
     pub(super) fn new(changed: Arc<Notify>, freed: Arc<Notify>) -> Targets {
         let slow_start = Duration::ZERO;
-        Targets { changed, freed, by_id: BTreeMap::new(), room: Arc::default(), slow_start }
+        Targets { changed, freed, by_id: BTreeMap::new(), ejection_budget: Arc::default(), slow_start }
     }
 
     /// Connects to new instances, drops removed ones, and returns the selection of eligible instances.
@@ -284,14 +284,14 @@ impl Targets {
         let now = Instant::now();
         let mut known = Vec::with_capacity(candidates.len());
         for entry in candidates {
-            let Some(target) = self.hold(&entry, &policy.port) else { continue };
+            let Some(target) = self.target_for(&entry, &policy.port) else { continue };
             *target.outlier.lock().unwrap_or_else(PoisonError::into_inner) = policy.outlier;
             let part = target.refresh(now, self.slow_start);
             known.push((entry, target, part));
         }
         let ejected = known.iter().filter(|(_, target, _)| target.is_ejected.load(Ordering::Acquire)).count();
-        let most = known.len() as u64 * u64::from(policy.outlier.ejected_permille_max) / 1000;
-        self.room.store((most as u32).saturating_sub(ejected as u32), Ordering::Release);
+        let limit = known.len() as u64 * u64::from(policy.outlier.ejected_permille_max) / 1000;
+        self.ejection_budget.store((limit as u32).saturating_sub(ejected as u32), Ordering::Release);
         Selection::new(&service, policy, known, locale, picker)
     }
 
@@ -299,14 +299,14 @@ impl Targets {
     /// tick.
     pub(super) fn next_change(&self) -> Option<Instant> {
         let tick = Instant::now() + SLOW_START_TICK;
-        let of_target = |held: &Held| {
+        let of_target = |held: &TargetEntry| {
             let times = held.target.times();
-            times.ejected_until.or(times.back_since.map(|_| tick))
+            times.ejected_until.or(times.slow_start_since.map(|_| tick))
         };
         self.by_id.values().filter_map(of_target).min()
     }
 
-    fn hold(&mut self, entry: &Entry, port: &str) -> Option<Arc<Target>> {
+    fn target_for(&mut self, entry: &Entry, port: &str) -> Option<Arc<Target>> {
         let instance = &entry.instance;
         if let Some(held) = self.by_id.get(&instance.id) {
             return Some(held.target.clone());
@@ -320,14 +320,14 @@ impl Targets {
             }
         };
         let endpoint = endpoint
-            .connect_timeout(CONNECT_MAX)
+            .connect_timeout(CONNECT_TIMEOUT)
             .tcp_nodelay(true)
-            .tcp_keepalive(Some(PROBE))
-            .tcp_keepalive_interval(Some(PROBE / 4))
+            .tcp_keepalive(Some(KEEPALIVE))
+            .tcp_keepalive_interval(Some(KEEPALIVE / 4))
             .tcp_keepalive_retries(Some(4))
             // While calls are in flight, pings detect a dead connection sooner than TCP retransmission does.
             .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(PROBE)
+            .keep_alive_timeout(KEEPALIVE)
             .keep_alive_while_idle(false);
         let target = Arc::new(Target {
             changed: self.changed.clone(),
@@ -338,13 +338,13 @@ impl Targets {
             is_ejected: AtomicBool::new(false),
             in_flight: AtomicU64::new(0),
             failures: AtomicU32::new(0),
-            unanswered: AtomicU32::new(0),
-            room: self.room.clone(),
+            timeouts: AtomicU32::new(0),
+            ejection_budget: self.ejection_budget.clone(),
             outlier: Mutex::new(quorate_core::registry::Policy::default().outlier),
             times: Mutex::default(),
         });
         let task = OwnedTask(tokio::spawn(target.clone().run(endpoint)));
-        let held = Held { endpoint: address, target: target.clone(), _task: task };
+        let held = TargetEntry { endpoint: address, target: target.clone(), _task: task };
         self.by_id.insert(instance.id.clone(), held);
         Some(target)
     }
@@ -358,7 +358,7 @@ impl Target {
     }
 
     /// Returns a target that counts as connected without having a real connection.
-    pub(super) fn standing(outlier: Outlier, room: Arc<AtomicU32>) -> Arc<Target> {
+    pub(super) fn stub(outlier: Outlier, ejection_budget: Arc<AtomicU32>) -> Arc<Target> {
         Arc::new(Target {
             changed: Arc::default(),
             freed: Arc::default(),
@@ -368,8 +368,8 @@ impl Target {
             is_ejected: AtomicBool::new(false),
             in_flight: AtomicU64::new(0),
             failures: AtomicU32::new(0),
-            unanswered: AtomicU32::new(0),
-            room,
+            timeouts: AtomicU32::new(0),
+            ejection_budget,
             outlier: Mutex::new(outlier),
             times: Mutex::default(),
         })
@@ -385,15 +385,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn failures_in_a_row_put_aside_for_longer_each_time_and_it_comes_back_slowly() {
-        let target = Target::standing(outlier(), Arc::new(AtomicU32::new(10)));
+    async fn consecutive_failures_eject_with_backoff_and_slow_start() {
+        let target = Target::stub(outlier(), Arc::new(AtomicU32::new(10)));
         let slow = Duration::from_secs(4);
-        let fail = |times: usize| (0..times).for_each(|_| target.fail(Duration::ZERO));
-        fail(2);
-        target.succeed(Duration::ZERO);
-        fail(2);
+        let record_failure = |times: usize| (0..times).for_each(|_| target.record_failure(Duration::ZERO));
+        record_failure(2);
+        target.record_success(Duration::ZERO);
+        record_failure(2);
         assert!(target.is_available(), "the failures were not consecutive");
-        fail(1);
+        record_failure(1);
         assert!(!target.is_available());
         tokio::time::advance(Duration::from_millis(999)).await;
         target.refresh(Instant::now(), slow);
@@ -404,7 +404,7 @@ mod tests {
         tokio::time::advance(Duration::from_secs(2)).await;
         assert_eq!(target.refresh(Instant::now(), slow), 0.5);
         // A second ejection before the count is reset lasts twice as long.
-        fail(3);
+        record_failure(3);
         tokio::time::advance(Duration::from_millis(1500)).await;
         target.refresh(Instant::now(), slow);
         assert!(!target.is_available());
@@ -416,12 +416,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn ejections_are_counted_until_it_has_served_for_long_whatever_the_slow_start() {
+    async fn the_ejection_count_resets_only_after_a_long_healthy_period() {
         for slow in [Duration::ZERO, Duration::from_millis(100)] {
-            let target = Target::standing(outlier(), Arc::new(AtomicU32::new(10)));
+            let target = Target::stub(outlier(), Arc::new(AtomicU32::new(10)));
             let mut lasted = Vec::new();
             for in_service in [50, 50, 50, 10_000, 0] {
-                (0..3).for_each(|_| target.fail(Duration::ZERO));
+                (0..3).for_each(|_| target.record_failure(Duration::ZERO));
                 let since = Instant::now();
                 while !target.is_available() {
                     tokio::time::advance(Duration::from_millis(50)).await;
@@ -435,42 +435,42 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_that_answers_nothing_is_given_up() {
-        let target = Target::standing(outlier(), Arc::default());
-        *target.present() = Some((7, Endpoint::from_static("http://127.0.0.1:1").connect_lazy()));
-        let miss = |times: usize| (0..times).for_each(|_| target.miss(7, UNANSWERED_MIN));
-        miss(2);
-        target.hear();
-        miss(2);
+    async fn consecutive_timeouts_close_the_connection() {
+        let target = Target::stub(outlier(), Arc::default());
+        *target.lock_channel() = Some((7, Endpoint::from_static("http://127.0.0.1:1").connect_lazy()));
+        let record_timeout = |times: usize| (0..times).for_each(|_| target.record_timeout(7, COUNTED_TIMEOUT_MIN));
+        record_timeout(2);
+        target.record_response();
+        record_timeout(2);
         assert!(target.is_available(), "the timeouts were not consecutive");
-        miss(1);
+        record_timeout(1);
         assert!(!target.is_available() && target.channel().is_none());
     }
 
     #[test]
-    fn no_more_than_the_allowed_part_is_put_aside() {
-        let room = Arc::new(AtomicU32::new(1));
-        let targets: Vec<_> = (0..3).map(|_| Target::standing(outlier(), room.clone())).collect();
+    fn ejections_are_limited_to_the_allowed_share() {
+        let ejection_budget = Arc::new(AtomicU32::new(1));
+        let targets: Vec<_> = (0..3).map(|_| Target::stub(outlier(), ejection_budget.clone())).collect();
         for target in &targets {
-            (0..10).for_each(|_| target.fail(Duration::ZERO));
+            (0..10).for_each(|_| target.record_failure(Duration::ZERO));
         }
         assert_eq!(targets.iter().filter(|target| target.is_available()).count(), 2);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn latency_peaks_at_once_and_calms_slowly() {
-        let target = Target::standing(outlier(), Arc::default());
+    async fn latency_peaks_immediately_and_decays_slowly() {
+        let target = Target::stub(outlier(), Arc::default());
         assert_eq!(target.latency(), None);
-        target.succeed(Duration::from_millis(10));
-        target.succeed(Duration::from_millis(500));
+        target.record_success(Duration::from_millis(10));
+        target.record_success(Duration::from_millis(500));
         let latency = || target.latency().expect("a latency was recorded");
         assert_eq!(latency(), 0.5);
         tokio::time::advance(Duration::from_secs(1)).await;
-        target.succeed(Duration::from_millis(10));
+        target.record_success(Duration::from_millis(10));
         assert!((0.4..0.5).contains(&latency()), "{}", latency());
         tokio::time::advance(Duration::from_secs(60)).await;
         assert!(latency() < 0.02, "the peak should decay without traffic: {}", latency());
-        target.succeed(Duration::from_millis(10));
+        target.record_success(Duration::from_millis(10));
         assert!(latency() < 0.02, "{}", latency());
     }
 }

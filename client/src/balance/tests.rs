@@ -15,13 +15,13 @@ use super::target::Target;
 use crate::registry::{Instance, Service};
 
 /// A service with a stub target for each instance.
-struct World {
+struct Fixture {
     service: Arc<Service>,
     targets: BTreeMap<String, Arc<Target>>,
 }
 
-impl World {
-    fn new(policy: Policy, instances: Vec<Instance>) -> World {
+impl Fixture {
+    fn new(policy: Policy, instances: Vec<Instance>) -> Fixture {
         let name: ServiceName = "orders".parse().expect("the service name is valid");
         let mut catalog = Catalog::new(Zxid(0));
         let stat = |zxid| Stat {
@@ -34,11 +34,11 @@ impl World {
         let mut targets = BTreeMap::new();
         for (zxid, instance) in (2..).zip(&instances) {
             catalog.put(&name.instance_path(&instance.id), Some(&instance.encode()), &stat(zxid));
-            targets.insert(instance.id.clone(), Target::standing(policy.outlier, Arc::default()));
+            targets.insert(instance.id.clone(), Target::stub(policy.outlier, Arc::default()));
         }
         catalog.put(&name.policy_path(), Some(&policy.encode()), &stat(1));
         catalog.settle();
-        World { service: catalog.service(&name).expect("the catalog has the service").clone(), targets }
+        Fixture { service: catalog.service(&name).expect("the catalog has the service").clone(), targets }
     }
 
     fn select(&self, locale: &Locale) -> Selection {
@@ -73,9 +73,9 @@ fn shares(selection: &Selection, picks: usize) -> BTreeMap<String, usize> {
 }
 
 #[test]
-fn turns_are_taken_by_weight_and_evenly() {
-    let world = World::new(with(Balancing::WeightedRoundRobin), instances(&[1, 2, 7]));
-    let selection = world.select(&Locale::default());
+fn round_robin_spreads_picks_evenly_by_weight() {
+    let fixture = Fixture::new(with(Balancing::WeightedRoundRobin), instances(&[1, 2, 7]));
+    let selection = fixture.select(&Locale::default());
     // The shares must hold in every run of 100 picks, not only on average.
     for _ in 0..50 {
         let shares = shares(&selection, 100);
@@ -83,40 +83,40 @@ fn turns_are_taken_by_weight_and_evenly() {
             assert!(shares[id].abs_diff(due) <= 2, "{id}: {shares:?}");
         }
     }
-    let world = World::new(with(Balancing::RoundRobin), instances(&[1, 2, 7]));
-    assert!(shares(&world.select(&Locale::default()), 99).values().all(|share| *share == 33));
+    let fixture = Fixture::new(with(Balancing::RoundRobin), instances(&[1, 2, 7]));
+    assert!(shares(&fixture.select(&Locale::default()), 99).values().all(|share| *share == 33));
 }
 
 #[test]
-fn chance_follows_the_weights_if_asked() {
+fn only_the_weighted_random_picker_uses_weights() {
     for (balancing, due) in [(Balancing::WeightedRandom, 0.7), (Balancing::Random, 1.0 / 3.0)] {
-        let world = World::new(with(balancing), instances(&[1, 2, 7]));
-        let share = shares(&world.select(&Locale::default()), 20_000)["i02"] as f64 / 20_000.0;
+        let fixture = Fixture::new(with(balancing), instances(&[1, 2, 7]));
+        let share = shares(&fixture.select(&Locale::default()), 20_000)["i02"] as f64 / 20_000.0;
         assert!((share - due).abs() < 0.03, "{balancing:?}: {share}");
     }
 }
 
 #[test]
 fn the_better_of_two_is_picked() {
-    let loaded = |balancing, load: fn(&World)| {
+    let loaded = |balancing, load: fn(&Fixture)| {
         let mut some = instances(&[1, 1]);
         (some[0].load, some[1].load) = (Some(900), Some(100));
-        let world = World::new(with(balancing), some);
-        load(&world);
-        shares(&world.select(&Locale::default()), 200)
+        let fixture = Fixture::new(with(balancing), some);
+        load(&fixture);
+        shares(&fixture.select(&Locale::default()), 200)
     };
-    let busy = |world: &World| {
-        world.targets["i00"].in_flight.fetch_add(5, Ordering::Relaxed);
+    let busy = |fixture: &Fixture| {
+        fixture.targets["i00"].in_flight.fetch_add(5, Ordering::Relaxed);
     };
     assert_eq!(loaded(Balancing::LeastRequest, busy)["i01"], 200);
-    let slow = |world: &World| {
-        world.targets["i00"].succeed(std::time::Duration::from_millis(100));
-        world.targets["i01"].succeed(std::time::Duration::from_millis(1));
+    let slow = |fixture: &Fixture| {
+        fixture.targets["i00"].record_success(std::time::Duration::from_millis(100));
+        fixture.targets["i01"].record_success(std::time::Duration::from_millis(1));
     };
     assert_eq!(loaded(Balancing::PeakEwma, slow)["i01"], 200);
-    let hanging = |world: &World| {
-        world.targets["i00"].begin();
-        world.targets["i01"].succeed(std::time::Duration::from_millis(500));
+    let hanging = |fixture: &Fixture| {
+        fixture.targets["i00"].begin();
+        fixture.targets["i01"].record_success(std::time::Duration::from_millis(500));
     };
     assert_eq!(loaded(Balancing::PeakEwma, hanging)["i01"], 200, "i00 has never responded");
     assert_eq!(loaded(Balancing::LeastLoad, |_| {})["i01"], 200);
@@ -125,15 +125,15 @@ fn the_better_of_two_is_picked() {
 #[test]
 fn a_key_stays_with_its_owner_until_that_is_full() {
     for balancing in [Balancing::RingHash, Balancing::Maglev] {
-        let world = World::new(with(balancing), instances(&[1; 5]));
-        let selection = world.select(&Locale::default());
+        let fixture = Fixture::new(with(balancing), instances(&[1; 5]));
+        let selection = fixture.select(&Locale::default());
         let pick = |key: &str| {
             selection.pick(Some(hash_key(key))).expect("an instance is available").entry.instance.id.clone()
         };
         let owner = pick("customer-42");
         assert!((0..20).all(|_| pick("customer-42") == owner), "{balancing:?}");
         if balancing == Balancing::RingHash {
-            let ring = world.service.ring();
+            let ring = fixture.service.ring();
             assert_eq!(
                 ring.locate(b"customer-42", 1)[0].instance.id,
                 owner,
@@ -143,30 +143,30 @@ fn a_key_stays_with_its_owner_until_that_is_full() {
         // All requests have one key: no instance gets more than a quarter above the mean.
         for placed in 1..=100u64 {
             let id = pick("customer-42");
-            let held = world.targets[&id].in_flight.fetch_add(1, Ordering::Relaxed) + 1;
+            let held = fixture.targets[&id].in_flight.fetch_add(1, Ordering::Relaxed) + 1;
             assert!(held <= (1250 * placed).div_ceil(5000), "{balancing:?}: {held} of {placed}");
         }
     }
 }
 
 #[test]
-fn the_own_zone_is_used_until_too_few_of_it_are_left() {
+fn the_local_zone_is_used_until_too_few_instances_remain() {
     let mut all = instances(&[1; 4]);
     for (instance, zone) in all.iter_mut().zip(["z1", "z1", "z1", "z2"]) {
         instance.locality.zone = zone.into();
     }
     let policy = Policy { is_zone_aware: true, ..Policy::default() };
-    let world = World::new(policy, all);
+    let fixture = Fixture::new(policy, all);
     let ids = |zone: &str| -> String {
-        let selection = world.select(&Locale { zone: zone.into(), cluster: String::new() });
+        let selection = fixture.select(&Locale { zone: zone.into(), cluster: String::new() });
         let ids: Vec<String> =
             selection.candidates().map(|candidate| candidate.entry.instance.id[2..].to_string()).collect();
         ids.concat()
     };
     assert_eq!((ids("z1"), ids("z2"), ids("")), ("012".into(), "3".into(), "0123".into()));
-    world.targets["i00"].disconnect();
+    fixture.targets["i00"].disconnect();
     assert_eq!(ids("z1"), "12");
-    world.targets["i01"].disconnect();
+    fixture.targets["i01"].disconnect();
     assert_eq!(ids("z1"), "23", "less than half of the zone is left");
 }
 
@@ -174,43 +174,43 @@ fn the_own_zone_is_used_until_too_few_of_it_are_left() {
 fn priorities_and_clusters_come_in_order() {
     let mut all = instances(&[1; 3]);
     (all[1].priority, all[2].cluster) = (1, "far".into());
-    let world = World::new(Policy::default(), all);
-    let first = |world: &World| {
-        let selection = world.select(&Locale::default());
+    let fixture = Fixture::new(Policy::default(), all);
+    let first = |fixture: &Fixture| {
+        let selection = fixture.select(&Locale::default());
         selection.candidates().map(|candidate| candidate.entry.instance.id.clone()).collect::<Vec<_>>()
     };
-    assert_eq!(first(&world), ["i00"]);
-    world.targets["i00"].disconnect();
-    assert_eq!(first(&world), ["i01"]);
-    world.targets["i01"].disconnect();
-    assert_eq!(first(&world), ["i02"]);
+    assert_eq!(first(&fixture), ["i00"]);
+    fixture.targets["i00"].disconnect();
+    assert_eq!(first(&fixture), ["i01"]);
+    fixture.targets["i01"].disconnect();
+    assert_eq!(first(&fixture), ["i02"]);
 }
 
 #[test]
-fn a_split_gives_releases_their_parts_and_an_absent_one_gives_its_part_away() {
+fn a_traffic_split_ignores_versions_without_instances() {
     let mut all = instances(&[1; 4]);
     for (instance, version) in all.iter_mut().zip(["v1", "v1", "v1", "v2"]) {
         instance.version = version.into();
     }
     let part = |version: &str, weight| Split { version: version.into(), weight };
     let split = vec![part("v1", 90), part("v2", 10), part("v3", 500), part("v4", 0)];
-    let world = World::new(Policy { split, ..Policy::default() }, all);
-    let share = shares(&world.select(&Locale::default()), 20_000)["i03"] as f64 / 20_000.0;
+    let fixture = Fixture::new(Policy { split, ..Policy::default() }, all);
+    let share = shares(&fixture.select(&Locale::default()), 20_000)["i03"] as f64 / 20_000.0;
     assert!((share - 0.1).abs() < 0.02, "{share}");
 }
 
 #[test]
-fn what_is_full_or_broken_is_not_picked() {
+fn a_full_or_disconnected_instance_is_not_picked() {
     let breaker = Some(CircuitBreaker { requests: 2, pending: 0 });
-    let world = World::new(Policy { circuit_breaker: breaker, ..Policy::default() }, instances(&[1; 3]));
-    let selection = world.select(&Locale::default());
+    let fixture = Fixture::new(Policy { circuit_breaker: breaker, ..Policy::default() }, instances(&[1; 3]));
+    let selection = fixture.select(&Locale::default());
     // The connection fails after the selection was built.
-    world.targets["i00"].disconnect();
+    fixture.targets["i00"].disconnect();
     for _ in 0..4 {
         let picked = selection.pick(None).expect("an instance is below its limit").entry.instance.id.clone();
-        world.targets[&picked].in_flight.fetch_add(1, Ordering::Relaxed);
+        fixture.targets[&picked].in_flight.fetch_add(1, Ordering::Relaxed);
     }
-    let held = |id: &str| world.targets[id].in_flight.load(Ordering::Relaxed);
+    let held = |id: &str| fixture.targets[id].in_flight.load(Ordering::Relaxed);
     assert_eq!((held("i00"), held("i01"), held("i02")), (0, 2, 2));
     assert!(selection.pick(None).is_none());
 }

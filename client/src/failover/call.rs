@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::error::{Error as Refusal, ErrorKind};
+use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_proto::convert::error_from_status;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -54,27 +54,27 @@ pub enum CallError {
     Unreachable(Unreachable),
     /// The last member's error. Its kind is `OutcomeUnknown` if a write may have taken effect.
     #[error("{0}")]
-    Failed(Refusal),
+    Failed(Rejection),
 }
 
 /// Converts a gRPC status into a Quorate error. A broken connection becomes `OutcomeUnknown`, and a rejected
 /// certificate becomes `AuthFailed`.
-pub fn classify(status: &Status) -> Refusal {
+pub fn classify(status: &Status) -> Rejection {
     if let Some(reason) = explain(status) {
-        return Refusal::new(ErrorKind::AuthFailed, reason);
+        return Rejection::new(ErrorKind::AuthFailed, reason);
     }
     let error = error_from_status(status);
     // tonic reports a stream that was reset, or that ends within a message, as INTERNAL.
     let is_broken = std::error::Error::source(status).is_some()
         || ["h2 protocol error", "Unexpected EOF"].iter().any(|text| status.message().starts_with(text));
     match error.kind {
-        ErrorKind::Internal if is_broken => Refusal { kind: ErrorKind::OutcomeUnknown, ..error },
+        ErrorKind::Internal if is_broken => Rejection { kind: ErrorKind::OutcomeUnknown, ..error },
         _ => error,
     }
 }
 
 /// Returns whether another member, or a later attempt, may serve a read or a stream that failed with `error`.
-pub fn is_transient(error: &Refusal) -> bool {
+pub fn is_transient(error: &Rejection) -> bool {
     error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown
 }
 
@@ -88,7 +88,7 @@ struct Attempts {
     unimplemented: Vec<usize>,
     /// Whether an earlier attempt may have been applied, regardless of what a later attempt reports.
     may_be_done: bool,
-    last_error: Option<Refusal>,
+    last_error: Option<Rejection>,
     received_max: u64,
 }
 
@@ -176,7 +176,7 @@ impl Failover {
             None => {
                 attempts.timeouts.attempt = attempts.timeouts.attempt.saturating_mul(2);
                 let detail = format!("no response within {:?}", attempts.timeouts.total);
-                Refusal::new(ErrorKind::OutcomeUnknown, detail)
+                Rejection::new(ErrorKind::OutcomeUnknown, detail)
             }
         };
         if error.kind == ErrorKind::Unimplemented && attempts.unimplemented.len() + 1 < self.targets.len() {
@@ -225,12 +225,12 @@ impl Attempts {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    fn give_up(&self, error: Refusal) -> CallError {
+    fn give_up(&self, error: Rejection) -> CallError {
         let kind = match error.kind {
             ErrorKind::OutcomeUnknown if self.retry == Retry::Read => ErrorKind::Unavailable,
             kind if self.may_be_done && kind.is_retryable() => ErrorKind::OutcomeUnknown,
             kind => kind,
         };
-        CallError::Failed(Refusal { kind, ..error })
+        CallError::Failed(Rejection { kind, ..error })
     }
 }

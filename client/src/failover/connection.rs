@@ -74,7 +74,7 @@ impl Target {
             }
         });
         let channel = endpoint.connect_with_connector(connector).await;
-        let channel = channel.map_err(|error| failed(&tls::told(&error), tls::explain(&error)))?;
+        let channel = channel.map_err(|error| failed(&tls::describe(&error), tls::explain(&error)))?;
         let phase = phase.wait_for(|phase| *phase != Phase::Opening).await.map(|phase| *phase);
         match phase {
             Ok(Phase::Open | Phase::Closed) => Ok(Connection { index, channel, traffic }),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::request::Consistency;
 
-use super::contender::fired;
+use super::contender::wait_for_event;
 use crate::client::Client;
 use crate::error::Result;
 
@@ -71,7 +71,7 @@ impl Barrier {
             if stat.is_none() {
                 return Ok(());
             }
-            fired(changed).await?;
+            wait_for_event(changed).await?;
             // The watch reports every change after the first read, so session consistency is now sufficient.
             consistency = Consistency::Session;
         }

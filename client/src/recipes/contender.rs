@@ -31,10 +31,10 @@ use crate::watch::OneShot;
 
 /// How long a contender trusts a read of its own node. After that it re-reads the queue before reporting that
 /// it is first.
-const SEEN_MAX: Duration = Duration::from_millis(50);
+const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
 
 /// The delay before retrying a failed check of the contender's own node.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A pending `exists` request with a one-shot watch.
 type Watched = Pending<(Option<Stat>, OneShot)>;
@@ -45,7 +45,7 @@ pub(super) struct Contender {
     client: Client,
     parent: String,
     created: Created,
-    is_gone: bool,
+    is_deleted: bool,
 }
 
 impl Contender {
@@ -54,11 +54,11 @@ impl Contender {
         let prefix = child(parent, CONTENDER);
         loop {
             let create = client.create(&prefix, data.clone()).mode(CreateMode::EphemeralSequential);
-            let joining = Joining { client: client.clone(), pending: Some(create.send()) };
-            match joining.await_created().await {
+            let create_request = PendingCreate { client: client.clone(), pending: Some(create.send()) };
+            match create_request.await_created().await {
                 Ok(created) => {
                     let (client, parent) = (client.clone(), parent.to_string());
-                    return Ok(Contender { client, parent, created, is_gone: false });
+                    return Ok(Contender { client, parent, created, is_deleted: false });
                 }
                 Err(error) if error.kind() == ErrorKind::NoNode => client.ensure_path(parent).await?,
                 Err(error) => return Err(error),
@@ -87,22 +87,22 @@ impl Contender {
     ///
     /// A session-consistent read suffices: a read that sees this contender's node also sees all earlier ones.
     pub(super) async fn before(&self, with_data: bool) -> Result<Vec<(String, Option<Bytes>)>> {
-        let (queue, joined) = (self.queue(with_data), self.joined());
+        let (queue, check_own_node) = (self.queue(with_data), self.check_own_node());
         let queue = queue.await?;
-        joined.await?;
+        check_own_node.await?;
         self.before_in(queue)
     }
 
     /// Returns at least the two nearest predecessors in queue order, or all if there are fewer. The reads are
     /// queued before the future is polled.
     pub(super) fn nearest(&self) -> impl Future<Output = Result<Vec<String>>> {
-        let asked = self.number().map(|own| (own, nearest::ask(&self.client, &self.parent, own)));
-        let joined = self.joined();
+        let pending = self.number().map(|own| (own, nearest::list_pages(&self.client, &self.parent, own)));
+        let check_own_node = self.check_own_node();
         async move {
-            let (own, answers) = asked?;
-            let answers = answers.await?;
-            joined.await?;
-            if let Some(before) = nearest::judge(&answers, own) {
+            let (own, lists) = pending?;
+            let lists = lists.await?;
+            check_own_node.await?;
+            if let Some(before) = nearest::predecessors_in(&lists, own) {
                 return Ok(before);
             }
             let before = self.before(false).await?;
@@ -121,7 +121,7 @@ impl Contender {
     /// Queues a read that checks that this contender's node still exists. Sent after a read of the queue, it
     /// confirms that the queue was not deleted and recreated, in which case another contender may have the
     /// same name.
-    fn joined(&self) -> impl Future<Output = Result<()>> {
+    fn check_own_node(&self) -> impl Future<Output = Result<()>> {
         let own = self.client.exists(self.path()).consistency(Consistency::Session).into_future();
         async move {
             let is_own = own.await?.is_some_and(|stat| stat.czxid == self.token());
@@ -143,10 +143,10 @@ impl Contender {
     /// With several predecessors, this watches the second nearest. Once that one is deleted, the nearest is
     /// usually the holder. That is confirmed while the lock is still held, so the handover needs no further
     /// read.
-    pub(super) async fn reach_front(&self) -> Result<()> {
+    pub(super) async fn wait_until_first(&self) -> Result<()> {
         let mut likely_holder: Option<String> = None;
         loop {
-            let asked = Instant::now();
+            let read_at = Instant::now();
             // Pipeline the reads: queue all of them before awaiting any.
             let before = self.nearest();
             let likely = likely_holder.take().map(|name| (self.watched(&name), name));
@@ -155,15 +155,15 @@ impl Contender {
                 [] => return Ok(()),
                 [holder] => {
                     match likely {
-                        Some((watched, name)) if name == *holder => self.gone_from(watched, holder).await?,
-                        _ => self.gone(holder).await?,
+                        Some((watched, name)) if name == *holder => self.wait_for_deletion_with(watched, holder).await?,
+                        _ => self.wait_for_deletion(holder).await?,
                     }
-                    if asked.elapsed() <= SEEN_MAX {
+                    if read_at.elapsed() <= OWN_READ_MAX_AGE {
                         return Ok(());
                     }
                 }
                 [.., last_but_one, last] => {
-                    self.gone(last_but_one).await?;
+                    self.wait_for_deletion(last_but_one).await?;
                     likely_holder = Some(last.clone());
                 }
             }
@@ -171,11 +171,11 @@ impl Contender {
     }
 
     /// Returns the number of predecessors, and a watch that fires when any contender joins or leaves.
-    pub(super) async fn before_and_change(&self) -> Result<(usize, OneShot)> {
+    pub(super) async fn count_and_watch(&self) -> Result<(usize, OneShot)> {
         let list = self.client.list(&self.parent).consistency(Consistency::Session);
-        let (list, joined) = (list.and_watch().into_future(), self.joined());
+        let (list, check_own_node) = (list.and_watch().into_future(), self.check_own_node());
         let (list, change) = list.await?;
-        joined.await?;
+        check_own_node.await?;
         let own = self.number()?;
         let numbers = list.children.iter().filter_map(|child| queue_number(&child.name));
         Ok((numbers.filter(|number| *number < own).count(), change))
@@ -186,16 +186,16 @@ impl Contender {
     }
 
     /// Waits until the predecessor called `name` has been deleted.
-    pub(super) async fn gone(&self, name: &str) -> Result<()> {
-        self.gone_from(self.watched(name), name).await
+    pub(super) async fn wait_for_deletion(&self, name: &str) -> Result<()> {
+        self.wait_for_deletion_with(self.watched(name), name).await
     }
 
-    async fn gone_from(&self, mut watched: Watched, name: &str) -> Result<()> {
+    async fn wait_for_deletion_with(&self, mut watched: Watched, name: &str) -> Result<()> {
         loop {
             let (stat, changed) = watched.await?;
             // If the queue was deleted and recreated, the name may now belong to a later contender.
-            let is_there = stat.is_some_and(|stat| stat.czxid < self.token());
-            if !is_there || fired(changed).await? == Some(EventKind::NodeDeleted) {
+            let exists = stat.is_some_and(|stat| stat.czxid < self.token());
+            if !exists || wait_for_event(changed).await? == Some(EventKind::NodeDeleted) {
                 return Ok(());
             }
             watched = self.watched(name);
@@ -210,10 +210,10 @@ impl Contender {
     /// Waits until this contender's node is deleted or the session ends, and returns the reason.
     pub(super) async fn lost(&self) -> Error {
         loop {
-            match self.gone_or_anothers().await {
+            match self.wait_for_own_deletion().await {
                 Ok(()) => return lost(self.token()),
                 // The check failed, which does not mean that the node was deleted.
-                Err(error) if error.is_retryable() => tokio::time::sleep(ASK_AGAIN).await,
+                Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error) => return error,
             }
         }
@@ -221,11 +221,11 @@ impl Contender {
 
     /// Waits until this contender's node is deleted. Compares the czxid, because a recreated parent may hold
     /// another node with the same name.
-    async fn gone_or_anothers(&self) -> Result<()> {
+    async fn wait_for_own_deletion(&self) -> Result<()> {
         loop {
             let (stat, changed) = self.watched(self.name()).await?;
             let is_own = stat.is_some_and(|stat| stat.czxid == self.token());
-            if !is_own || fired(changed).await? == Some(EventKind::NodeDeleted) {
+            if !is_own || wait_for_event(changed).await? == Some(EventKind::NodeDeleted) {
                 return Ok(());
             }
         }
@@ -235,26 +235,26 @@ impl Contender {
     /// leaves another contender's node with the same name untouched.
     pub(super) async fn leave(mut self) -> Result<()> {
         self.client.delete_own(self.path(), self.token()).await?;
-        self.is_gone = true;
+        self.is_deleted = true;
         Ok(())
     }
 }
 
 impl Drop for Contender {
     fn drop(&mut self) {
-        if !self.is_gone {
-            self.client.take_away(&self.created.path, self.token());
+        if !self.is_deleted {
+            self.client.queue_delete_own(&self.created.path, self.token());
         }
     }
 }
 
 /// A pending create of a contender's node. If it is dropped, the node is deleted once the create completes.
-struct Joining {
+struct PendingCreate {
     client: Client,
     pending: Option<Pending<Created>>,
 }
 
-impl Joining {
+impl PendingCreate {
     async fn await_created(mut self) -> Result<Created> {
         let pending = self.pending.as_mut().expect("the future is present until it completes");
         let created = pending.await;
@@ -263,14 +263,14 @@ impl Joining {
     }
 }
 
-impl Drop for Joining {
+impl Drop for PendingCreate {
     fn drop(&mut self) {
         let Some(pending) = self.pending.take() else { return };
         let client = self.client.clone();
         // The task ends when the response arrives or the session ends.
         self.client.handle.runtime().spawn(async move {
             if let Ok(created) = pending.await {
-                client.take_away(&created.path, created.stat.czxid);
+                client.queue_delete_own(&created.path, created.stat.czxid);
             }
         });
     }
@@ -281,7 +281,7 @@ impl Drop for Joining {
 ///
 /// # Errors
 /// The session has ended.
-pub(super) async fn fired(change: OneShot) -> Result<Option<EventKind>> {
+pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<EventKind>> {
     match change.await {
         Ok(event) => Ok(Some(event.kind)),
         Err(error) if error.kind() == ErrorKind::WatchGap => Ok(None),
@@ -296,7 +296,7 @@ pub(super) fn child(parent: &str, name: &str) -> String {
 
 /// Returns a listed child's Stat, or `NoAuth` if the member omitted it because the caller may not read the
 /// child.
-pub(super) fn readable(path: &str, stat: Option<Stat>) -> Result<Stat> {
+pub(super) fn require_stat(path: &str, stat: Option<Stat>) -> Result<Stat> {
     stat.ok_or_else(|| {
         let error =
             quorate_core::error::Error::new(ErrorKind::NoAuth, format!("no READ permission on {path}"));

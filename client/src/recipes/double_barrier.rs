@@ -11,7 +11,7 @@ use quorate_core::id::Zxid;
 use quorate_core::request::Consistency;
 use quorate_core::znode::Stat;
 
-use super::contender::{Contender, child, fired};
+use super::contender::{Contender, child, wait_for_event};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -36,7 +36,7 @@ impl DoubleBarrier {
     ///
     /// # Cancel safety
     /// Dropping the future leaves the barrier again.
-    pub async fn enter(&self) -> Result<Inside> {
+    pub async fn enter(&self) -> Result<DoubleBarrierGuard> {
         let (members, ready) = (child(&self.path, "members"), child(&self.path, "ready"));
         let member = Contender::join(&self.client, &members, Bytes::new()).await?;
         loop {
@@ -44,7 +44,7 @@ impl DoubleBarrier {
                 self.client.exists(&ready).consistency(Consistency::Session).and_watch().await?;
             if let Some(Stat { czxid: round, .. }) = stat {
                 if round > member.token() {
-                    return Ok(Inside { member, members, ready, round });
+                    return Ok(DoubleBarrierGuard { member, members, ready, round });
                 }
                 // This `ready` node belongs to an earlier round. Wait for that round to end.
                 end_round(&self.client, &members, &ready, round).await?;
@@ -59,7 +59,7 @@ impl DoubleBarrier {
                 }
                 continue;
             }
-            fired(created).await?;
+            wait_for_event(created).await?;
         }
     }
 }
@@ -67,14 +67,14 @@ impl DoubleBarrier {
 /// A guard for a participant that has entered a [`DoubleBarrier`] and not yet left it.
 #[derive(Debug)]
 #[must_use = "dropping it leaves the barrier without waiting for the others"]
-pub struct Inside {
+pub struct DoubleBarrierGuard {
     member: Contender,
     members: String,
     ready: String,
     round: Zxid,
 }
 
-impl Inside {
+impl DoubleBarrierGuard {
     /// Leaves the barrier, and waits until all participants of this round have left or lost their sessions.
     ///
     /// # Errors
@@ -83,7 +83,7 @@ impl Inside {
     /// # Cancel safety
     /// The leave is queued when the future is first polled.
     pub async fn leave(self) -> Result<()> {
-        let Inside { member, members, ready, round } = self;
+        let DoubleBarrierGuard { member, members, ready, round } = self;
         let client = member.client().clone();
         member.leave().await?;
         end_round(&client, &members, &ready, round).await
@@ -100,7 +100,7 @@ async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> 
         if !list.children.iter().any(|child| child.stat.is_some_and(is_of_round)) {
             break;
         }
-        fired(changed).await?;
+        wait_for_event(changed).await?;
     }
     // Another participant may already have deleted the node.
     client.delete_own(ready, round).await

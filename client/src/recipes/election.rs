@@ -7,7 +7,7 @@ use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::request::Consistency;
 
-use super::contender::{Contender, child, readable};
+use super::contender::{Contender, child, require_stat};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::watch::Watch;
@@ -45,7 +45,7 @@ impl Election {
     /// Dropping the future withdraws the candidacy.
     pub async fn campaign(&self, value: impl Into<Bytes>) -> Result<Leadership> {
         let contender = Contender::join(&self.client, &self.path, value.into()).await?;
-        contender.reach_front().await?;
+        contender.wait_until_first().await?;
         Ok(Leadership { contender, election: self.path.clone() })
     }
 
@@ -84,7 +84,7 @@ impl Election {
         let first = queued.min_by_key(|(number, _)| *number).map(|(_, child)| child);
         let leader = |first: quorate_core::reply::Child| {
             let path = child(&self.path, &first.name);
-            let token = readable(&path, first.stat)?.czxid;
+            let token = require_stat(&path, first.stat)?.czxid;
             Ok(Leader { path, token, value: first.data })
         };
         first.map(leader).transpose()

@@ -5,7 +5,7 @@ use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
 use quorate_core::request::Consistency;
 
-use super::contender::{Contender, child, readable};
+use super::contender::{Contender, child, require_stat};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::watch::Watch;
@@ -79,7 +79,7 @@ impl Group {
         };
         let member = |found: quorate_core::reply::Child| {
             let path = child(&self.path, &found.name);
-            let token = readable(&path, found.stat)?.czxid;
+            let token = require_stat(&path, found.stat)?.czxid;
             Ok(Member { path, token, data: found.data })
         };
         children.into_iter().map(member).collect()

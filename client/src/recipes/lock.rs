@@ -50,7 +50,7 @@ impl Lock {
     /// Dropping the future removes this contender from the wait queue.
     pub async fn acquire(&self) -> Result<LockGuard> {
         let contender = Contender::join(&self.client, &self.path, self.data.clone()).await?;
-        contender.reach_front().await?;
+        contender.wait_until_first().await?;
         Ok(LockGuard { contender })
     }
 

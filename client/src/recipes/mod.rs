@@ -25,7 +25,7 @@ mod tree_cache;
 
 pub use barrier::Barrier;
 pub use counter::Counter;
-pub use double_barrier::{DoubleBarrier, Inside};
+pub use double_barrier::{DoubleBarrier, DoubleBarrierGuard};
 pub use election::{Election, Leader, LeaderObserver, Leadership};
 pub use group::{Group, GroupObserver, Member, Membership};
 pub use lock::{Lock, LockGuard};
@@ -33,3 +33,7 @@ pub use queue::{Item, Queue};
 pub use read_write_lock::{ReadGuard, ReadWriteLock, WriteGuard};
 pub use semaphore::{Permit, Semaphore};
 pub use tree_cache::{CachedNode, TreeCache};
+
+/// The former name of [`DoubleBarrierGuard`].
+#[deprecated(since = "0.3.0", note = "renamed to `DoubleBarrierGuard`")]
+pub type Inside = DoubleBarrierGuard;

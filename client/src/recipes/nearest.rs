@@ -19,7 +19,7 @@ const NEAR: u32 = 32;
 const AFTER_ALL: &str = "lock-:";
 
 /// Queues the three list requests for the contender with sequence number `own`.
-pub(super) fn ask(client: &Client, parent: &str, own: u32) -> Pending<Vec<Children>> {
+pub(super) fn list_pages(client: &Client, parent: &str, own: u32) -> Pending<Vec<Children>> {
     lists(client, &pages(own).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
 }
 
@@ -32,9 +32,9 @@ fn pages(own: u32) -> [(String, u32); 3] {
 
 /// Returns the two nearest predecessors, or all if there are fewer. Returns `None` if the whole queue must be
 /// read.
-pub(super) fn judge(answers: &[Children], own: u32) -> Option<Vec<String>> {
-    let [first, foreign, near] = answers else { return None };
-    if !first.children.first().is_some_and(|child| is_ours(&child.name)) || !foreign.children.is_empty() {
+pub(super) fn predecessors_in(lists: &[Children], own: u32) -> Option<Vec<String>> {
+    let [first, foreign, near] = lists else { return None };
+    if !first.children.first().is_some_and(|child| is_sdk_name(&child.name)) || !foreign.children.is_empty() {
         return None;
     }
     let before = |list: &Children| -> Vec<String> {
@@ -49,7 +49,7 @@ pub(super) fn judge(answers: &[Children], own: u32) -> Option<Vec<String>> {
     (near.len() >= 2).then(|| near.split_off(near.len() - 2))
 }
 
-fn is_ours(name: &str) -> bool {
+fn is_sdk_name(name: &str) -> bool {
     let number = name.strip_prefix(CONTENDER);
     number.is_some_and(|number| number.len() == 10 && number.bytes().all(|byte| byte.is_ascii_digit()))
 }
@@ -63,29 +63,29 @@ mod tests {
     use super::*;
 
     /// Simulates the three lists for a queue with these names, and returns the predecessors found.
-    fn judged(mut names: Vec<String>, own: u32) -> Option<Vec<String>> {
+    fn predecessors(mut names: Vec<String>, own: u32) -> Option<Vec<String>> {
         names.sort_unstable();
         let page = |(after, limit): (String, u32)| {
             let names = names.iter().filter(|name| **name > after).take(limit as usize);
             let children = names.map(|name| Child { name: name.clone(), stat: None, data: None }).collect();
             Children { children, stat: Stat::default(), more: false, zxid: Zxid(1) }
         };
-        judge(&pages(own).map(page), own)
+        predecessors_in(&pages(own).map(page), own)
     }
 
-    fn ours(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
+    fn sdk_names(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
         numbers.into_iter().map(|number| format!("lock-{number:010}")).collect()
     }
 
     #[test]
-    fn a_queue_of_ours_shows_the_last_two_before_a_contender() {
-        assert_eq!(judged(ours(7..4000), 7), Some(vec![]));
-        assert_eq!(judged(ours(7..4000), 8), Some(ours([7])));
-        assert_eq!(judged(ours(7..4000), 9), Some(ours([7, 8])));
-        assert_eq!(judged(ours(0..4000), 3999), Some(ours([3997, 3998])));
-        assert_eq!(judged(ours([0, 1, 2, 9]), 9), Some(ours([1, 2])));
-        assert_eq!(judged(ours([5, 900]), 900), Some(ours([5])), "the only predecessor is at the front");
-        assert_eq!(judged(ours([5, 6, 7, 900]), 900), None, "the predecessors are outside the search window");
+    fn three_lists_find_the_two_nearest_predecessors() {
+        assert_eq!(predecessors(sdk_names(7..4000), 7), Some(vec![]));
+        assert_eq!(predecessors(sdk_names(7..4000), 8), Some(sdk_names([7])));
+        assert_eq!(predecessors(sdk_names(7..4000), 9), Some(sdk_names([7, 8])));
+        assert_eq!(predecessors(sdk_names(0..4000), 3999), Some(sdk_names([3997, 3998])));
+        assert_eq!(predecessors(sdk_names([0, 1, 2, 9]), 9), Some(sdk_names([1, 2])));
+        assert_eq!(predecessors(sdk_names([5, 900]), 900), Some(sdk_names([5])), "the only predecessor is at the front");
+        assert_eq!(predecessors(sdk_names([5, 6, 7, 900]), 900), None, "the predecessors are outside the search window");
     }
 
     #[test]
@@ -93,9 +93,9 @@ mod tests {
         for foreign in
             ["_c_5f-lock-0000000001", "5f0a__lock__0000000001", "x-lock-0000000001", "lock--2147483647"]
         {
-            let mut names = ours(2..9);
+            let mut names = sdk_names(2..9);
             names.push(foreign.to_owned());
-            assert_eq!(judged(names, 2), None, "{foreign}");
+            assert_eq!(predecessors(names, 2), None, "{foreign}");
         }
     }
 }

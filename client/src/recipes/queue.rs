@@ -6,13 +6,13 @@ use quorate_core::id::Zxid;
 use quorate_core::request::Consistency;
 use quorate_core::znode::CreateMode;
 
-use super::contender::{child, fired};
+use super::contender::{child, wait_for_event};
 use crate::client::Client;
 use crate::error::Result;
 
 const PREFIX: &str = "item-";
 /// The number of items to read at once, so that losing one to another consumer needs no new read.
-const LOOK_AHEAD: u32 = 16;
+const PREFETCH: u32 = 16;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl Queue {
     /// # Cancel safety
     /// This method is cancel safe.
     pub async fn peek(&self) -> Result<Item> {
-        Ok(self.some().await?.swap_remove(0))
+        Ok(self.first_items().await?.swap_remove(0))
     }
 
     /// Waits for an item and removes it, so that no other consumer gets it. If this process crashes before
@@ -83,7 +83,7 @@ impl Queue {
     /// Not cancel safe: dropping the future may lose an item.
     pub async fn take(&self) -> Result<Item> {
         loop {
-            for item in self.some().await? {
+            for item in self.first_items().await? {
                 match self.client.delete(&item.path).await {
                     Ok(_) => return Ok(item),
                     // Another consumer took the item first.
@@ -95,10 +95,10 @@ impl Queue {
     }
 
     /// Waits until there are items, and returns the first ones.
-    async fn some(&self) -> Result<Vec<Item>> {
+    async fn first_items(&self) -> Result<Vec<Item>> {
         let mut consistency = Consistency::Linearizable;
         loop {
-            let list = self.client.list(&self.path).limit(LOOK_AHEAD).with_stat().with_data();
+            let list = self.client.list(&self.path).limit(PREFETCH).with_stat().with_data();
             let (list, changed) = match list.consistency(consistency).and_watch().await {
                 Ok(found) => found,
                 Err(error) if error.kind() == ErrorKind::NoNode => {
@@ -123,7 +123,7 @@ impl Queue {
             if !items.is_empty() {
                 return Ok(items);
             }
-            fired(changed).await?;
+            wait_for_event(changed).await?;
             // The watch reports every change after the first read, so session consistency is now sufficient.
             consistency = Consistency::Session;
         }

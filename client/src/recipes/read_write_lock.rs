@@ -39,7 +39,7 @@ impl ReadWriteLock {
             let before = contender.before(true).await?;
             let writer = before.into_iter().rev().find(|(_, data)| data.as_deref() != Some(READER));
             let Some((writer, _)) = writer else { return Ok(ReadGuard { contender }) };
-            contender.gone(&writer).await?;
+            contender.wait_for_deletion(&writer).await?;
         }
     }
 
@@ -52,7 +52,7 @@ impl ReadWriteLock {
     /// Dropping the future removes this contender from the wait queue.
     pub async fn write(&self) -> Result<WriteGuard> {
         let contender = Contender::join(&self.client, &self.path, Bytes::from_static(WRITER)).await?;
-        contender.reach_front().await?;
+        contender.wait_until_first().await?;
         Ok(WriteGuard { contender })
     }
 }

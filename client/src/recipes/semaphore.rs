@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_core::id::Zxid;
 
-use super::contender::{Contender, fired};
+use super::contender::{Contender, wait_for_event};
 use crate::client::Client;
 use crate::error::{Error, Result};
 
@@ -35,11 +35,11 @@ impl Semaphore {
         }
         let contender = Contender::join(&self.client, &self.path, Bytes::new()).await?;
         loop {
-            let (before, changed) = contender.before_and_change().await?;
+            let (before, changed) = contender.count_and_watch().await?;
             if before < self.permits {
                 return Ok(Permit { contender });
             }
-            fired(changed).await?;
+            wait_for_event(changed).await?;
         }
     }
 

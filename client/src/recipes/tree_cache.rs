@@ -24,7 +24,7 @@ use crate::error::{Error, Result};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
 /// The delay before retrying a failed read.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A node in the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +60,7 @@ impl TreeCache {
         let (sender, version) = watch::channel((client.last_zxid(), None));
         let nodes_of_follower = Arc::clone(&nodes);
         let mut follower =
-            Follower { client: client.clone(), path, watch, nodes: nodes_of_follower, is_behind: false };
+            Follower { client: client.clone(), path, watch, nodes: nodes_of_follower, needs_reload: false };
         follower.read_all().await?;
         sender.send_replace((client.last_zxid(), None));
         let task = tokio::spawn(async move {
@@ -68,8 +68,8 @@ impl TreeCache {
                 match follower.step().await {
                     Ok(zxid) => drop(sender.send_replace((zxid, None))),
                     Err(error) if error.is_retryable() => {
-                        follower.is_behind = true;
-                        tokio::time::sleep(AGAIN).await;
+                        follower.needs_reload = true;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                     Err(error) => break error,
                 }
@@ -131,20 +131,20 @@ struct Follower {
     watch: Watch,
     nodes: Arc<RwLock<BTreeMap<String, CachedNode>>>,
     /// Whether an event was dropped because a read failed. If so, the whole subtree must be reloaded.
-    is_behind: bool,
+    needs_reload: bool,
 }
 
 impl Follower {
     async fn step(&mut self) -> Result<Zxid> {
-        if self.is_behind {
-            self.read_all_again().await?;
-            self.is_behind = false;
+        if self.needs_reload {
+            self.reload().await?;
+            self.needs_reload = false;
             return Ok(self.client.last_zxid());
         }
         match self.watch.next().await {
             Some(Ok(WatchEvent::Node(event))) => self.apply(event).await,
             Some(Ok(WatchEvent::Gap(Position { zxid, .. }))) => {
-                self.read_all_again().await?;
+                self.reload().await?;
                 Ok(zxid)
             }
             Some(Err(error)) => Err(error),
@@ -153,10 +153,10 @@ impl Follower {
     }
 
     /// Reloads the subtree, and evicts the nodes that no longer exist.
-    async fn read_all_again(&mut self) -> Result<()> {
-        let there = self.read_all().await?;
+    async fn reload(&mut self) -> Result<()> {
+        let paths = self.read_all().await?;
         let mut nodes = self.nodes.write().unwrap_or_else(PoisonError::into_inner);
-        nodes.retain(|path, _| there.contains(path));
+        nodes.retain(|path, _| paths.contains(path));
         Ok(())
     }
 
@@ -184,7 +184,7 @@ impl Follower {
     /// Reads the whole subtree into the cache, level by level, and returns the paths found.
     async fn read_all(&mut self) -> Result<BTreeSet<String>> {
         let mut level = if self.read(&self.path).await? { vec![self.path.clone()] } else { Vec::new() };
-        let mut there: BTreeSet<String> = level.iter().cloned().collect();
+        let mut paths: BTreeSet<String> = level.iter().cloned().collect();
         while !level.is_empty() {
             let lists: Vec<_> = level
                 .iter()
@@ -210,13 +210,13 @@ impl Follower {
                     if stat.num_children > 0 {
                         next.push(path.clone());
                     }
-                    there.insert(path.clone());
+                    paths.insert(path.clone());
                     self.put(path, CachedNode { data: found.data, stat });
                 }
             }
             level = next;
         }
-        Ok(there)
+        Ok(paths)
     }
 
     /// Reads one node into the cache, and returns whether it exists.

@@ -31,7 +31,7 @@ const SESSIONS_MAX: usize = 16;
 /// pauses.
 const REPLAY_MAX: usize = 1 << 20;
 
-pub(super) struct Keeper {
+pub(super) struct RegistrationTask {
     pub(super) state: watch::Sender<RegistrationState>,
     pub(super) latest: watch::Sender<(Registry, Zxid)>,
     /// The registry handle of the newest session.
@@ -47,17 +47,17 @@ pub(super) struct Keeper {
     checked: Zxid,
 }
 
-impl Keeper {
+impl RegistrationTask {
     /// Registers the instance for the first time.
     pub(super) async fn register(
         registry: Registry,
         service: ServiceName,
         instance: Instance,
-    ) -> Result<Keeper> {
+    ) -> Result<RegistrationTask> {
         let (session, nonce) = (registry.client.session_id(), fastrand::u32(..));
         let marker = marker_path(&service, session, nonce);
         let registered = registry.put(&service, &instance, Some(session), Some(&marker)).await?;
-        Ok(Keeper {
+        Ok(RegistrationTask {
             state: watch::Sender::new(RegistrationState::Registered(registered)),
             latest: watch::Sender::new((registry.clone(), registered)),
             registry,
@@ -114,7 +114,7 @@ impl Keeper {
 
     /// Monitors the instance in its session, or registers it in a new one. Returns the state if it is final.
     async fn step(&mut self) -> Result<Option<RegistrationState>> {
-        self.registry = Registry { client: self.registry.client.successor().await? };
+        self.registry = Registry { client: self.registry.client.ensure_session().await? };
         let (session, registered) = {
             let (registry, registered) = &*self.latest.borrow();
             (registry.client.session_id(), *registered)
@@ -196,13 +196,13 @@ impl Keeper {
             (Some(own), _) => registration::replace(&self.service, &self.instance, Some(session), own),
             (None, Some(other)) => return self.wait_until_free(other).await,
             (None, None) => {
-                self.registry.make_parents(&self.service).await?;
+                self.registry.create_parents(&self.service).await?;
                 let mut instance = self.instance.clone();
                 instance.begin(None);
                 registration::register(&self.service, &instance, Some(session), None)
             }
         };
-        let write = write.map_err(|error| self.registry.refused(error))?;
+        let write = write.map_err(|error| self.registry.rejected(error))?;
         if !self.sessions.contains(&session) {
             if self.sessions.len() == SESSIONS_MAX {
                 // Keep the first session, which owns the last confirmed registration.

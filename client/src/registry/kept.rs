@@ -7,7 +7,7 @@ use quorate_core::id::Zxid;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::keeper::Keeper;
+use super::keeper::RegistrationTask;
 use super::{Instance, Mode, Registry, ServiceName};
 use crate::error::{Error, Result};
 
@@ -57,7 +57,7 @@ pub struct KeptRegistration {
 
 impl Registry {
     /// Registers an instance like [`Registry::register`], and re-registers it in a new session
-    /// ([`Client::successor`](crate::Client::successor)) after an outage or a process pause of any length.
+    /// ([`Client::ensure_session`](crate::Client::ensure_session)) after an outage or a process pause of any length.
     ///
     /// # Notable behaviour
     /// - If the earlier registration still exists, one transaction replaces it. A registration of another
@@ -77,7 +77,7 @@ impl Registry {
     /// Same as [`Registry::register`].
     pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<KeptRegistration> {
         let (service, id) = (self.name(service)?, instance.id.clone());
-        let keeper = Keeper::register(self.clone(), service.clone(), instance).await?;
+        let keeper = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
         let (state, latest) = (keeper.state.subscribe(), keeper.latest.subscribe());
         let (stop, stopped) = oneshot::channel();
         let task = self.client.handle.runtime().spawn(keeper.run(stopped));

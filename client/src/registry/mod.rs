@@ -27,7 +27,7 @@ use futures_util::FutureExt;
 use quorate_core::acl::AclEntry;
 use quorate_core::change::{EventKind, Value};
 use quorate_core::command::{Create, MultiOperation, Operation};
-use quorate_core::error::{Error as Refusal, ErrorKind};
+use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 pub use quorate_core::registry::{
     Balancing, Check, CheckKind, Delta, Entry, Filter, Health, Instance, Locality, Mode, Policy, PolicyEntry,
@@ -41,21 +41,21 @@ use tokio::task::JoinHandle;
 
 pub use kept::{KeptRegistration, RegistrationState};
 
-use crate::calls::answer_of_write;
+use crate::calls::write_result;
 use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::session::{Place, SessionState};
+use crate::session::{ReadOrder, SessionState};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
 /// The maximum number of attempts of a write that conflicts with other clients' writes.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 /// The capacity of a [`ServiceFollower`]'s event queue.
-const EVENTS_WAITING: usize = 16_384;
+const EVENT_QUEUE_CAPACITY: usize = 16_384;
 /// The delay before a [`ServiceFollower`] retries a failed read.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of children to list per request.
-const PAGE: u32 = 1000;
+const PAGE_SIZE: u32 = 1000;
 
 /// A handle to the service registry that uses a client's session. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -84,7 +84,7 @@ impl Registry {
     pub async fn register(&self, service: &str, instance: Instance) -> Result<Registration> {
         let service = self.name(service)?;
         let registered = self.put(&service, &instance, Some(self.client.session_id()), None).await?;
-        Ok(Registration { registry: self.clone(), service, id: instance.id, registered, is_gone: false })
+        Ok(Registration { registry: self.clone(), service, id: instance.id, registered, is_deleted: false })
     }
 
     /// Registers a persistent instance, which is not tied to a session and stays until it is deregistered. If
@@ -95,8 +95,14 @@ impl Registry {
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may or may not be applied.
-    pub async fn register_lasting(&self, service: &str, instance: Instance) -> Result<()> {
+    pub async fn register_persistent(&self, service: &str, instance: Instance) -> Result<()> {
         self.put(&self.name(service)?, &instance, None, None).await.map(drop)
+    }
+
+    /// The former name of [`Registry::register_persistent`].
+    #[deprecated(since = "0.3.0", note = "renamed to `register_persistent`")]
+    pub async fn register_lasting(&self, service: &str, instance: Instance) -> Result<()> {
+    self.register_persistent(service, instance).await
     }
 
     /// Deregisters an instance, even if another client registered it. Returns whether the instance existed.
@@ -169,16 +175,16 @@ impl Registry {
     /// If the future is dropped, the write may or may not be applied.
     pub async fn set_policy(&self, service: &str, policy: &Policy) -> Result<()> {
         let service = self.name(service)?;
-        policy.validate().map_err(|error| self.refused(error))?;
+        policy.validate().map_err(|error| self.rejected(error))?;
         let path = service.policy_path();
         let mut last = None;
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             match self.client.set(&path, policy.encode()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if error.kind() == ErrorKind::NoNode => {}
                 Err(error) => return Err(error),
             }
-            self.make_parents(&service).await?;
+            self.create_parents(&service).await?;
             match self.client.create(&path, policy.encode()).await {
                 Ok(_) => return Ok(()),
                 Err(error) if matches!(error.kind(), ErrorKind::NodeExists | ErrorKind::NoNode) => {
@@ -199,9 +205,9 @@ impl Registry {
         registered: Option<Zxid>,
         change: impl Fn(&mut Instance),
     ) -> Result<()> {
-        let no_node = |detail: String| Err(self.refused(Refusal::new(ErrorKind::NoNode, detail)));
+        let no_node = |detail: String| Err(self.rejected(Rejection::new(ErrorKind::NoNode, detail)));
         let mut last = None;
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let Some(entry) = self.entry(service, id).await? else {
                 return no_node(format!("{service} has no instance {id:?}"));
             };
@@ -213,7 +219,7 @@ impl Registry {
             let mut instance = entry.instance.clone();
             change(&mut instance);
             let write =
-                registration::change(service, &entry, &instance).map_err(|error| self.refused(error))?;
+                registration::change(service, &entry, &instance).map_err(|error| self.rejected(error))?;
             match self.write(write).await {
                 Ok(_) => return Ok(()),
                 // Another client has changed the node meanwhile.
@@ -244,14 +250,14 @@ impl Registry {
         let instance = &instance;
         // The common case: the id is free, and the service exists.
         let create = registration::register(service, instance, session, None);
-        let mut write = create.map_err(|error| self.refused(error))?;
+        let mut write = create.map_err(|error| self.rejected(error))?;
         let mut last = None;
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             match self.write_marked(write, marker).await {
                 Ok(zxid) => return Ok(zxid),
                 Err(error) => match error.kind() {
                     ErrorKind::NoNode => {
-                        self.make_parents(service).await?;
+                        self.create_parents(service).await?;
                         last = Some(error);
                     }
                     ErrorKind::NodeExists | ErrorKind::BadVersion | ErrorKind::GuardFailed => {
@@ -260,16 +266,16 @@ impl Registry {
                     _ => return Err(error),
                 },
             }
-            let standing = self.entry(service, &instance.id).await?;
-            write = match standing {
+            let existing = self.entry(service, &instance.id).await?;
+            write = match existing {
                 // This session already owns the instance, possibly through another `Registration`. Recreate
                 // the node, so that dropping the old `Registration` does not remove the new one.
                 Some(own) if Some(own.owner) == session && own.instance.generation == instance.generation => {
                     registration::replace(service, instance, session, &own)
                 }
-                standing => registration::register(service, instance, session, standing.as_ref()),
+                existing => registration::register(service, instance, session, existing.as_ref()),
             }
-            .map_err(|error| self.refused(error))?;
+            .map_err(|error| self.rejected(error))?;
         }
         Err(last.unwrap_or(Error::Closed))
     }
@@ -282,7 +288,7 @@ impl Registry {
             Err(error) => return Err(error),
         };
         let record = node.data.unwrap_or_default();
-        let instance = Instance::decode(&record).map_err(|error| self.refused(error))?;
+        let instance = Instance::decode(&record).map_err(|error| self.rejected(error))?;
         let stat = node.stat;
         Ok(Some(Entry {
             instance,
@@ -294,7 +300,7 @@ impl Registry {
         }))
     }
 
-    async fn make_parents(&self, service: &ServiceName) -> Result<()> {
+    async fn create_parents(&self, service: &ServiceName) -> Result<()> {
         let parents = service.parents();
         let nodes = parents.iter().map(|(path, is_container)| {
             let mode = if *is_container { CreateMode::Container } else { CreateMode::Persistent };
@@ -322,15 +328,15 @@ impl Registry {
     }
 
     async fn write(&self, operation: Operation) -> Result<Zxid> {
-        self.client.write(operation, |answer, _| Ok(answer_of_write(answer)?.1)).await
+        self.client.write(operation, |response, _| Ok(write_result(response)?.1)).await
     }
 
     fn name(&self, service: &str) -> Result<ServiceName> {
-        service.parse().map_err(|error| self.refused(error))
+        service.parse().map_err(|error| self.rejected(error))
     }
 
     /// Wraps a client-side validation error as if the cluster had returned it.
-    fn refused(&self, error: Refusal) -> Error {
+    fn rejected(&self, error: Rejection) -> Error {
         Error::Refused { error, zxid: self.client.last_zxid() }
     }
 }
@@ -346,7 +352,7 @@ pub struct Registration {
     id: String,
     /// The zxid of this registration. It guards against removing a later registration with the same id.
     registered: Zxid,
-    is_gone: bool,
+    is_deleted: bool,
 }
 
 impl Registration {
@@ -392,7 +398,7 @@ impl Registration {
     /// The removal is queued when the future is first polled.
     pub async fn deregister(mut self) -> Result<()> {
         self.registry.client.delete_own(&self.path(), self.registered).await?;
-        self.is_gone = true;
+        self.is_deleted = true;
         Ok(())
     }
 
@@ -403,8 +409,8 @@ impl Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        if !self.is_gone {
-            self.registry.client.take_away(&self.path(), self.registered);
+        if !self.is_deleted {
+            self.registry.client.queue_delete_own(&self.path(), self.registered);
         }
     }
 }
@@ -426,10 +432,10 @@ pub(crate) type Current = Arc<arc_swap::ArcSwap<Service>>;
 impl ServiceFollower {
     async fn start(client: Client, name: ServiceName) -> Result<ServiceFollower> {
         let session = client.state();
-        let watch = client.watch(&name.path()).recursive().with_value().capacity(EVENTS_WAITING).await?;
+        let watch = client.watch(&name.path()).recursive().with_value().capacity(EVENT_QUEUE_CAPACITY).await?;
         let catalog = Catalog::default();
         let mut source =
-            Source { client, name, watch, held: None, catalog, has_read: false, is_behind: false };
+            Updater { client, name, watch, held: None, catalog, has_read: false, needs_reload: false };
         source.read_all().await?;
         let first = source.catch_up().await?;
         let current: Current = Arc::new(arc_swap::ArcSwap::new(first.clone()));
@@ -446,8 +452,8 @@ impl ServiceFollower {
                     // For example, the request queue is full. The copy stays stale until a full reload
                     // succeeds.
                     Err(error) if error.is_retryable() => {
-                        source.is_behind = true;
-                        tokio::time::sleep(AGAIN).await;
+                        source.needs_reload = true;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                     Err(error) => break error,
                 }
@@ -465,7 +471,7 @@ impl ServiceFollower {
     /// Waits until the service has changed since the last call (or since the start).
     ///
     /// # Errors
-    /// The session has ended, and the copy is no longer updated. Call [`Client::successor`] and follow the
+    /// The session has ended, and the copy is no longer updated. Call [`Client::ensure_session`] and follow the
     /// service again. A balanced channel does this automatically.
     ///
     /// # Cancel safety
@@ -487,7 +493,7 @@ impl Drop for ServiceFollower {
 }
 
 /// Applies watch events to the local copy of one service.
-struct Source {
+struct Updater {
     client: Client,
     name: ServiceName,
     watch: Watch,
@@ -498,23 +504,23 @@ struct Source {
     /// far.
     has_read: bool,
     /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
-    is_behind: bool,
+    needs_reload: bool,
 }
 
-impl Source {
+impl Updater {
     /// Waits for a change, applies all events that have arrived, and returns the new version of the service.
     async fn step(&mut self) -> Result<Arc<Service>> {
-        if self.is_behind {
+        if self.needs_reload {
             self.held = None;
             self.read_all().await?;
-            self.is_behind = false;
+            self.needs_reload = false;
             return self.catch_up().await;
         }
         match self.held.take() {
             Some(event) => self.apply(event).await?,
             None => {
                 let first = self.watch.next().await;
-                self.take_in(first).await?;
+                self.handle_event(first).await?;
             }
         }
         self.catch_up().await
@@ -526,16 +532,16 @@ impl Source {
     async fn catch_up(&mut self) -> Result<Arc<Service>> {
         loop {
             self.has_read = false;
-            let shown = self.shown().await?;
+            let applied_zxid = self.applied_zxid().await?;
             // Bypass tokio's cooperative budget, which would report queued events as pending.
             while self.held.is_none()
                 && let Some(event) = tokio::task::unconstrained(self.watch.next()).now_or_never()
             {
                 match event {
-                    Some(Ok(WatchEvent::Node(event))) if event.position.zxid > shown => {
+                    Some(Ok(WatchEvent::Node(event))) if event.position.zxid > applied_zxid => {
                         self.held = Some(event)
                     }
-                    event => self.take_in(event).await?,
+                    event => self.handle_event(event).await?,
                 }
             }
             if !self.has_read {
@@ -549,14 +555,14 @@ impl Source {
     }
 
     /// Returns the last zxid that the member has applied, by sending a read.
-    async fn shown(&self) -> Result<Zxid> {
+    async fn applied_zxid(&self) -> Result<Zxid> {
         let request = ReadRequest::Exists { path: self.name.path(), watch: None };
-        let asked = self.client.read(request, Consistency::Session, Place::Open, |answer, _| match answer {
-            Ok(answer) => Ok(answer.zxid),
+        let pending = self.client.read(request, Consistency::Session, ReadOrder::Relaxed, |response, _| match response {
+            Ok(response) => Ok(response.zxid),
             Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::NoNode => Ok(zxid),
             Err(error) => Err(error),
         });
-        asked.await
+        pending.await
     }
 
     fn settle(&mut self) -> Arc<Service> {
@@ -565,7 +571,7 @@ impl Source {
         known.unwrap_or_else(|| Arc::new(Service::empty(self.name.clone(), self.catalog.zxid())))
     }
 
-    async fn take_in(&mut self, event: Option<Result<WatchEvent>>) -> Result<()> {
+    async fn handle_event(&mut self, event: Option<Result<WatchEvent>>) -> Result<()> {
         match event {
             Some(Ok(WatchEvent::Node(event))) => self.apply(event).await,
             Some(Ok(WatchEvent::Gap(_))) => self.read_all().await,
@@ -604,7 +610,7 @@ impl Source {
     async fn read_children(&mut self, parent: &str) -> Result<()> {
         let mut after: Option<String> = None;
         loop {
-            let mut list = self.client.list(parent).with_stat().with_data().limit(PAGE);
+            let mut list = self.client.list(parent).with_stat().with_data().limit(PAGE_SIZE);
             if let Some(after) = &after {
                 list = list.after(after);
             }

@@ -3,12 +3,12 @@
 //! - [`requests`]: outstanding requests in call order, kept for resending after a reconnect;
 //! - [`watches`]: the registered watches, with the position that each has reached;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
-//! - [`opening`]: opens a replacement session when this one has expired.
+//! - [`factory`]: opens a replacement session when this one has expired.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
 //! ends with the last [`Handle`].
 
-mod opening;
+mod factory;
 pub(crate) mod requests;
 pub(crate) mod task;
 pub(crate) mod watches;
@@ -28,7 +28,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::connector::Connector;
 use crate::error::{Error, Result};
 use crate::options::Options;
-use opening::Opening;
+use factory::SessionFactory;
 use watches::WatchSender;
 
 /// The state of a session, as this client knows it.
@@ -56,7 +56,7 @@ impl SessionState {
 
 /// The response to one request.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) zxid: Zxid,
     pub(crate) outcome: Outcome,
 }
@@ -69,33 +69,33 @@ pub(crate) enum Outcome {
 }
 
 /// Delivers a response to the caller.
-pub(crate) type Responder = oneshot::Sender<Result<Answer>>;
+pub(crate) type Responder = oneshot::Sender<Result<Response>>;
 
 /// A request from a caller to the session task, with the channel for its response.
 #[derive(Debug)]
 pub(crate) struct Job {
-    pub(crate) ask: Ask,
+    pub(crate) kind: JobKind,
     pub(crate) respond: Responder,
 }
 
 #[derive(Debug)]
-pub(crate) enum Ask {
+pub(crate) enum JobKind {
     Write(Operation),
     /// A read, with the sending end of the watch that it registers, if any.
-    Read(ReadRequest, Consistency, Place, Option<WatchSender>),
+    Read(ReadRequest, Consistency, ReadOrder, Option<WatchSender>),
     Auth(String, Bytes),
     Close,
 }
 
 /// Whether a read that is retried after a reconnect may see later writes of its own session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum ReadOrder {
     /// The read must not see later writes, because its caller may have pipelined them. If any were applied,
     /// the read fails with [`Error::Overtaken`].
-    Kept,
+    Strict,
     /// The read may see later writes. Its caller awaits it before sending anything else, so those writes are
     /// concurrent ones from other tasks.
-    Open,
+    Relaxed,
 }
 
 /// A message from a watch's listener to the session task.
@@ -109,34 +109,34 @@ pub(crate) enum Control {
 
 /// Session properties that the task publishes to the handles.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct SharedState {
     pub(crate) session: AtomicU64,
     pub(crate) timeout_ms: AtomicU64,
     pub(crate) member: AtomicU64,
     pub(crate) last_zxid: AtomicU64,
     watch_keys: AtomicU64,
     pub(crate) ended: OnceLock<Error>,
-    proved: Proved,
+    added_credentials: AddedCredentials,
 }
 
 /// Credentials that were added after the session was opened. The `Debug` output omits them.
 #[derive(Default)]
-struct Proved(Mutex<Vec<(String, Bytes)>>);
+struct AddedCredentials(Mutex<Vec<(String, Bytes)>>);
 
-impl fmt::Debug for Proved {
+impl fmt::Debug for AddedCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Proved").finish_non_exhaustive()
     }
 }
 
-impl Facts {
+impl SharedState {
     /// Records an accepted credential, so that a replacement session can use it too.
-    pub(crate) fn prove(&self, scheme: String, credential: Bytes) {
-        self.proved.0.lock().unwrap_or_else(PoisonError::into_inner).push((scheme, credential));
+    pub(crate) fn add_credential(&self, scheme: String, credential: Bytes) {
+        self.added_credentials.0.lock().unwrap_or_else(PoisonError::into_inner).push((scheme, credential));
     }
 
-    pub(crate) fn proved(&self) -> Vec<(String, Bytes)> {
-        self.proved.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(crate) fn added_credentials(&self) -> Vec<(String, Bytes)> {
+        self.added_credentials.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -147,8 +147,8 @@ pub(crate) struct Handle {
     control: mpsc::UnboundedSender<Control>,
     state: watch::Receiver<SessionState>,
     deadline: watch::Receiver<Instant>,
-    facts: Arc<Facts>,
-    opening: Opening,
+    shared: Arc<SharedState>,
+    factory: SessionFactory,
     /// The runtime that the session task runs on.
     runtime: tokio::runtime::Handle,
 }
@@ -158,10 +158,10 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
     let (jobs, jobs_receiver) = mpsc::channel(options.outstanding_max);
     // Control messages are bounded by the number of watches.
     let (control, control_receiver) = mpsc::unbounded_channel();
-    let facts = Arc::new(Facts::default());
+    let shared = Arc::new(SharedState::default());
     let (state_sender, state) = watch::channel(SessionState::Connected);
     let (deadlines, deadline) = watch::channel(Instant::now());
-    let opening = Opening::new(options.clone(), connector.clone());
+    let factory = SessionFactory::new(options.clone(), connector.clone());
     let task = task::Task::new(
         options,
         connector,
@@ -169,18 +169,18 @@ pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handl
         control_receiver,
         state_sender,
         deadlines,
-        facts.clone(),
+        shared.clone(),
     );
     task.start().await?;
     let runtime = tokio::runtime::Handle::current();
-    Ok(Handle { jobs, control, state, deadline, facts, opening, runtime })
+    Ok(Handle { jobs, control, state, deadline, shared, factory, runtime })
 }
 
 impl Handle {
     /// Queues a request after all earlier ones, and returns the receiver for its response.
-    pub(crate) fn ask(&self, ask: Ask) -> oneshot::Receiver<Result<Answer>> {
+    pub(crate) fn submit(&self, kind: JobKind) -> oneshot::Receiver<Result<Response>> {
         let (respond, receiver) = oneshot::channel();
-        match self.jobs.try_send(Job { ask, respond }) {
+        match self.jobs.try_send(Job { kind, respond }) {
             Ok(()) => {}
             Err(mpsc::error::TrySendError::Full(job)) => {
                 let limit = self.jobs.max_capacity();
@@ -197,10 +197,10 @@ impl Handle {
     /// Queues a cleanup write and discards its response. `Drop` implementations use this to delete their
     /// node. If the queue is full, a spawned task waits for capacity, because the node would otherwise remain
     /// until the session ends. There is at most one such task per dropped value.
-    pub(crate) fn ask_surely(&self, operation: Operation) {
+    pub(crate) fn submit_cleanup(&self, operation: Operation) {
         let (respond, _) = oneshot::channel();
         if let Err(mpsc::error::TrySendError::Full(job)) =
-            self.jobs.try_send(Job { ask: Ask::Write(operation), respond })
+            self.jobs.try_send(Job { kind: JobKind::Write(operation), respond })
         {
             let jobs = self.jobs.clone();
             // The task ends with the session at the latest, and the session's end deletes the node too.
@@ -216,15 +216,15 @@ impl Handle {
     /// Returns the reason why the session ended, or [`Error::Closed`] if the task's runtime shut down before
     /// it recorded one.
     pub(crate) fn ended(&self) -> Error {
-        self.facts.ended.get().cloned().unwrap_or(Error::Closed)
+        self.shared.ended.get().cloned().unwrap_or(Error::Closed)
     }
 
     pub(crate) fn control(&self) -> mpsc::WeakUnboundedSender<Control> {
         self.control.downgrade()
     }
 
-    pub(crate) fn facts(&self) -> Arc<Facts> {
-        self.facts.clone()
+    pub(crate) fn shared(&self) -> Arc<SharedState> {
+        self.shared.clone()
     }
 
     pub(crate) fn state(&self) -> watch::Receiver<SessionState> {
@@ -236,22 +236,22 @@ impl Handle {
     }
 
     pub(crate) fn next_watch_key(&self) -> u64 {
-        self.facts.watch_keys.fetch_add(1, Ordering::Relaxed) + 1
+        self.shared.watch_keys.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     pub(crate) fn session_id(&self) -> SessionId {
-        SessionId(self.facts.session.load(Ordering::Relaxed))
+        SessionId(self.shared.session.load(Ordering::Relaxed))
     }
 
     pub(crate) fn member_id(&self) -> MemberId {
-        MemberId(self.facts.member.load(Ordering::Relaxed))
+        MemberId(self.shared.member.load(Ordering::Relaxed))
     }
 
     pub(crate) fn timeout(&self) -> Duration {
-        Duration::from_millis(self.facts.timeout_ms.load(Ordering::Relaxed))
+        Duration::from_millis(self.shared.timeout_ms.load(Ordering::Relaxed))
     }
 
     pub(crate) fn last_zxid(&self) -> Zxid {
-        Zxid(self.facts.last_zxid.load(Ordering::Relaxed))
+        Zxid(self.shared.last_zxid.load(Ordering::Relaxed))
     }
 }

@@ -12,24 +12,24 @@ use crate::options::Options;
 
 /// Holds what is needed to open a replacement session. The `Debug` output is empty because of the
 /// credentials.
-pub(crate) struct Opening {
+pub(crate) struct SessionFactory {
     options: Options,
     connector: Connector,
     /// The replacement session, as long as a client still holds it.
-    successor: Mutex<Weak<Handle>>,
+    replacement: Mutex<Weak<Handle>>,
 }
 
-impl Opening {
-    pub(super) fn new(options: Options, connector: Connector) -> Opening {
-        Opening { options, connector, successor: Mutex::default() }
+impl SessionFactory {
+    pub(super) fn new(options: Options, connector: Connector) -> SessionFactory {
+        SessionFactory { options, connector, replacement: Mutex::default() }
     }
 
-    fn known(&self) -> MutexGuard<'_, Weak<Handle>> {
-        self.successor.lock().unwrap_or_else(PoisonError::into_inner)
+    fn replacement(&self) -> MutexGuard<'_, Weak<Handle>> {
+        self.replacement.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl fmt::Debug for Opening {
+impl fmt::Debug for SessionFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Opening").finish_non_exhaustive()
     }
@@ -38,7 +38,7 @@ impl fmt::Debug for Opening {
 impl Handle {
     /// Returns this handle unless its session has expired. Otherwise returns the replacement that all callers
     /// share, and opens it if necessary.
-    pub(crate) async fn successor(self: &Arc<Handle>) -> Result<Arc<Handle>> {
+    pub(crate) async fn ensure_session(self: &Arc<Handle>) -> Result<Arc<Handle>> {
         let mut handle = self.clone();
         loop {
             let state = *handle.state.borrow();
@@ -47,29 +47,29 @@ impl Handle {
                 SessionState::Expired => {}
                 SessionState::Connected | SessionState::Suspended => return Ok(handle),
             }
-            let known = handle.opening.known().upgrade();
-            handle = match known {
-                Some(known) => known,
-                None => handle.open_successor().await?,
+            let replacement = handle.factory.replacement().upgrade();
+            handle = match replacement {
+                Some(replacement) => replacement,
+                None => handle.open_replacement().await?,
             };
         }
     }
 
-    async fn open_successor(&self) -> Result<Arc<Handle>> {
-        let mut options = self.opening.options.clone();
-        for credential in self.facts.proved() {
+    async fn open_replacement(&self) -> Result<Arc<Handle>> {
+        let mut options = self.factory.options.clone();
+        for credential in self.shared.added_credentials() {
             if !options.credentials.contains(&credential) {
                 options.credentials.push(credential);
             }
         }
-        let opened = Arc::new(open(options, self.opening.connector.clone()).await?);
-        let mut known = self.opening.known();
+        let opened = Arc::new(open(options, self.factory.connector.clone()).await?);
+        let mut replacement = self.factory.replacement();
         // If a concurrent caller opened a replacement first, use that one. Dropping `opened` closes its
         // session.
-        if let Some(other) = known.upgrade() {
+        if let Some(other) = replacement.upgrade() {
             return Ok(other);
         }
-        *known = Arc::downgrade(&opened);
+        *replacement = Arc::downgrade(&opened);
         Ok(opened)
     }
 }

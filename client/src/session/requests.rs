@@ -5,7 +5,7 @@
 //!   operation;
 //! - write numbers are 1, 2, 3, … in call order, and a write keeps its number when it is sent again;
 //! - `acknowledged` is the highest write number up to which all responses have arrived;
-//! - a read with [`Place::Kept`] is not sent again once a later write has taken effect.
+//! - a read with [`ReadOrder::Strict`] is not sent again once a later write has taken effect.
 
 use std::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use prost::Message;
 use quorate_core::id::WriteNumber;
 use quorate_proto::v1;
 
-use super::{Place, Responder};
+use super::{ReadOrder, Responder};
 
 /// A request that has no response yet.
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(crate) struct Entry {
     pub(crate) sent: bool,
     /// For a read that must not see later writes: the number of the next write after it, which may not be
     /// queued yet.
-    behind: Option<WriteNumber>,
+    next_write: Option<WriteNumber>,
 }
 
 /// The effect that a response has on the session, besides being returned to the caller.
@@ -84,25 +84,25 @@ impl Requests {
         WriteNumber(self.acknowledged + self.writes.len() as u64 + 1)
     }
 
-    /// Queues a request. A write must carry [`Requests::next_write_number`]. `place` applies only to reads,
+    /// Queues a request. A write must carry [`Requests::next_write_number`]. `order` applies only to reads,
     /// because writes are ordered by their numbers.
     pub(crate) fn push(
         &mut self,
         mut request: v1::Request,
         respond: Responder,
         purpose: Purpose,
-        place: Place,
+        order: ReadOrder,
     ) {
         let xid = self.front + self.entries.len() as u64;
         request.xid = xid;
-        let mut behind = None;
+        let mut next_write = None;
         if request.write_number != 0 {
             debug_assert_eq!(request.write_number, self.next_write_number().0);
             self.writes.push_back(Some(xid));
-        } else if place == Place::Kept {
-            behind = Some(self.next_write_number());
+        } else if order == ReadOrder::Strict {
+            next_write = Some(self.next_write_number());
         }
-        self.entries.push_back(Some(Entry { request, respond, purpose, sent: false, behind }));
+        self.entries.push_back(Some(Entry { request, respond, purpose, sent: false, next_write }));
     }
 
     /// Returns the next batch of requests to send: at most `bytes_max` bytes, or a single larger request.
@@ -143,34 +143,34 @@ impl Requests {
     #[must_use = "the callers of these reads are waiting for a response"]
     pub(crate) fn rewind(&mut self, applied: WriteNumber) -> Vec<Entry> {
         self.applied = applied.0;
-        let is_overtaken = |entry: &mut Entry| entry.behind.is_some_and(|write| write <= applied);
+        let is_overtaken = |entry: &mut Entry| entry.next_write.is_some_and(|write| write <= applied);
         let overtaken = self.entries.iter_mut().filter_map(|entry| entry.take_if(is_overtaken)).collect();
-        self.pass_answered();
+        self.pop_completed();
         self.next = self.front;
         overtaken
     }
 
     /// Removes and returns the write with this number. Returns `None` for a duplicate response.
-    pub(crate) fn answer_write(&mut self, number: WriteNumber) -> Option<Entry> {
+    pub(crate) fn complete_write(&mut self, number: WriteNumber) -> Option<Entry> {
         let index = usize::try_from(number.0.checked_sub(self.acknowledged + 1)?).ok()?;
         let xid = self.writes.get_mut(index)?.take()?;
         while let Some(None) = self.writes.front() {
             self.writes.pop_front();
             self.acknowledged += 1;
         }
-        self.answer(xid)
+        self.complete(xid)
     }
 
     /// Removes and returns the request with this xid. Returns `None` for a duplicate response.
-    pub(crate) fn answer(&mut self, xid: u64) -> Option<Entry> {
+    pub(crate) fn complete(&mut self, xid: u64) -> Option<Entry> {
         let index = usize::try_from(xid.checked_sub(self.front)?).ok()?;
         let entry = self.entries.get_mut(index)?.take()?;
-        self.pass_answered();
+        self.pop_completed();
         self.next = self.next.max(self.front);
         Some(entry)
     }
 
-    fn pass_answered(&mut self) {
+    fn pop_completed(&mut self) {
         while let Some(None) = self.entries.front() {
             self.entries.pop_front();
             self.front += 1;
@@ -199,23 +199,23 @@ mod tests {
             request.expect("a session may send this write"),
             oneshot::channel().0,
             Purpose::Call,
-            Place::Kept,
+            ReadOrder::Strict,
         );
         number.0
     }
 
-    fn read_at(requests: &mut Requests, place: Place) {
+    fn read_at(requests: &mut Requests, order: ReadOrder) {
         let request = read_request(0, ReadRequest::WhoAmI, Consistency::Session);
         requests.push(
             request.expect("only multi reads can fail to encode"),
             oneshot::channel().0,
             Purpose::Call,
-            place,
+            order,
         );
     }
 
     fn read(requests: &mut Requests) {
-        read_at(requests, Place::Open);
+        read_at(requests, ReadOrder::Relaxed);
     }
 
     /// Simulates a reconnect, and returns the xids of the reads that were overtaken by a write.
@@ -245,50 +245,50 @@ mod tests {
     }
 
     #[test]
-    fn acknowledged_is_the_end_of_the_answered_prefix() {
+    fn acknowledged_is_the_end_of_the_completed_prefix() {
         let mut requests = Requests::default();
         for _ in 0..4 {
             write(&mut requests);
         }
-        assert!(requests.answer_write(WriteNumber(2)).is_some());
+        assert!(requests.complete_write(WriteNumber(2)).is_some());
         assert_eq!(requests.acknowledged(), 0);
-        assert!(requests.answer_write(WriteNumber(1)).is_some());
+        assert!(requests.complete_write(WriteNumber(1)).is_some());
         assert_eq!(requests.acknowledged(), 2);
-        assert!(requests.answer_write(WriteNumber(2)).is_none(), "a duplicate response is ignored");
-        assert!(requests.answer_write(WriteNumber(5)).is_none(), "a response to an unknown write is ignored");
+        assert!(requests.complete_write(WriteNumber(2)).is_none(), "a duplicate response is ignored");
+        assert!(requests.complete_write(WriteNumber(5)).is_none(), "a response to an unknown write is ignored");
         assert_eq!(write(&mut requests), 5);
         assert_eq!(requests.len(), 3);
     }
 
     #[test]
-    fn a_new_connection_is_sent_what_has_no_answer_and_has_not_applied() {
+    fn a_reconnect_resends_only_outstanding_unapplied_requests() {
         let mut requests = Requests::default();
         write(&mut requests); // 1: completed
         read(&mut requests); // xid 1: no response
         write(&mut requests); // 2: applied, no response
         write(&mut requests); // 3: lost
         sent(&mut requests);
-        requests.answer_write(WriteNumber(1)).expect("write 1 is outstanding");
+        requests.complete_write(WriteNumber(1)).expect("write 1 is outstanding");
         write(&mut requests); // 4: not sent yet
         assert!(overtaken(&mut requests, 2).is_empty(), "this read may see later writes");
         assert_eq!(sent(&mut requests), [1, -3, -4]);
-        assert!(requests.answer_write(WriteNumber(2)).is_some(), "the member resends this response");
-        assert!(requests.answer(1).is_some());
+        assert!(requests.complete_write(WriteNumber(2)).is_some(), "the member resends this response");
+        assert!(requests.complete(1).is_some());
         assert_eq!(requests.drain().count(), 2);
     }
 
     #[test]
-    fn a_read_is_not_asked_again_behind_the_effect_of_a_write_that_followed_it() {
+    fn a_strict_read_is_not_retried_after_a_later_write_applied() {
         let mut requests = Requests::default();
-        read_at(&mut requests, Place::Kept); // xid 0
+        read_at(&mut requests, ReadOrder::Strict); // xid 0
         write(&mut requests); // 1: applied
-        read_at(&mut requests, Place::Kept); // xid 2: after write 1
+        read_at(&mut requests, ReadOrder::Strict); // xid 2: after write 1
         write(&mut requests); // 2: lost
-        read_at(&mut requests, Place::Kept); // xid 4
+        read_at(&mut requests, ReadOrder::Strict); // xid 4
         sent(&mut requests);
         assert_eq!(overtaken(&mut requests, 1), [0]);
         assert_eq!(sent(&mut requests), [2, -2, 4]);
-        assert!(requests.answer(0).is_none(), "the overtaken read was removed");
+        assert!(requests.complete(0).is_none(), "the overtaken read was removed");
 
         // The connection fails again, and this time write 2 has been applied.
         assert_eq!(overtaken(&mut requests, 2), [2]);
@@ -299,26 +299,26 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_overtaken_by_a_write_that_was_answered_before_it_too() {
+    fn a_completed_later_write_also_overtakes_a_read() {
         let mut requests = Requests::default();
-        read_at(&mut requests, Place::Kept);
+        read_at(&mut requests, ReadOrder::Strict);
         read(&mut requests);
         write(&mut requests);
         sent(&mut requests);
-        requests.answer_write(WriteNumber(1)).expect("write 1 is outstanding");
+        requests.complete_write(WriteNumber(1)).expect("write 1 is outstanding");
         assert_eq!(overtaken(&mut requests, 1), [0]);
         assert_eq!(sent(&mut requests), [1]);
     }
 
     #[test]
-    fn a_frame_is_bounded_but_a_large_request_still_goes() {
+    fn a_batch_is_bounded_but_a_large_request_is_sent_alone() {
         let mut requests = Requests::default();
         let data = bytes::Bytes::from(vec![0; 1000]);
         for _ in 0..5 {
             let number = requests.next_write_number();
             let set = Operation::SetData { path: "/".into(), data: Some(data.clone()), version: -1 };
             let request = write_request(number, set).expect("a session may send this write");
-            requests.push(request, oneshot::channel().0, Purpose::Call, Place::Kept);
+            requests.push(request, oneshot::channel().0, Purpose::Call, ReadOrder::Strict);
         }
         assert_eq!(requests.take_unsent(2500, |_, _| {}).len(), 2);
         assert_eq!(requests.take_unsent(10, |_, _| {}).len(), 1);

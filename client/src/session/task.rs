@@ -17,7 +17,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use quorate_core::change::WatchEvent;
 use quorate_core::command::{CloseReason, Operation};
-use quorate_core::error::{Error as Refusal, ErrorKind};
+use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
 use quorate_core::reply::{ReadReply, WriteReply};
 use quorate_proto::convert::{SessionReply, read_request, write_request};
@@ -28,23 +28,23 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::requests::{Purpose, Requests};
 use super::watches::Watches;
-use super::{Answer, Ask, Control, Facts, Job, Outcome, Place, SessionState};
-use crate::connector::{Connection, Connector, refusal};
+use super::{Response, JobKind, Control, SharedState, Job, Outcome, ReadOrder, SessionState};
+use crate::connector::{Connection, Connector, stream_error};
 use crate::error::{Error, Result};
 use crate::options::Options;
 
 /// The maximum number of jobs to dequeue at once.
-const JOBS_AT_ONCE: usize = 1024;
+const JOB_BATCH_MAX: usize = 1024;
 /// The maximum size of the requests batched into one frame. A single larger request is sent alone.
 const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of one request, leaving headroom for the rest of its frame. A member closes the
 /// connection on an oversized frame.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// The average delay before reconnecting if the last connection received nothing or the session moved.
-const PAUSE: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
-const FAREWELL: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A heartbeat that was sent and not yet acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -65,7 +65,7 @@ pub(crate) struct Task {
     state: watch::Sender<SessionState>,
     /// Publishes `deadline`.
     deadlines: watch::Sender<std::time::Instant>,
-    facts: Arc<Facts>,
+    shared: Arc<SharedState>,
 
     requests: Requests,
     watches: Watches,
@@ -80,20 +80,20 @@ pub(crate) struct Task {
     /// When the next heartbeat became due, if one is waiting to be sent.
     heartbeat_due: Option<Instant>,
     /// When the last frame arrived on this connection, if any has.
-    heard: Option<Instant>,
+    last_received: Option<Instant>,
     acknowledged_sent: u64,
     /// No handle is left, so there are no more requests.
     closing: bool,
     /// Whether a member reported the expiry, as opposed to the local deadline passing.
-    is_told_over: bool,
+    is_expiry_confirmed: bool,
 }
 
 /// The reason why `serve` returned.
-enum End {
+enum ConnectionEnd {
     /// The connection failed. The task reconnects to another member.
-    Lost(Refusal),
+    Lost(Rejection),
     /// The session has ended.
-    Over(Error),
+    Ended(Error),
 }
 
 impl Task {
@@ -104,7 +104,7 @@ impl Task {
         control: mpsc::UnboundedReceiver<Control>,
         state: watch::Sender<SessionState>,
         deadlines: watch::Sender<std::time::Instant>,
-        facts: Arc<Facts>,
+        shared: Arc<SharedState>,
     ) -> Task {
         let credentials = options
             .credentials
@@ -122,7 +122,7 @@ impl Task {
             control,
             state,
             deadlines,
-            facts,
+            shared,
             requests: Requests::default(),
             watches: Watches::default(),
             credentials,
@@ -134,17 +134,17 @@ impl Task {
             heartbeats: VecDeque::new(),
             heartbeat_sequence: 0,
             heartbeat_due: None,
-            heard: None,
+            last_received: None,
             acknowledged_sent: 0,
             closing: false,
-            is_told_over: false,
+            is_expiry_confirmed: false,
         }
     }
 
     /// Opens the session, then spawns the task that drives it.
     pub(crate) async fn start(mut self) -> Result<()> {
         let give_up = Instant::now() + self.options.connect_timeout;
-        let mut last: Option<Refusal> = None;
+        let mut last: Option<Rejection> = None;
         let connection = loop {
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -153,7 +153,7 @@ impl Task {
                     |last| last.to_string(),
                 )));
             }
-            match self.connector.attempt(self.hello(), left, left).await {
+            match self.connector.attempt(self.connect_frame(), left, left).await {
                 Ok(connection) => break connection,
                 Err(error) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
                 // Keep the previous error: it is more informative than that of an attempt cut short by the
@@ -171,22 +171,22 @@ impl Task {
     async fn run(mut self, mut connection: Connection) {
         let error = loop {
             let reason = match self.serve(&mut connection).await {
-                End::Over(error) => break error,
-                End::Lost(reason) => reason,
+                ConnectionEnd::Ended(error) => break error,
+                ConnectionEnd::Lost(reason) => reason,
             };
             tracing::info!(session = %self.session, %reason, "connection lost");
-            if self.is_leaving() {
+            if self.is_abandoned() {
                 // Without a connection the session cannot be closed.
                 break Error::Closed;
             }
             // Close the old stream before opening a new one.
             self.connector.abandon(connection);
             self.state.send_replace(SessionState::Suspended);
-            if reason.kind == ErrorKind::SessionMoved || self.heard.is_none() {
+            if reason.kind == ErrorKind::SessionMoved || self.last_received.is_none() {
                 // Either another connection took over the session (an abandoned attempt of this client, or
                 // another client with the session password), or members close streams immediately. Sleep to
                 // avoid a tight loop.
-                tokio::time::sleep(PAUSE.mul_f64(0.5 + fastrand::f64())).await;
+                tokio::time::sleep(RECONNECT_DELAY.mul_f64(0.5 + fastrand::f64())).await;
             }
             match self.reconnect().await {
                 Ok(next) => connection = next,
@@ -199,23 +199,23 @@ impl Task {
     }
 
     /// Drives one connection until the connection fails or the session ends.
-    async fn serve(&mut self, connection: &mut Connection) -> End {
+    async fn serve(&mut self, connection: &mut Connection) -> ConnectionEnd {
         let Connection { outbound, inbound, .. } = connection;
-        let mut jobs = Vec::with_capacity(JOBS_AT_ONCE);
+        let mut jobs = Vec::with_capacity(JOB_BATCH_MAX);
         let mut heartbeat = tokio::time::interval(self.options.heartbeat_interval.min(self.timeout / 3));
         heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let deadline = tokio::time::sleep_until(self.deadline);
-        let patience = tokio::time::sleep_until(Instant::now() + self.timeout / 3);
-        tokio::pin!(deadline, patience);
+        let heartbeat_timeout = tokio::time::sleep_until(Instant::now() + self.timeout / 3);
+        tokio::pin!(deadline, heartbeat_timeout);
         loop {
-            let has_room = self.requests.len() < self.options.outstanding_max;
+            let has_capacity = self.requests.len() < self.options.outstanding_max;
             tokio::select! {
-                count = self.jobs.recv_many(&mut jobs, JOBS_AT_ONCE), if has_room && !self.closing => {
+                count = self.jobs.recv_many(&mut jobs, JOB_BATCH_MAX), if has_capacity && !self.closing => {
                     if count == 0 {
                         self.closing = true;
-                        if self.is_leaving() {
-                            self.say_goodbye();
-                            deadline.as_mut().reset(self.deadline.min(Instant::now() + FAREWELL));
+                        if self.is_abandoned() {
+                            self.queue_close();
+                            deadline.as_mut().reset(self.deadline.min(Instant::now() + CLOSE_TIMEOUT));
                         }
                     }
                     for job in jobs.drain(..) {
@@ -225,7 +225,7 @@ impl Task {
                 Some(control) = self.control.recv() => self.control(control),
                 permit = outbound.reserve(), if self.has_something_to_send() => match permit {
                     Ok(permit) => permit.send(self.next_frame()),
-                    Err(_) => return End::Lost(Refusal::new(ErrorKind::Unavailable, "the request stream was closed")),
+                    Err(_) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the request stream was closed")),
                 },
                 frame = inbound.message() => match frame {
                     Ok(Some(frame)) => {
@@ -234,30 +234,30 @@ impl Task {
                             return end;
                         }
                         if self.deadline != before {
-                            patience.as_mut().reset(self.deadline - self.timeout / 3);
-                            if !self.is_leaving() {
+                            heartbeat_timeout.as_mut().reset(self.deadline - self.timeout / 3);
+                            if !self.is_abandoned() {
                                 deadline.as_mut().reset(self.deadline);
                             }
                         }
                     }
-                    Ok(None) => return End::Lost(Refusal::new(ErrorKind::Unavailable, "the member ended the stream")),
-                    Err(status) => return End::Lost(refusal(&status)),
+                    Ok(None) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member ended the stream")),
+                    Err(status) => return ConnectionEnd::Lost(stream_error(&status)),
                 },
-                _ = heartbeat.tick() => self.owe_heartbeat(),
-                () = &mut patience => match self.patience() {
-                    Some(until) => patience.as_mut().reset(until),
+                _ = heartbeat.tick() => self.schedule_heartbeat(),
+                () = &mut heartbeat_timeout => match self.heartbeat_timeout() {
+                    Some(until) => heartbeat_timeout.as_mut().reset(until),
                     None => {
-                        return End::Lost(Refusal::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
+                        return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member did not acknowledge a heartbeat in time"));
                     }
                 },
                 () = &mut deadline => {
-                    return End::Over(if self.is_leaving() { Error::Closed } else { Error::SessionExpired });
+                    return ConnectionEnd::Ended(if self.is_abandoned() { Error::Closed } else { Error::SessionExpired });
                 }
             }
         }
     }
 
-    fn owe_heartbeat(&mut self) {
+    fn schedule_heartbeat(&mut self) {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
@@ -269,11 +269,11 @@ impl Task {
     /// since the heartbeat became due gets a quarter of the remaining third as a grace period. The wait is
     /// measured from when the heartbeat became due, so a stall of this process does not count against the
     /// member.
-    fn patience(&mut self) -> Option<Instant> {
-        self.owe_heartbeat();
+    fn heartbeat_timeout(&mut self) -> Option<Instant> {
+        self.schedule_heartbeat();
         let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due)?;
-        let is_heard = self.heard.is_some_and(|heard| heard > due);
-        let until = due + if is_heard { self.timeout * 5 / 12 } else { self.timeout / 6 };
+        let is_responsive = self.last_received.is_some_and(|last_received| last_received > due);
+        let until = due + if is_responsive { self.timeout * 5 / 12 } else { self.timeout / 6 };
         (until > Instant::now()).then_some(until)
     }
 
@@ -284,10 +284,10 @@ impl Task {
             if left.is_zero() {
                 return Err(Error::SessionExpired);
             }
-            let hello = self.hello();
+            let connect_frame = self.connect_frame();
             let handshake_max = (self.timeout / 3).max(Duration::from_millis(100));
             let attempt = async {
-                let connection = self.connector.attempt(hello, left, handshake_max).await;
+                let connection = self.connector.attempt(connect_frame, left, handshake_max).await;
                 if connection.is_err() {
                     self.connector.pause().await;
                 }
@@ -296,7 +296,7 @@ impl Task {
             match tokio::time::timeout_at(self.deadline, attempt).await {
                 Ok(Ok(connection)) => return Ok(connection),
                 Ok(Err(error)) if error.kind == ErrorKind::SessionExpired => {
-                    self.is_told_over = true;
+                    self.is_expiry_confirmed = true;
                     return Err(Error::SessionExpired);
                 }
                 Ok(Err(error)) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
@@ -309,7 +309,7 @@ impl Task {
     }
 
     /// Builds the handshake frame that opens or resumes the session.
-    fn hello(&self) -> v1::ClientFrame {
+    fn connect_frame(&self) -> v1::ClientFrame {
         let resume = (self.session != SessionId(0))
             .then(|| v1::ResumeSession { session_id: self.session.0, password: self.password.clone() });
         let timeout = self.options.session_timeout.as_millis();
@@ -334,15 +334,15 @@ impl Task {
         self.session = SessionId(connected.session_id);
         self.password = connected.password.clone();
         self.timeout = Duration::from_millis(connected.timeout_ms.max(1).into());
-        self.set_deadline(connection.asked_at + self.timeout);
+        self.set_deadline(connection.connect_sent_at + self.timeout);
         self.heartbeats.clear();
         self.heartbeat_due = None;
-        self.heard = None;
+        self.last_received = None;
         self.acknowledged_sent = self.requests.acknowledged();
-        self.facts.session.store(connected.session_id, Ordering::Relaxed);
-        self.facts.timeout_ms.store(connected.timeout_ms.into(), Ordering::Relaxed);
-        self.facts.member.store(connected.member_id, Ordering::Relaxed);
-        self.saw(Zxid(connected.zxid));
+        self.shared.session.store(connected.session_id, Ordering::Relaxed);
+        self.shared.timeout_ms.store(connected.timeout_ms.into(), Ordering::Relaxed);
+        self.shared.member.store(connected.member_id, Ordering::Relaxed);
+        self.observe_zxid(Zxid(connected.zxid));
         if resumed {
             for entry in self.requests.rewind(WriteNumber(connected.last_applied_write)) {
                 if let Purpose::Watch(key) = entry.purpose {
@@ -359,22 +359,22 @@ impl Task {
 
     /// Converts a job into a wire request and queues it.
     fn accept(&mut self, job: Job) {
-        let Job { ask, respond } = job;
-        let place = match &ask {
-            Ask::Read(_, _, place, _) => *place,
+        let Job { kind, respond } = job;
+        let order = match &kind {
+            JobKind::Read(_, _, order, _) => *order,
             // Writes are ordered by their numbers, and an auth request gives the same result whenever it is
             // retried.
-            Ask::Write(_) | Ask::Close | Ask::Auth(..) => Place::Open,
+            JobKind::Write(_) | JobKind::Close | JobKind::Auth(..) => ReadOrder::Relaxed,
         };
-        let (request, purpose) = match ask {
-            Ask::Write(operation) => {
+        let (request, purpose) = match kind {
+            JobKind::Write(operation) => {
                 (write_request(self.requests.next_write_number(), operation), Purpose::Call)
             }
-            Ask::Close => (self.goodbye(), Purpose::Close),
-            Ask::Read(request, consistency, _, None) => {
+            JobKind::Close => (self.close_request(), Purpose::Close),
+            JobKind::Read(request, consistency, _, None) => {
                 (read_request(0, request, consistency), Purpose::Call)
             }
-            Ask::Read(mut request, consistency, _, Some(sender)) => {
+            JobKind::Read(mut request, consistency, _, Some(sender)) => {
                 let key = sender.key;
                 let id = self.watches.expect(sender);
                 use quorate_core::request::ReadRequest::{AddWatch, Exists, Get, List};
@@ -385,7 +385,7 @@ impl Task {
                 }
                 (read_request(0, request, consistency), Purpose::Watch(key))
             }
-            Ask::Auth(scheme, credential) => {
+            JobKind::Auth(scheme, credential) => {
                 let credential = v1::Credential { scheme, credential };
                 let operation = Some(v1::request::Operation::Auth(credential.clone()));
                 (Ok(v1::Request { operation, ..Default::default() }), Purpose::Auth(credential))
@@ -400,28 +400,28 @@ impl Task {
                 let error = quorate_core::error::Error::new(ErrorKind::TooLarge, detail);
                 drop(respond.send(Err(Error::Refused { error, zxid: Zxid(0) })));
             }
-            Ok(request) => self.requests.push(request, respond, purpose, place),
+            Ok(request) => self.requests.push(request, respond, purpose, order),
             // The caller may have dropped its future.
             Err(error) => drop(respond.send(Err(Error::BadArguments(error.to_string())))),
         }
     }
 
-    fn goodbye(&self) -> Result<v1::Request, quorate_proto::convert::WireError> {
+    fn close_request(&self) -> Result<v1::Request, quorate_proto::convert::WireError> {
         let close = Operation::CloseSession { session: self.session, reason: CloseReason::ByOwner };
         write_request(self.requests.next_write_number(), close)
     }
 
     /// Returns whether all handles were dropped and no caller is awaiting a close. The task then closes the
     /// session on a best-effort basis.
-    fn is_leaving(&self) -> bool {
+    fn is_abandoned(&self) -> bool {
         self.closing && !self.requests.is_close_awaited()
     }
 
     /// Queues a close request after all outstanding requests.
-    fn say_goodbye(&mut self) {
-        let request = self.goodbye().expect("a session may close itself");
+    fn queue_close(&mut self) {
+        let request = self.close_request().expect("a session may close itself");
         let (respond, _) = tokio::sync::oneshot::channel();
-        self.requests.push(request, respond, Purpose::Close, Place::Open);
+        self.requests.push(request, respond, Purpose::Close, ReadOrder::Relaxed);
     }
 
     fn control(&mut self, control: Control) {
@@ -453,22 +453,22 @@ impl Task {
             v1::Heartbeat { sequence }
         });
         let acknowledged = self.requests.acknowledged();
-        let news = acknowledged != std::mem::replace(&mut self.acknowledged_sent, acknowledged);
+        let has_changed = acknowledged != std::mem::replace(&mut self.acknowledged_sent, acknowledged);
         v1::ClientFrame {
             connect: None,
             requests,
             heartbeat,
-            acknowledged: if news { acknowledged } else { 0 },
+            acknowledged: if has_changed { acknowledged } else { 0 },
         }
     }
 
-    fn receive(&mut self, frame: v1::ServerFrame) -> Result<(), End> {
-        self.heard = Some(Instant::now());
+    fn receive(&mut self, frame: v1::ServerFrame) -> Result<(), ConnectionEnd> {
+        self.last_received = Some(Instant::now());
         for message in frame.messages {
             match message.message {
                 Some(Message::Reply(reply)) => self.reply(reply)?,
                 Some(Message::Event(event)) => self.event(event),
-                Some(Message::Heartbeat(answer)) => self.heartbeat_answered(&answer),
+                Some(Message::Heartbeat(response)) => self.handle_heartbeat_response(&response),
                 None => tracing::debug!("ignoring a server message of an unknown type"),
             }
         }
@@ -479,7 +479,7 @@ impl Task {
         let watches = event.watch_ids.clone();
         match WatchEvent::try_from(event) {
             Ok(event) => {
-                self.saw(event.body.position.zxid);
+                self.observe_zxid(event.body.position.zxid);
                 self.watches.event(&event);
             }
             // Fail the affected watches, because skipping the event would lose it without notice.
@@ -487,23 +487,23 @@ impl Task {
         }
     }
 
-    fn reply(&mut self, reply: v1::Reply) -> Result<(), End> {
+    fn reply(&mut self, reply: v1::Reply) -> Result<(), ConnectionEnd> {
         let (xid, number) = (reply.xid, WriteNumber(reply.write_number));
         let (entry, zxid, outcome) = match SessionReply::try_from(reply) {
             Ok(SessionReply::Write { number, reply: WriteReply { zxid, result } }) => {
-                (self.requests.answer_write(number), zxid, result.map(Outcome::Write))
+                (self.requests.complete_write(number), zxid, result.map(Outcome::Write))
             }
             Ok(SessionReply::Read { xid, reply: ReadReply { zxid, result } }) => {
-                self.saw(zxid);
-                if self.watches.answered(xid, zxid, result.as_ref().err()) {
+                self.observe_zxid(zxid);
+                if self.watches.handle_response(xid, zxid, result.as_ref().err()) {
                     return Ok(());
                 }
-                (self.requests.answer(xid), zxid, result.map(Outcome::Read))
+                (self.requests.complete(xid), zxid, result.map(Outcome::Read))
             }
             Err(error) => {
                 let entry = match number {
-                    WriteNumber(0) => self.requests.answer(xid),
-                    number => self.requests.answer_write(number),
+                    WriteNumber(0) => self.requests.complete(xid),
+                    number => self.requests.complete_write(number),
                 };
                 if let Some(entry) = entry {
                     // The caller may have dropped its future.
@@ -512,7 +512,7 @@ impl Task {
                 return Ok(());
             }
         };
-        self.saw(zxid);
+        self.observe_zxid(zxid);
         // Ignore the duplicate response to a write that was sent twice.
         let Some(entry) = entry else { return Ok(()) };
         let closed = matches!(entry.purpose, Purpose::Close) && outcome.is_ok();
@@ -520,40 +520,40 @@ impl Task {
             Purpose::Call | Purpose::Close => {}
             Purpose::Auth(credential) => {
                 if outcome.is_ok() && !self.credentials.contains(&credential) {
-                    self.facts.prove(credential.scheme.clone(), credential.credential.clone());
+                    self.shared.add_credential(credential.scheme.clone(), credential.credential.clone());
                     self.credentials.push(credential);
                 }
             }
             Purpose::Watch(key) => match &outcome {
-                Ok(_) => self.watches.stands(key, zxid),
+                Ok(_) => self.watches.mark_registered(key, zxid),
                 // An `exists` request registers its watch even if the node is missing.
                 Err(error) if error.kind == ErrorKind::NoNode && is_exists(&entry.request) => {
-                    self.watches.stands(key, zxid);
+                    self.watches.mark_registered(key, zxid);
                 }
                 Err(_) => self.watches.forget(key),
             },
         }
-        let answer = match outcome {
-            Ok(outcome) => Ok(Answer { zxid, outcome }),
+        let response = match outcome {
+            Ok(outcome) => Ok(Response { zxid, outcome }),
             Err(error) => Err(Error::Refused { error, zxid }),
         };
         // The caller may have dropped its future.
-        let _ = entry.respond.send(answer);
-        if closed { Err(End::Over(Error::Closed)) } else { Ok(()) }
+        let _ = entry.respond.send(response);
+        if closed { Err(ConnectionEnd::Ended(Error::Closed)) } else { Ok(()) }
     }
 
-    fn heartbeat_answered(&mut self, answer: &v1::HeartbeatAnswer) {
+    fn handle_heartbeat_response(&mut self, response: &v1::HeartbeatAnswer) {
         while let Some(Heartbeat { sequence, sent, .. }) = self.heartbeats.front().copied() {
-            if sequence > answer.sequence {
+            if sequence > response.sequence {
                 break;
             }
             self.heartbeats.pop_front();
-            if sequence == answer.sequence {
+            if sequence == response.sequence {
                 self.set_deadline(self.deadline.max(sent + self.timeout));
             }
         }
-        self.saw(Zxid(answer.zxid));
-        if let Some(position) = answer.delivered_through {
+        self.observe_zxid(Zxid(response.zxid));
+        if let Some(position) = response.delivered_through {
             self.watches.delivered_through(position.into());
         }
     }
@@ -563,22 +563,22 @@ impl Task {
         self.deadlines.send_replace(deadline.into_std());
     }
 
-    fn saw(&mut self, zxid: Zxid) {
+    fn observe_zxid(&mut self, zxid: Zxid) {
         if zxid > self.last_zxid {
             self.last_zxid = zxid;
-            self.facts.last_zxid.store(zxid.0, Ordering::Relaxed);
+            self.shared.last_zxid.store(zxid.0, Ordering::Relaxed);
         }
     }
 
     /// Ends the session: fails all outstanding requests and watches, and rejects new requests.
     fn end(mut self, error: Error) {
         tracing::info!(session = %self.session, %error, "session ended");
-        let _ = self.facts.ended.set(error.clone());
+        let _ = self.shared.ended.set(error.clone());
         self.jobs.close();
         for entry in self.requests.drain() {
             let error = match (&entry.purpose, entry.sent && entry.request.write_number != 0) {
                 // The session is known to have ended, so the close has achieved its goal.
-                (Purpose::Close, true) if self.is_told_over || error == Error::Closed => Error::Closed,
+                (Purpose::Close, true) if self.is_expiry_confirmed || error == Error::Closed => Error::Closed,
                 (_, true) => Error::OutcomeUnknown,
                 (_, false) => error.clone(),
             };
@@ -599,7 +599,7 @@ fn is_exists(request: &v1::Request) -> bool {
 }
 
 /// Returns whether a handshake error is permanent, so that trying another member is pointless.
-fn is_final(error: &Refusal) -> bool {
+fn is_final(error: &Rejection) -> bool {
     use ErrorKind::{AuthFailed, BadArguments, SessionExpired, Unimplemented};
     matches!(error.kind, AuthFailed | BadArguments | SessionExpired | Unimplemented)
 }

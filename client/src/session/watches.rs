@@ -23,13 +23,13 @@ use tokio::sync::mpsc;
 use crate::error::Error;
 
 /// The xid flag of internal requests that re-register a watch.
-const AGAIN: u64 = 1 << 63;
+const REREGISTER_FLAG: u64 = 1 << 63;
 /// The xid flag of internal requests that remove a watch. Their responses are ignored.
-const IGNORED: u64 = 1 << 62;
+const REMOVAL_FLAG: u64 = 1 << 62;
 
 /// A message from the session task to a watch's listener.
 #[derive(Debug)]
-pub(crate) enum Told {
+pub(crate) enum WatchMessage {
     Event(Arc<EventBody>),
     /// Events were lost. Later events are after this position.
     Gap(Position),
@@ -49,19 +49,19 @@ pub(crate) struct WatchSender {
     pub(crate) kind: WatchKind,
     pub(crate) since: Option<Position>,
     pub(crate) with_value: bool,
-    /// The listener's queue. Its last slot is reserved for [`Told::Paused`].
-    pub(crate) told: mpsc::Sender<Told>,
+    /// The listener's queue. Its last slot is reserved for [`WatchMessage::Paused`].
+    pub(crate) queue: mpsc::Sender<WatchMessage>,
 }
 
 #[derive(Debug)]
 struct Watch {
     sender: WatchSender,
-    wire: u64,
+    wire_id: u64,
     position: Option<Position>,
     /// Whether the member has confirmed the watch on this connection.
-    stands: bool,
+    is_active: bool,
     /// Whether the watch was ever registered. If so, it is re-registered after a reconnect.
-    stood: bool,
+    was_registered: bool,
     /// Whether a gap still has to be reported to the listener.
     gap: bool,
     /// Whether the listener's queue filled up and the listener has not resumed the watch yet.
@@ -73,7 +73,7 @@ struct Watch {
 pub(crate) struct Watches {
     by_key: HashMap<u64, Watch>,
     keys: HashMap<u64, u64>,
-    wires: u64,
+    wire_ids: u64,
     /// Internal requests to add or remove watches that have not been sent yet.
     requests: Vec<v1::Request>,
 }
@@ -84,9 +84,9 @@ impl Watches {
     pub(crate) fn expect(&mut self, sender: WatchSender) -> WatchId {
         let (key, position) = (sender.key, sender.since);
         let watch =
-            Watch { sender, wire: 0, position, stands: false, stood: false, gap: false, paused: false };
+            Watch { sender, wire_id: 0, position, is_active: false, was_registered: false, gap: false, paused: false };
         self.by_key.insert(key, watch);
-        WatchId(self.rename(key))
+        WatchId(self.assign_wire_id(key))
     }
 
     /// Returns the position at which a resent request must register this watch.
@@ -95,12 +95,12 @@ impl Watches {
     }
 
     /// Marks the watch as registered. It starts after `zxid`, unless it already has a position.
-    pub(crate) fn stands(&mut self, key: u64, zxid: Zxid) {
+    pub(crate) fn mark_registered(&mut self, key: u64, zxid: Zxid) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
-        watch.stood = true;
-        watch.stands = !watch.paused;
+        watch.was_registered = true;
+        watch.is_active = !watch.paused;
         watch.position.get_or_insert(Position::after(zxid));
-        if watch.sender.told.is_closed() {
+        if watch.sender.queue.is_closed() {
             self.remove(key);
         }
     }
@@ -108,7 +108,7 @@ impl Watches {
     /// Discards a watch's local state, without sending a request to the member.
     pub(crate) fn forget(&mut self, key: u64) {
         if let Some(watch) = self.by_key.remove(&key) {
-            self.keys.remove(&watch.wire);
+            self.keys.remove(&watch.wire_id);
         }
     }
 
@@ -116,11 +116,11 @@ impl Watches {
     /// flight, the removal is deferred until its response, so that the removal cannot arrive first.
     pub(crate) fn remove(&mut self, key: u64) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
-        if !watch.stood {
+        if !watch.was_registered {
             return;
         }
         if !watch.paused {
-            self.requests.push(removal(watch));
+            self.requests.push(removal_request(watch));
         }
         self.forget(key);
     }
@@ -130,7 +130,7 @@ impl Watches {
         if let Some(watch) = self.by_key.get_mut(&key)
             && std::mem::take(&mut watch.paused)
         {
-            self.leave_again(key);
+            self.reregister(key);
         }
     }
 
@@ -139,14 +139,14 @@ impl Watches {
         self.requests.clear();
         let mut keys = Vec::with_capacity(self.by_key.len());
         for (key, watch) in &mut self.by_key {
-            watch.stands = false;
-            if watch.stood && !watch.paused {
+            watch.is_active = false;
+            if watch.was_registered && !watch.paused {
                 keys.push(*key);
             }
         }
         keys.sort_unstable();
         for key in keys {
-            self.leave_again(key);
+            self.reregister(key);
         }
     }
 
@@ -160,33 +160,33 @@ impl Watches {
     }
 
     /// Handles a response if its xid belongs to an internal request. Returns whether it did.
-    pub(crate) fn answered(
+    pub(crate) fn handle_response(
         &mut self,
         xid: u64,
         zxid: Zxid,
-        refusal: Option<&quorate_core::error::Error>,
+        error: Option<&quorate_core::error::Error>,
     ) -> bool {
-        if xid & IGNORED != 0 {
+        if xid & REMOVAL_FLAG != 0 {
             return true;
         }
-        if xid & AGAIN == 0 {
+        if xid & REREGISTER_FLAG == 0 {
             return false;
         }
-        let Some(key) = self.keys.get(&(xid & !AGAIN)).copied() else { return true };
-        match refusal {
+        let Some(key) = self.keys.get(&(xid & !REREGISTER_FLAG)).copied() else { return true };
+        match error {
             None => {
-                self.stands(key, zxid);
+                self.mark_registered(key, zxid);
                 if self.by_key.get(&key).is_some_and(|watch| watch.gap) {
-                    self.tell(key, Told::Gap(Position::after(zxid)));
+                    self.deliver(key, WatchMessage::Gap(Position::after(zxid)));
                 }
             }
             Some(error) => {
                 let watch = self.by_key.get_mut(&key).expect("keys and by_key hold the same watches");
-                if error.kind == ErrorKind::WatchGap && is_lasting(watch.sender.kind) {
+                if error.kind == ErrorKind::WatchGap && is_persistent(watch.sender.kind) {
                     (watch.gap, watch.position) = (true, None);
-                    self.leave_again(key);
+                    self.reregister(key);
                 } else {
-                    self.tell(key, Told::Failed(Error::Refused { error: error.clone(), zxid }));
+                    self.deliver(key, WatchMessage::Failed(Error::Refused { error: error.clone(), zxid }));
                 }
             }
         }
@@ -196,28 +196,28 @@ impl Watches {
     /// Passes an event to all listeners of its watches.
     pub(crate) fn event(&mut self, event: &WatchEvent) {
         let position = event.body.position;
-        for wire in &event.watches {
-            let Some(key) = self.keys.get(&wire.0).copied() else { continue };
+        for wire_id in &event.watches {
+            let Some(key) = self.keys.get(&wire_id.0).copied() else { continue };
             let watch = &self.by_key[&key];
             if watch.position.is_some_and(|reached| position <= reached) {
                 continue;
             }
-            self.tell(key, Told::Event(event.body.clone()));
+            self.deliver(key, WatchMessage::Event(event.body.clone()));
         }
     }
 
     /// Advances all active watches to `position`, up to which the member has sent every event.
     pub(crate) fn delivered_through(&mut self, position: Position) {
-        for watch in self.by_key.values_mut().filter(|watch| watch.stands && !watch.gap) {
+        for watch in self.by_key.values_mut().filter(|watch| watch.is_active && !watch.gap) {
             watch.position = watch.position.max(Some(position));
         }
     }
 
     /// Ends these watches with an error, because an event for them could not be decoded.
-    pub(crate) fn fail_some(&mut self, wires: &[u64], error: &Error) {
-        for wire in wires {
-            if let Some(key) = self.keys.get(wire).copied() {
-                self.tell(key, Told::Failed(error.clone()));
+    pub(crate) fn fail_some(&mut self, wire_ids: &[u64], error: &Error) {
+        for wire_id in wire_ids {
+            if let Some(key) = self.keys.get(wire_id).copied() {
+                self.deliver(key, WatchMessage::Failed(error.clone()));
             }
         }
     }
@@ -226,85 +226,85 @@ impl Watches {
     pub(crate) fn fail(&mut self, error: &Error) {
         for (_, watch) in self.by_key.drain() {
             // If the queue is full, the listener looks up the error when it sees the queue close.
-            let _ = watch.sender.told.try_send(Told::Failed(error.clone()));
+            let _ = watch.sender.queue.try_send(WatchMessage::Failed(error.clone()));
         }
         self.keys.clear();
     }
 
-    fn tell(&mut self, key: u64, told: Told) {
+    fn deliver(&mut self, key: u64, message: WatchMessage) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
-        let (reached, ends) = match &told {
-            Told::Event(body) => (Some(body.position), !is_lasting(watch.sender.kind)),
-            Told::Gap(position) => (Some(*position), false),
-            Told::Paused => (None, false),
-            Told::Failed(_) => (None, true),
+        let (reached, ends) = match &message {
+            WatchMessage::Event(body) => (Some(body.position), !is_persistent(watch.sender.kind)),
+            WatchMessage::Gap(position) => (Some(*position), false),
+            WatchMessage::Paused => (None, false),
+            WatchMessage::Failed(_) => (None, true),
         };
-        if !ends && watch.sender.told.capacity() <= 1 {
+        if !ends && watch.sender.queue.capacity() <= 1 {
             // Remove the watch on the member. The listener resumes it after catching up.
-            self.requests.push(removal(watch));
-            watch.stands = false;
+            self.requests.push(removal_request(watch));
+            watch.is_active = false;
             watch.paused = true;
             if watch.gap {
                 // Clear the position: resuming from it would deliver events before the gap is reported.
                 watch.position = None;
             }
-            self.keys.remove(&watch.wire);
-            if watch.sender.told.try_send(Told::Paused).is_err() {
+            self.keys.remove(&watch.wire_id);
+            if watch.sender.queue.try_send(WatchMessage::Paused).is_err() {
                 self.remove(key);
             }
             return;
         }
-        if watch.sender.told.try_send(told).is_err() {
+        if watch.sender.queue.try_send(message).is_err() {
             return self.remove(key);
         }
         watch.position = reached.or(watch.position);
         watch.gap = false;
         if ends {
-            if is_lasting(watch.sender.kind) && watch.stands {
-                self.requests.push(removal(watch));
+            if is_persistent(watch.sender.kind) && watch.is_active {
+                self.requests.push(removal_request(watch));
             }
             self.forget(key);
         }
     }
 
-    fn leave_again(&mut self, key: u64) {
-        let wire = self.rename(key);
+    fn reregister(&mut self, key: u64) {
+        let wire_id = self.assign_wire_id(key);
         let Some(watch) = self.by_key.get_mut(&key) else { return };
-        watch.stands = false;
+        watch.is_active = false;
         let request = ReadRequest::AddWatch {
-            id: WatchId(wire),
+            id: WatchId(wire_id),
             path: watch.sender.path.clone(),
             kind: watch.sender.kind,
             since: watch.position,
             with_value: watch.sender.with_value,
         };
-        let request = read_request(AGAIN | wire, request, Consistency::Session);
+        let request = read_request(REREGISTER_FLAG | wire_id, request, Consistency::Session);
         self.requests.push(request.expect("only multi reads can fail to encode"));
     }
 
-    fn rename(&mut self, key: u64) -> u64 {
-        self.wires += 1;
+    fn assign_wire_id(&mut self, key: u64) -> u64 {
+        self.wire_ids += 1;
         if let Some(watch) = self.by_key.get_mut(&key) {
-            self.keys.remove(&watch.wire);
-            watch.wire = self.wires;
-            self.keys.insert(self.wires, key);
+            self.keys.remove(&watch.wire_id);
+            watch.wire_id = self.wire_ids;
+            self.keys.insert(self.wire_ids, key);
         }
-        self.wires
+        self.wire_ids
     }
 }
 
 /// Returns whether a watch of this kind stays registered after its first event.
-fn is_lasting(kind: WatchKind) -> bool {
+fn is_persistent(kind: WatchKind) -> bool {
     matches!(kind, WatchKind::Persistent | WatchKind::Recursive)
 }
 
-fn removal(watch: &Watch) -> v1::Request {
+fn removal_request(watch: &Watch) -> v1::Request {
     let request = ReadRequest::RemoveWatch {
-        id: Some(WatchId(watch.wire)),
+        id: Some(WatchId(watch.wire_id)),
         path: watch.sender.path.clone(),
         kind: Some(watch.sender.kind),
     };
-    read_request(IGNORED | watch.wire, request, Consistency::Session)
+    read_request(REMOVAL_FLAG | watch.wire_id, request, Consistency::Session)
         .expect("only multi reads can fail to encode")
 }
 
@@ -332,7 +332,7 @@ mod tests {
             .collect()
     }
 
-    fn event(wire: u64, zxid: u64) -> WatchEvent {
+    fn event(wire_id: u64, zxid: u64) -> WatchEvent {
         let body = EventBody {
             position: at(zxid),
             kind: EventKind::NodeDataChanged,
@@ -340,39 +340,39 @@ mod tests {
             stat: Stat::default(),
             value: Value::NotKept,
         };
-        WatchEvent { body: Arc::new(body), with_value: false, watches: vec![WatchId(wire)] }
+        WatchEvent { body: Arc::new(body), with_value: false, watches: vec![WatchId(wire_id)] }
     }
 
     #[test]
-    fn a_gap_is_told_before_what_follows_it_even_to_a_listener_whose_queue_is_full() {
+    fn a_gap_precedes_later_events_even_if_the_queue_is_full() {
         let mut watches = Watches::default();
-        let (told, mut listener) = mpsc::channel(2);
+        let (queue, mut listener) = mpsc::channel(2);
         let (path, kind) = ("/a".to_owned(), WatchKind::Persistent);
-        let sender = WatchSender { key: KEY, path, kind, since: None, with_value: false, told };
-        let WatchId(wire) = watches.expect(sender);
-        watches.stands(KEY, Zxid(5));
-        watches.event(&event(wire, 6));
+        let sender = WatchSender { key: KEY, path, kind, since: None, with_value: false, queue };
+        let WatchId(wire_id) = watches.expect(sender);
+        watches.mark_registered(KEY, Zxid(5));
+        watches.event(&event(wire_id, 6));
         // The queue is full with one event, and the change log no longer covers the events after it.
         watches.reconnected();
-        let (again, since) = sent(&mut watches)[0];
+        let (xid, since) = sent(&mut watches)[0];
         assert_eq!(since, Some(Some(at(6))));
         let gap = quorate_core::error::Error::new(ErrorKind::WatchGap, "the change log was truncated");
-        assert!(watches.answered(again, Zxid(20), Some(&gap)));
-        let (again, since) = sent(&mut watches)[0];
+        assert!(watches.handle_response(xid, Zxid(20), Some(&gap)));
+        let (xid, since) = sent(&mut watches)[0];
         assert_eq!(since, Some(None));
-        assert!(watches.answered(again, Zxid(20), None));
-        assert_eq!(sent(&mut watches), [(IGNORED | (again & !AGAIN), None)], "the paused watch is removed");
+        assert!(watches.handle_response(xid, Zxid(20), None));
+        assert_eq!(sent(&mut watches), [(REMOVAL_FLAG | (xid & !REREGISTER_FLAG), None)], "the paused watch is removed");
 
-        assert!(matches!(listener.try_recv(), Ok(Told::Event(_))));
-        assert!(matches!(listener.try_recv(), Ok(Told::Paused)));
+        assert!(matches!(listener.try_recv(), Ok(WatchMessage::Event(_))));
+        assert!(matches!(listener.try_recv(), Ok(WatchMessage::Paused)));
         watches.resume(KEY);
-        let (again, since) = sent(&mut watches)[0];
+        let (xid, since) = sent(&mut watches)[0];
         assert_eq!(since, Some(None), "a start position would deliver events before the gap");
-        watches.answered(again, Zxid(30), None);
+        watches.handle_response(xid, Zxid(30), None);
         assert!(
-            matches!(listener.try_recv(), Ok(Told::Gap(position)) if position == Position::after(Zxid(30)))
+            matches!(listener.try_recv(), Ok(WatchMessage::Gap(position)) if position == Position::after(Zxid(30)))
         );
-        watches.event(&event(again & !AGAIN, 31));
-        assert!(matches!(listener.try_recv(), Ok(Told::Event(_))));
+        watches.event(&event(xid & !REREGISTER_FLAG, 31));
+        assert!(matches!(listener.try_recv(), Ok(WatchMessage::Event(_))));
     }
 }

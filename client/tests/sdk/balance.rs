@@ -19,7 +19,7 @@ use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
 /// The test timeout. It is shorter than the 5 s that a request waits for an available instance.
-const PATIENCE: Duration = Duration::from_secs(4);
+const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A gRPC service that responds after the number of milliseconds given in the request path.
 #[derive(Clone)]
@@ -48,20 +48,20 @@ impl Service<http::Request<Body>> for Slow {
 }
 
 /// An instance of the service `orders`, and a channel to it.
-struct World {
+struct Fixture {
     channel: Balanced,
     _fake: Fake,
     _client: quorate::Client,
     server: JoinHandle<()>,
 }
 
-impl Drop for World {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.server.abort();
     }
 }
 
-async fn world(policy: Policy) -> World {
+async fn fixture(policy: Policy) -> Fixture {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is available");
@@ -76,11 +76,11 @@ async fn world(policy: Policy) -> World {
     let registry = client.registry();
     registry.set_policy("orders", &policy).await.expect("set should succeed");
     registry
-        .register_lasting("orders", Instance::new("a", "127.0.0.1", port))
+        .register_persistent("orders", Instance::new("a", "127.0.0.1", port))
         .await
         .expect("register should succeed");
     let channel = balance::channel(&client, "orders").await.expect("follow should succeed");
-    World { channel, _fake: fake, _client: client, server }
+    Fixture { channel, _fake: fake, _client: client, server }
 }
 
 /// Sends a request that takes `pause_ms` to handle, and returns its status code.
@@ -99,43 +99,43 @@ async fn call(channel: &Balanced, pause_ms: u64, deadline: Option<&str>) -> Code
 }
 
 #[tokio::test]
-async fn a_request_that_misses_its_own_deadline_costs_nobody_the_connection() {
-    let world = world(Policy::default()).await;
-    assert_eq!(call(&world.channel, 0, None).await, Code::Ok);
+async fn a_request_timeout_does_not_close_the_connection() {
+    let fixture = fixture(Policy::default()).await;
+    assert_eq!(call(&fixture.channel, 0, None).await, Code::Ok);
     let other = tokio::spawn({
-        let channel = world.channel.clone();
+        let channel = fixture.channel.clone();
         async move { call(&channel, 300, None).await }
     });
-    assert_eq!(call(&world.channel, 60_000, Some("50m")).await, Code::DeadlineExceeded);
-    let available = world.channel.selection().candidates().any(|candidate| candidate.is_available());
+    assert_eq!(call(&fixture.channel, 60_000, Some("50m")).await, Code::DeadlineExceeded);
+    let available = fixture.channel.selection().candidates().any(|candidate| candidate.is_available());
     assert!(available, "one timeout must not disconnect the instance");
     assert_eq!(other.await.expect("the task should not panic"), Code::Ok);
 }
 
 #[tokio::test]
-async fn an_instance_that_does_not_answer_within_the_policy_s_deadline_is_put_aside() {
+async fn an_instance_that_exceeds_the_policy_timeout_is_ejected() {
     let outlier = Outlier { failures: 2, ejection_ms: 60_000, ejected_permille_max: 1000, slow_start_ms: 0 };
-    let world = world(Policy { timeout_ms: 50, outlier, ..Policy::default() }).await;
-    assert_eq!(call(&world.channel, 0, None).await, Code::Ok);
+    let fixture = fixture(Policy { timeout_ms: 50, outlier, ..Policy::default() }).await;
+    assert_eq!(call(&fixture.channel, 0, None).await, Code::Ok);
     for _ in 0..2 {
-        assert_eq!(call(&world.channel, 60_000, None).await, Code::DeadlineExceeded);
+        assert_eq!(call(&fixture.channel, 60_000, None).await, Code::DeadlineExceeded);
     }
-    let available = world.channel.selection().candidates().any(|candidate| candidate.is_available());
+    let available = fixture.channel.selection().candidates().any(|candidate| candidate.is_available());
     assert!(!available, "two consecutive timeouts must eject the instance");
 }
 
 #[tokio::test]
-async fn a_request_behind_the_circuit_breaker_goes_when_another_has_ended() {
+async fn a_request_at_the_circuit_breaker_waits_for_a_free_slot() {
     let circuit_breaker = Some(CircuitBreaker { requests: 1, pending: 10 });
-    let world = world(Policy { circuit_breaker, ..Policy::default() }).await;
-    assert_eq!(call(&world.channel, 0, None).await, Code::Ok);
+    let fixture = fixture(Policy { circuit_breaker, ..Policy::default() }).await;
+    assert_eq!(call(&fixture.channel, 0, None).await, Code::Ok);
     let calls = (0..4).map(|_| {
-        let channel = world.channel.clone();
+        let channel = fixture.channel.clone();
         tokio::spawn(async move { call(&channel, 50, None).await })
     });
     let calls: Vec<_> = calls.collect();
-    let answered = tokio::time::timeout(PATIENCE, futures_util::future::join_all(calls)).await;
-    for code in answered.expect("all waiting requests should complete") {
+    let responses = tokio::time::timeout(TIMEOUT, futures_util::future::join_all(calls)).await;
+    for code in responses.expect("all waiting requests should complete") {
         assert_eq!(code.expect("the task should not panic"), Code::Ok);
     }
 }
@@ -155,7 +155,7 @@ async fn a_connection_without_calls_sends_nothing() {
     let port = listener.local_addr().expect("the listener is bound").port();
     client
         .registry()
-        .register_lasting("quiet", Instance::new("a", "127.0.0.1", port))
+        .register_persistent("quiet", Instance::new("a", "127.0.0.1", port))
         .await
         .expect("register should succeed");
     let _channel = balance::channel(&client, "quiet").await.expect("follow should succeed");

@@ -76,21 +76,21 @@ async fn fresh_path(client: &Client, name: &str) -> String {
 
 /// Drops all connections at a fixed interval, and transfers leadership every fourth time, until it is
 /// dropped.
-struct Trouble(tokio::task::JoinHandle<()>);
+struct FaultInjector(tokio::task::JoinHandle<()>);
 
-impl Trouble {
-    fn start(proxies: Arc<Vec<Proxy>>, pause: Duration) -> Trouble {
-        Trouble(tokio::spawn(async move {
+impl FaultInjector {
+    fn start(proxies: Arc<Vec<Proxy>>, pause: Duration) -> FaultInjector {
+        FaultInjector(tokio::spawn(async move {
             let channel =
                 Client::builder().endpoints(members()).channel().await.expect("a member should be reachable");
             let mut cluster = ClusterClient::new(channel);
             for round in 0.. {
                 tokio::time::sleep(pause).await;
                 if round % 4 == 3 {
-                    let asked = std::time::Instant::now();
+                    let started = std::time::Instant::now();
                     let transferred = cluster.transfer_leader(TransferLeaderRequest { to: None }).await;
                     let leader = transferred.map(|answer| answer.into_inner().leader_id);
-                    println!("leadership transfer: {leader:?} after {:?}", asked.elapsed());
+                    println!("leadership transfer: {leader:?} after {:?}", started.elapsed());
                 }
                 for proxy in proxies.iter() {
                     proxy.cut.send_modify(|count| *count += 1);
@@ -100,7 +100,7 @@ impl Trouble {
     }
 }
 
-impl Drop for Trouble {
+impl Drop for FaultInjector {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -114,7 +114,7 @@ async fn writes_take_effect_once_and_in_order() {
     let session = client.session_id();
     let path = fresh_path(&client, "once").await;
     let prefix = format!("{path}/n-");
-    let trouble = Trouble::start(proxies.clone(), Duration::from_millis(300));
+    let faults = FaultInjector::start(proxies.clone(), Duration::from_millis(300));
     let mut names = Vec::new();
     for _ in 0..40 {
         let calls: Vec<_> = (0..50)
@@ -125,7 +125,7 @@ async fn writes_take_effect_once_and_in_order() {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    drop(trouble);
+    drop(faults);
     let expected: Vec<String> = (0..2000).map(|number| format!("{prefix}{number:010}")).collect();
     assert_eq!(names, expected);
     assert_eq!(client.count_descendants(&path).await.expect("count should succeed"), 2000);
@@ -135,13 +135,13 @@ async fn writes_take_effect_once_and_in_order() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
-async fn a_watch_hears_everything_once() {
+async fn a_watch_delivers_every_event_once() {
     let proxies = Arc::new(proxies().await);
     let listener = client(&proxies).await;
     let direct = Client::builder().endpoints(members()).connect().await.expect("connect should succeed");
     let path = fresh_path(&direct, "watch").await;
     let mut watch = listener.watch(&path).with_value().capacity(16).await.expect("watch should succeed");
-    let trouble = Trouble::start(proxies.clone(), Duration::from_millis(400));
+    let faults = FaultInjector::start(proxies.clone(), Duration::from_millis(400));
     let writer = tokio::spawn({
         let path = path.clone();
         async move {
@@ -153,11 +153,11 @@ async fn a_watch_hears_everything_once() {
     });
     let mut last = Position::default();
     for number in 0..500 {
-        let told = tokio::time::timeout(Duration::from_secs(30), watch.next())
+        let item = tokio::time::timeout(Duration::from_secs(30), watch.next())
             .await
             .expect("an event should arrive in time");
         let WatchEvent::Node(event) =
-            told.expect("the watch should be open").expect("the session should be alive")
+            item.expect("the watch should be open").expect("the session should be alive")
         else {
             panic!("unexpected watch gap")
         };
@@ -166,17 +166,17 @@ async fn a_watch_hears_everything_once() {
         let Some(Value::Kept(Some(data))) = event.value else { panic!("the event has no value") };
         assert_eq!(data, number.to_string());
     }
-    drop(trouble);
+    drop(faults);
     writer.await.expect("the task should not panic").delete(&path).await.expect("delete should succeed");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
-async fn a_lock_and_a_counter_stand_the_trouble() {
+async fn a_lock_and_a_counter_stay_correct_under_faults() {
     let proxies = Arc::new(proxies().await);
     let first = client(&proxies).await;
     let path = fresh_path(&first, "lock").await;
-    let trouble = Trouble::start(proxies.clone(), Duration::from_millis(400));
+    let faults = FaultInjector::start(proxies.clone(), Duration::from_millis(400));
     let inside = Arc::new(AtomicBool::new(false));
     let mut tasks = Vec::new();
     for _ in 0..4 {
@@ -199,7 +199,7 @@ async fn a_lock_and_a_counter_stand_the_trouble() {
     for task in tasks {
         task.await.expect("the task should not panic");
     }
-    drop(trouble);
+    drop(faults);
     assert_eq!(Counter::new(&first, format!("{path}/count")).value().await.expect("read should succeed"), 40);
     assert_eq!(first.list(&format!("{path}/lock")).await.expect("list should succeed").children.len(), 0);
     first.delete_recursive(&path).await.expect("delete should succeed");
@@ -207,14 +207,18 @@ async fn a_lock_and_a_counter_stand_the_trouble() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
-async fn a_session_ends_at_its_deadline_and_its_ephemerals_go() {
+async fn a_session_expires_at_its_deadline_and_loses_its_ephemerals() {
     let proxies = proxies().await;
     let endpoints: Vec<String> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
     let timeout = Duration::from_secs(4);
-    let lonely = Client::builder().endpoints(endpoints).session_timeout(timeout).connect().await;
-    let lonely = lonely.expect("connect should succeed");
-    let path = fresh_path(&lonely, "ends").await;
-    lonely.create(&format!("{path}/e"), "").mode(CreateMode::Ephemeral).await.expect("create should succeed");
+    let isolated = Client::builder().endpoints(endpoints).session_timeout(timeout).connect().await;
+    let isolated = isolated.expect("connect should succeed");
+    let path = fresh_path(&isolated, "ends").await;
+    isolated
+        .create(&format!("{path}/e"), "")
+        .mode(CreateMode::Ephemeral)
+        .await
+        .expect("create should succeed");
     let direct = Client::builder().endpoints(members()).connect().await.expect("connect should succeed");
     let (_, gone) = direct.exists(&format!("{path}/e")).and_watch().await.expect("request should succeed");
 
@@ -227,8 +231,8 @@ async fn a_session_ends_at_its_deadline_and_its_ephemerals_go() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     });
-    assert_eq!(lonely.ended().await, Error::SessionExpired);
-    assert_eq!(*lonely.state().borrow(), SessionState::Expired);
+    assert_eq!(isolated.ended().await, Error::SessionExpired);
+    assert_eq!(*isolated.state().borrow(), SessionState::Expired);
     let known = std::time::Instant::now();
     let exists = direct.exists(&format!("{path}/e")).await.expect("request should succeed");
     assert!(exists.is_some(), "the client must detect the expiry before the cluster does");

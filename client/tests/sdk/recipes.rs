@@ -18,15 +18,15 @@ use quorate_core::settings::Setting;
 use tokio::task::JoinHandle;
 
 /// How long a future must stay pending to count as blocked.
-const A_WHILE: Duration = Duration::from_millis(60);
-const IN_TIME: Duration = Duration::from_secs(5);
+const BLOCKED_FOR: Duration = Duration::from_millis(60);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-async fn in_time<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(IN_TIME, future).await.expect("the operation timed out")
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future).await.expect("the operation timed out")
 }
 
-async fn waits<T>(future: impl Future<Output = T>) {
-    assert!(tokio::time::timeout(A_WHILE, future).await.is_err(), "the future should have blocked");
+async fn assert_blocks<T>(future: impl Future<Output = T>) {
+    assert!(tokio::time::timeout(BLOCKED_FOR, future).await.is_err(), "the future should have blocked");
 }
 
 async fn children(client: &Client, path: &str) -> usize {
@@ -59,7 +59,7 @@ async fn a_lock_excludes_and_its_tokens_grow() {
         fake.member.cut();
     }
     for task in tasks {
-        let tokens = in_time(task).await.expect("the task should not panic");
+        let tokens = with_timeout(task).await.expect("the task should not panic");
         assert!(tokens.is_sorted_by(|a, b| a < b));
     }
     assert_eq!(children(&fake.client().await, "/locks/l").await, 0, "no contender node remains");
@@ -76,12 +76,12 @@ async fn a_lock_s_token_guards_a_transaction_until_the_lock_is_lost() {
 
     let lock = Lock::new(&two, "/l");
     assert!(lock.try_acquire().await.expect("acquire should succeed").is_none());
-    waits(lock.acquire()).await;
-    assert!(lock.acquire_within(A_WHILE).await.expect("acquire should succeed").is_none());
+    assert_blocks(lock.acquire()).await;
+    assert!(lock.acquire_within(BLOCKED_FOR).await.expect("acquire should succeed").is_none());
 
     fake.member.expire(one.session_id());
-    assert_eq!(in_time(guard.lost()).await, Error::SessionExpired);
-    let next = in_time(lock.acquire()).await.expect("acquire should succeed");
+    assert_eq!(with_timeout(guard.lost()).await, Error::SessionExpired);
+    let next = with_timeout(lock.acquire()).await.expect("acquire should succeed");
     assert!(next.token() > token);
     let stale = two.transaction().guard_lock("/l", token).set("/data", "stale").await;
     assert_eq!(stale.expect_err("the token is stale").kind(), ErrorKind::GuardFailed);
@@ -96,24 +96,24 @@ async fn a_dropped_guard_and_a_dropped_wait_release_the_lock() {
     // Cancel an acquire at every stage: before the first poll, with the create in flight, and while queued.
     drop(lock.acquire());
     assert!(lock.acquire().now_or_never().is_none());
-    waits(lock.acquire()).await;
+    assert_blocks(lock.acquire()).await;
     drop(guard);
-    let guard = in_time(lock.acquire()).await.expect("acquire should succeed");
+    let guard = with_timeout(lock.acquire()).await.expect("acquire should succeed");
     assert_eq!(children(&client, "/l").await, 1);
     guard.release().await.expect("release should succeed");
 }
 
 #[tokio::test]
-async fn a_guard_that_is_dropped_among_too_many_requests_releases_all_the_same() {
+async fn a_dropped_guard_releases_even_if_the_request_queue_is_full() {
     let fake = Fake::start().await;
     let builder = Client::builder().endpoints([fake.address.clone()]).outstanding_max(4);
     let client = builder.connect().await.expect("connect should succeed");
     let guard = Lock::new(&client, "/l").acquire().await.expect("acquire should succeed");
     // While the client is disconnected, requests accumulate until the queue is full.
-    fake.member.faults.refuse.store(true, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
     fake.member.cut();
     let mut waiting = Vec::new();
-    let refused = loop {
+    let rejected = loop {
         let mut pending = client.create("/l/other", "").send();
         if let Some(answer) = (&mut pending).now_or_never() {
             break answer;
@@ -121,15 +121,15 @@ async fn a_guard_that_is_dropped_among_too_many_requests_releases_all_the_same()
         waiting.push(pending);
         tokio::task::yield_now().await;
     };
-    assert!(matches!(refused, Err(Error::TooManyRequests { .. })), "{refused:?}");
+    assert!(matches!(rejected, Err(Error::TooManyRequests { .. })), "{rejected:?}");
     drop(guard);
-    fake.member.faults.refuse.store(false, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(false, Ordering::SeqCst);
     let other = fake.client().await;
-    drop(in_time(Lock::new(&other, "/l").acquire()).await.expect("acquire should succeed"));
+    drop(with_timeout(Lock::new(&other, "/l").acquire()).await.expect("acquire should succeed"));
 }
 
 /// Drops all connections and truncates the change log, so that resumed watches hit a gap.
-async fn forget(fake: &Fake) {
+async fn truncate_change_log(fake: &Fake) {
     fake.member.cut();
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(0)));
     let other = fake.client().await;
@@ -140,7 +140,7 @@ async fn forget(fake: &Fake) {
 }
 
 #[tokio::test]
-async fn whoever_waits_looks_again_when_the_cluster_no_longer_knows_what_happened() {
+async fn waiters_read_again_after_a_watch_gap() {
     let fake = Fake::start().await;
     let (one, two) = (fake.client().await, fake.client().await);
     let guard = Lock::new(&one, "/l").acquire().await.expect("acquire should succeed");
@@ -151,7 +151,7 @@ async fn whoever_waits_looks_again_when_the_cluster_no_longer_knows_what_happene
     while children(&one, "/l").await < 2 {
         tokio::task::yield_now().await;
     }
-    waits(guard.lost()).await;
+    assert_blocks(guard.lost()).await;
     let lost = tokio::spawn({
         let permit = Semaphore::new(&one, "/s", 1).acquire().await.expect("acquire should succeed");
         async move { permit.lost().await }
@@ -162,38 +162,39 @@ async fn whoever_waits_looks_again_when_the_cluster_no_longer_knows_what_happene
         let barrier = Barrier::new(&two, "/b");
         async move { barrier.wait().await }
     });
-    tokio::time::sleep(A_WHILE).await;
+    tokio::time::sleep(BLOCKED_FOR).await;
     for _ in 0..3 {
-        forget(&fake).await;
-        tokio::time::sleep(A_WHILE).await;
+        truncate_change_log(&fake).await;
+        tokio::time::sleep(BLOCKED_FOR).await;
     }
     assert!(!lost.is_finished(), "the permit is still held");
     assert!(!second.is_finished() && !passed.is_finished());
     guard.release().await.expect("release should succeed");
-    in_time(second).await.expect("the task should not panic").expect("acquire should succeed");
+    with_timeout(second).await.expect("the task should not panic").expect("acquire should succeed");
     barrier.open().await.expect("open should succeed");
-    in_time(passed).await.expect("the task should not panic").expect("wait should succeed");
+    with_timeout(passed).await.expect("the task should not panic").expect("wait should succeed");
 }
 
 /// Starts `count` contenders in order, each in its own session. When its acquire completes, a contender
 /// reports its index and result, then holds the lock until its task is aborted.
 async fn contenders(fake: &Fake, count: usize) -> (Vec<(Client, JoinHandle<()>)>, Acquired) {
-    let (tell, acquired) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, acquired) = tokio::sync::mpsc::unbounded_channel();
     let observer = fake.client().await;
     let mut tasks = Vec::new();
-    for place in 0..count {
-        let (client, tell) = (fake.client().await, tell.clone());
+    for index in 0..count {
+        let (client, sender) = (fake.client().await, sender.clone());
         let lock = Lock::new(&client, "/l");
         let task = tokio::spawn(async move {
             let guard = lock.acquire().await;
-            tell.send((place, guard.as_ref().map(LockGuard::token).map_err(Error::kind)))
+            sender
+                .send((index, guard.as_ref().map(LockGuard::token).map_err(Error::kind)))
                 .expect("the receiver is alive");
             if let Ok(guard) = guard {
                 guard.lost().await;
             }
         });
         while observer.exists("/l").await.expect("request should succeed").is_none()
-            || children(&observer, "/l").await <= place
+            || children(&observer, "/l").await <= index
         {
             tokio::task::yield_now().await;
         }
@@ -205,19 +206,19 @@ async fn contenders(fake: &Fake, count: usize) -> (Vec<(Client, JoinHandle<()>)>
 type Acquired = tokio::sync::mpsc::UnboundedReceiver<(usize, Result<Zxid, ErrorKind>)>;
 
 #[tokio::test]
-async fn contenders_that_give_up_in_the_middle_let_nobody_past_who_still_waits() {
+async fn cancelled_contenders_do_not_reorder_the_queue() {
     let fake = Fake::start().await;
     let (tasks, mut acquired) = contenders(&fake, 6).await;
-    assert_eq!(in_time(acquired.recv()).await.expect("an update should arrive").0, 0);
+    assert_eq!(with_timeout(acquired.recv()).await.expect("an update should arrive").0, 0);
     // Other contenders watch 2 and 1, but none watches 4.
     for given_up in [2, 1, 4] {
         tasks[given_up].1.abort();
-        waits(acquired.recv()).await;
+        assert_blocks(acquired.recv()).await;
     }
     for (holder, next) in [(0, 3), (3, 5)] {
         tasks[holder].1.abort();
-        assert_eq!(in_time(acquired.recv()).await.expect("an update should arrive").0, next);
-        waits(acquired.recv()).await;
+        assert_eq!(with_timeout(acquired.recv()).await.expect("an update should arrive").0, next);
+        assert_blocks(acquired.recv()).await;
     }
     tasks[5].1.abort();
     let nothing_left = async {
@@ -226,31 +227,31 @@ async fn contenders_that_give_up_in_the_middle_let_nobody_past_who_still_waits()
             tokio::task::yield_now().await;
         }
     };
-    in_time(nothing_left).await;
+    with_timeout(nothing_left).await;
 }
 
 #[tokio::test]
 async fn a_waiter_that_was_taken_out_of_the_queue_does_not_get_the_lock() {
     let fake = Fake::start().await;
     let (tasks, mut acquired) = contenders(&fake, 3).await;
-    assert_eq!(in_time(acquired.recv()).await.expect("an update should arrive").0, 0);
+    assert_eq!(with_timeout(acquired.recv()).await.expect("an update should arrive").0, 0);
     let client = fake.client().await;
     let mut queue = client.list("/l").await.expect("list should succeed").children;
     client.delete(&format!("/l/{}", queue.remove(1).name)).await.expect("delete should succeed");
     // Wait until the contender no longer trusts its last read of its own node.
-    waits(acquired.recv()).await;
+    assert_blocks(acquired.recv()).await;
     tasks[0].1.abort();
-    let mut told = [
-        in_time(acquired.recv()).await.expect("an update should arrive"),
-        in_time(acquired.recv()).await.expect("an update should arrive"),
+    let mut results = [
+        with_timeout(acquired.recv()).await.expect("an update should arrive"),
+        with_timeout(acquired.recv()).await.expect("an update should arrive"),
     ];
-    told.sort_by_key(|(place, _)| *place);
-    assert_eq!(told[0], (1, Err(ErrorKind::GuardFailed)));
-    assert!(matches!(told[1], (2, Ok(_))));
+    results.sort_by_key(|(index, _)| *index);
+    assert_eq!(results[0], (1, Err(ErrorKind::GuardFailed)));
+    assert!(matches!(results[1], (2, Ok(_))));
 }
 
 #[tokio::test]
-async fn a_lock_taken_away_is_lost() {
+async fn a_lock_is_lost_when_its_node_is_deleted() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let guard = Lock::new(&client, "/l").data("here").acquire().await.expect("acquire should succeed");
@@ -259,29 +260,29 @@ async fn a_lock_taken_away_is_lost() {
         Some(&b"here"[..])
     );
     client.set(guard.path(), "a change is no loss").await.expect("set should succeed");
-    waits(guard.lost()).await;
+    assert_blocks(guard.lost()).await;
     client.delete(guard.path()).await.expect("delete should succeed");
-    assert_eq!(in_time(guard.lost()).await.kind(), ErrorKind::GuardFailed);
+    assert_eq!(with_timeout(guard.lost()).await.kind(), ErrorKind::GuardFailed);
 }
 
 /// A recreated queue restarts its sequence numbers, so two contenders can have the same path.
 #[tokio::test]
-async fn a_lost_guard_ends_nobody_elses_lock_that_has_its_name() {
+async fn a_lost_guard_does_not_release_a_new_lock_with_the_same_path() {
     let fake = Fake::start().await;
     let (one, two) = (fake.client().await, fake.client().await);
     let lost = Lock::new(&one, "/l").acquire().await.expect("acquire should succeed");
     one.delete_recursive("/l").await.expect("delete should succeed");
-    let held = in_time(Lock::new(&two, "/l").acquire()).await.expect("acquire should succeed");
+    let held = with_timeout(Lock::new(&two, "/l").acquire()).await.expect("acquire should succeed");
     assert_eq!(lost.path(), held.path());
-    assert_eq!(in_time(lost.lost()).await.kind(), ErrorKind::GuardFailed);
+    assert_eq!(with_timeout(lost.lost()).await.kind(), ErrorKind::GuardFailed);
     lost.release().await.expect("releasing a lost lock succeeds");
-    waits(held.lost()).await;
+    assert_blocks(held.lost()).await;
     held.release().await.expect("release should succeed");
 }
 
 /// Atomically deletes and recreates the queue at `/l`, with new contenders of the same names. Returns their
 /// paths.
-async fn make_anew(client: &Client) -> Vec<String> {
+async fn recreate_queue(client: &Client) -> Vec<String> {
     let queue = client.list("/l").await.expect("list should succeed");
     let old = queue.names().map(|name| format!("/l/{name}"));
     let mut transaction = old.fold(client.transaction(), |transaction, path| transaction.delete(&path));
@@ -291,15 +292,15 @@ async fn make_anew(client: &Client) -> Vec<String> {
             transaction.create_with("/l/lock-", "", CreateMode::EphemeralSequential, AclEntry::open());
     }
     transaction.await.expect("commit should succeed");
-    let anew = client.list("/l").await.expect("list should succeed");
-    assert_eq!(anew.names().collect::<Vec<_>>(), queue.names().collect::<Vec<_>>());
-    anew.names().map(|name| format!("/l/{name}")).collect()
+    let recreated = client.list("/l").await.expect("list should succeed");
+    assert_eq!(recreated.names().collect::<Vec<_>>(), queue.names().collect::<Vec<_>>());
+    recreated.names().map(|name| format!("/l/{name}")).collect()
 }
 
 #[tokio::test]
-async fn who_waited_in_a_queue_that_was_made_anew_holds_nothing() {
-    type Waits = fn(Client) -> Pin<Box<dyn Future<Output = Option<Error>> + Send>>;
-    let kinds: [(&str, Waits); 4] = [
+async fn a_waiter_fails_if_its_queue_is_recreated() {
+    type Acquire = fn(Client) -> Pin<Box<dyn Future<Output = Option<Error>> + Send>>;
+    let kinds: [(&str, Acquire); 4] = [
         ("lock", |client| Box::pin(async move { Lock::new(&client, "/l").acquire().await.err() })),
         ("semaphore", |client| {
             Box::pin(async move { Semaphore::new(&client, "/l", 1).acquire().await.err() })
@@ -307,66 +308,66 @@ async fn who_waited_in_a_queue_that_was_made_anew_holds_nothing() {
         ("reader", |client| Box::pin(async move { ReadWriteLock::new(&client, "/l").read().await.err() })),
         ("writer", |client| Box::pin(async move { ReadWriteLock::new(&client, "/l").write().await.err() })),
     ];
-    for (kind, waits) in kinds {
+    for (kind, acquire) in kinds {
         let fake = Fake::start().await;
         let (holder, waiter, other) = (fake.client().await, fake.client().await, fake.client().await);
         let held = Lock::new(&holder, "/l").acquire().await.expect("acquire should succeed");
-        let waiting = tokio::spawn(waits(waiter));
+        let waiting = tokio::spawn(acquire(waiter));
         while children(&other, "/l").await < 2 {
             tokio::task::yield_now().await;
         }
         // Who saw his own node a moment ago believes in it: the guard tells of its loss.
-        tokio::time::sleep(5 * A_WHILE).await;
-        let anew = make_anew(&other).await;
+        tokio::time::sleep(5 * BLOCKED_FOR).await;
+        let recreated = recreate_queue(&other).await;
         // Time enough to take one of these for its own.
-        tokio::time::sleep(A_WHILE).await;
-        other.delete(&anew[0]).await.expect("delete should succeed");
-        let lost = in_time(waiting).await.expect("the task should not panic");
+        tokio::time::sleep(BLOCKED_FOR).await;
+        other.delete(&recreated[0]).await.expect("delete should succeed");
+        let lost = with_timeout(waiting).await.expect("the task should not panic");
         assert_eq!(lost.map(|error| error.kind()), Some(ErrorKind::GuardFailed), "{kind}");
         drop(held);
     }
 }
 
 /// Creates a node with data `x` whose ACL denies reading.
-async fn hidden(client: &Client, path: &str) {
-    let nobody = AclEntry { permissions: Permissions::DELETE, ..AclEntry::open()[0].clone() };
-    client.create(path, "x").acl(vec![nobody]).await.expect("create should succeed");
+async fn create_unreadable(client: &Client, path: &str) {
+    let delete_only = AclEntry { permissions: Permissions::DELETE, ..AclEntry::open()[0].clone() };
+    client.create(path, "x").acl(vec![delete_only]).await.expect("create should succeed");
 }
 
 #[tokio::test]
-async fn what_may_not_be_read_stops_no_recipe() {
+async fn recipes_skip_or_report_unreadable_nodes() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     for path in ["/q", "/g", "/e", "/t"] {
         client.create(path, "").await.expect("create should succeed");
     }
-    hidden(&client, "/q/item-0000000000").await;
+    create_unreadable(&client, "/q/item-0000000000").await;
     let queue = Queue::new(&client, "/q");
     queue.put("y").await.expect("put should succeed");
-    assert_eq!(in_time(queue.take()).await.expect("take should succeed").data, "y");
+    assert_eq!(with_timeout(queue.take()).await.expect("take should succeed").data, "y");
 
-    hidden(&client, "/g/member-0000000000").await;
+    create_unreadable(&client, "/g/member-0000000000").await;
     assert_eq!(
         Group::new(&client, "/g").members().await.expect_err("a member is unreadable").kind(),
         ErrorKind::NoAuth
     );
-    hidden(&client, "/e/lock-0000000000").await;
+    create_unreadable(&client, "/e/lock-0000000000").await;
     let leader = Election::new(&client, "/e").leader().await;
     assert_eq!(leader.expect_err("the leader is unreadable").kind(), ErrorKind::NoAuth);
 
-    hidden(&client, "/t/a").await;
+    create_unreadable(&client, "/t/a").await;
     client.create("/t/b", "").await.expect("create should succeed");
     let cache = TreeCache::start(&client, "/t").await.expect("start should succeed");
     assert_eq!(cache.snapshot().into_keys().collect::<Vec<_>>(), ["/t", "/t/b"]);
 }
 
 #[tokio::test]
-async fn readers_share_and_a_writer_is_alone_in_the_order_of_asking() {
+async fn readers_share_and_writers_exclude_in_fifo_order() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let lock = ReadWriteLock::new(&client, "/rw");
     let one = lock.read().await.expect("read should succeed");
-    let two = in_time(lock.read()).await.expect("readers share the lock");
+    let two = with_timeout(lock.read()).await.expect("readers share the lock");
     let writer = tokio::spawn({
         let lock = lock.clone();
         async move { lock.write().await }
@@ -374,12 +375,13 @@ async fn readers_share_and_a_writer_is_alone_in_the_order_of_asking() {
     while children(&client, "/rw").await < 3 {
         tokio::task::yield_now().await;
     }
-    waits(lock.read()).await;
+    assert_blocks(lock.read()).await;
     one.release().await.expect("release should succeed");
     assert!(!writer.is_finished());
     two.release().await.expect("release should succeed");
-    let writer = in_time(writer).await.expect("the task should not panic").expect("acquire should succeed");
-    waits(lock.read()).await;
+    let writer =
+        with_timeout(writer).await.expect("the task should not panic").expect("acquire should succeed");
+    assert_blocks(lock.read()).await;
     client
         .transaction()
         .guard_created(writer.path(), writer.token())
@@ -387,23 +389,23 @@ async fn readers_share_and_a_writer_is_alone_in_the_order_of_asking() {
         .await
         .expect("the lock is held");
     drop(writer);
-    drop(in_time(lock.read()).await.expect("read should succeed"));
+    drop(with_timeout(lock.read()).await.expect("read should succeed"));
 }
 
 #[tokio::test]
-async fn a_semaphore_lets_so_many_in() {
+async fn a_semaphore_admits_at_most_its_permits() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let semaphore = Semaphore::new(&client, "/s", 2);
     let one = semaphore.acquire().await.expect("acquire should succeed");
     let _two = semaphore.acquire().await.expect("acquire should succeed");
     assert!(semaphore.try_acquire().await.expect("acquire should succeed").is_none());
-    waits(semaphore.acquire()).await;
+    assert_blocks(semaphore.acquire()).await;
     let third = semaphore.acquire();
     tokio::pin!(third);
-    assert!(tokio::time::timeout(A_WHILE, &mut third).await.is_err());
+    assert!(tokio::time::timeout(BLOCKED_FOR, &mut third).await.is_err());
     one.release().await.expect("release should succeed");
-    drop(in_time(third).await.expect("acquire should succeed"));
+    drop(with_timeout(third).await.expect("acquire should succeed"));
     assert!(matches!(Semaphore::new(&client, "/s", 0).acquire().await, Err(Error::BadArguments(_))));
 }
 
@@ -418,28 +420,29 @@ async fn an_election_has_one_leader_whose_value_is_followed() {
 
     let first = Election::new(&one, "/e").campaign("one").await.expect("campaign should succeed");
     let leader =
-        in_time(observer.changed()).await.expect("an update should arrive").expect("there is a leader");
+        with_timeout(observer.changed()).await.expect("an update should arrive").expect("there is a leader");
     assert_eq!((leader.token, leader.value.as_deref()), (first.token(), Some(&b"one"[..])));
     first.proclaim("one, again").await.expect("proclaim should succeed");
     let leader =
-        in_time(observer.changed()).await.expect("an update should arrive").expect("there is a leader");
+        with_timeout(observer.changed()).await.expect("an update should arrive").expect("there is a leader");
     assert_eq!(leader.value.as_deref(), Some(&b"one, again"[..]));
 
     let second = tokio::spawn(async move { election.campaign("two").await });
     fake.member.cut();
     fake.member.expire(one.session_id());
-    in_time(first.lost()).await;
-    let second = in_time(second).await.expect("the task should not panic").expect("campaign should succeed");
+    with_timeout(first.lost()).await;
+    let second =
+        with_timeout(second).await.expect("the task should not panic").expect("campaign should succeed");
     assert!(second.token() > first.token());
     loop {
-        match in_time(observer.changed()).await.expect("an update should arrive") {
+        match with_timeout(observer.changed()).await.expect("an update should arrive") {
             Some(leader) if leader.token == second.token() => break,
             _ => {}
         }
     }
     assert!(first.proclaim("late").await.is_err());
     second.resign().await.expect("resign should succeed");
-    assert_eq!(in_time(observer.changed()).await.expect("an update should arrive"), None);
+    assert_eq!(with_timeout(observer.changed()).await.expect("an update should arrive"), None);
 }
 
 #[tokio::test]
@@ -447,16 +450,16 @@ async fn a_barrier_holds_until_it_is_opened() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let barrier = Barrier::new(&client, "/gates/b");
-    in_time(barrier.wait()).await.expect("the barrier is open");
+    with_timeout(barrier.wait()).await.expect("the barrier is open");
     assert!(barrier.close().await.expect("close should succeed"));
     assert!(!barrier.close().await.expect("a second close should succeed"));
-    waits(barrier.wait()).await;
+    assert_blocks(barrier.wait()).await;
     let waiting = barrier.wait();
     tokio::pin!(waiting);
-    assert!(tokio::time::timeout(A_WHILE, &mut waiting).await.is_err());
+    assert!(tokio::time::timeout(BLOCKED_FOR, &mut waiting).await.is_err());
     fake.member.cut();
     assert!(barrier.open().await.expect("open should succeed"));
-    in_time(waiting).await.expect("the barrier is open");
+    with_timeout(waiting).await.expect("the barrier is open");
     assert!(!barrier.open().await.expect("a second open should succeed"));
 }
 
@@ -481,7 +484,7 @@ async fn a_double_barrier_keeps_rounds_apart() {
         }));
     }
     for task in tasks {
-        in_time(task).await.expect("the task should not panic");
+        with_timeout(task).await.expect("the task should not panic");
     }
     assert_eq!(count.load(Ordering::SeqCst), 12);
 }
@@ -494,18 +497,18 @@ async fn a_double_barrier_begins_no_round_before_the_one_before_has_ended() {
     let (inside, other) = tokio::join!(first.enter(), second.enter());
     // The first participant drops its guard and re-enters while the second is still in the round.
     drop(inside.expect("enter should succeed"));
-    waits(first.enter()).await;
+    assert_blocks(first.enter()).await;
     // The second participant's session expires, so no participant is left to end the round.
     let other = other.expect("enter should succeed");
     fake.member.expire(two.session_id());
-    in_time(two.ended()).await;
+    with_timeout(two.ended()).await;
     drop(other);
-    waits(first.enter()).await;
+    assert_blocks(first.enter()).await;
     let three = fake.client().await;
     let third = DoubleBarrier::new(&three, "/d", 2);
-    let (one, three) = in_time(async { tokio::join!(first.enter(), third.enter()) }).await;
+    let (one, three) = with_timeout(async { tokio::join!(first.enter(), third.enter()) }).await;
     let (one, three) = (one.expect("enter should succeed"), three.expect("enter should succeed"));
-    let (one, three) = in_time(async { tokio::join!(one.leave(), three.leave()) }).await;
+    let (one, three) = with_timeout(async { tokio::join!(one.leave(), three.leave()) }).await;
     one.and(three).expect("leave should succeed");
 }
 
@@ -514,7 +517,7 @@ async fn a_queue_gives_each_item_to_one_consumer_in_order() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let queue = Queue::new(&client, "/q");
-    waits(queue.take()).await;
+    assert_blocks(queue.take()).await;
     for number in 0..40 {
         queue.put(number.to_string()).await.expect("put should succeed");
     }
@@ -534,7 +537,7 @@ async fn a_queue_gives_each_item_to_one_consumer_in_order() {
     fake.member.cut();
     let mut all = Vec::new();
     for consumer in consumers {
-        let taken = in_time(consumer).await.expect("the task should not panic");
+        let taken = with_timeout(consumer).await.expect("the task should not panic");
         assert!(taken.is_sorted());
         all.extend(taken);
     }
@@ -558,14 +561,14 @@ async fn a_counter_counts_every_addition_once() {
         }));
     }
     for _ in 0..5 {
-        fake.member.cut_behind(3);
+        fake.member.cut_after(3);
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     // Disable the fault, and reconnect any client that is waiting for a withheld response.
-    fake.member.cut_behind(u64::MAX);
+    fake.member.cut_after(u64::MAX);
     fake.member.cut();
     for task in tasks {
-        in_time(task).await.expect("the task should not panic");
+        with_timeout(task).await.expect("the task should not panic");
     }
     let client = fake.client().await;
     let counter = Counter::new(&client, "/counters/c");
@@ -577,7 +580,7 @@ async fn a_counter_counts_every_addition_once() {
 }
 
 #[tokio::test]
-async fn a_group_knows_who_is_there() {
+async fn a_group_tracks_its_members() {
     let fake = Fake::start().await;
     let (one, two) = (fake.client().await, fake.client().await);
     let group = Group::new(&two, "/g");
@@ -585,11 +588,11 @@ async fn a_group_knows_who_is_there() {
     let mut observer = group.observe().await.expect("observe should succeed");
     assert_eq!(observer.changed().await.expect("an update should arrive"), []);
     let first = Group::new(&one, "/g").join("one").await.expect("join should succeed");
-    assert_eq!(in_time(observer.changed()).await.expect("an update should arrive").len(), 1);
+    assert_eq!(with_timeout(observer.changed()).await.expect("an update should arrive").len(), 1);
     let second = group.join("two").await.expect("join should succeed");
     first.set("uno").await.expect("set should succeed");
     loop {
-        let members = in_time(observer.changed()).await.expect("an update should arrive");
+        let members = with_timeout(observer.changed()).await.expect("an update should arrive");
         let data: Vec<_> =
             members.iter().map(|member| member.data.clone().expect("each member has data")).collect();
         if data == ["uno", "two"] {
@@ -597,10 +600,10 @@ async fn a_group_knows_who_is_there() {
         }
     }
     fake.member.expire(one.session_id());
-    in_time(first.lost()).await;
-    while in_time(observer.changed()).await.expect("an update should arrive").len() != 1 {}
+    with_timeout(first.lost()).await;
+    while with_timeout(observer.changed()).await.expect("an update should arrive").len() != 1 {}
     second.leave().await.expect("leave should succeed");
-    assert_eq!(in_time(observer.changed()).await.expect("an update should arrive"), []);
+    assert_eq!(with_timeout(observer.changed()).await.expect("an update should arrive"), []);
 }
 
 #[tokio::test]
@@ -622,7 +625,7 @@ async fn a_tree_cache_follows_its_subtree() {
     other.delete_recursive("/t/a").await.expect("delete should succeed");
     other.create("/t/a", "again").await.expect("create should succeed");
     let last = other.create("/t/last", "").await.expect("create should succeed").stat.czxid;
-    while in_time(cache.changed()).await.expect("an update should arrive") < last {}
+    while with_timeout(cache.changed()).await.expect("an update should arrive") < last {}
     assert_eq!(cache.children("/t"), ["a", "big", "c", "last"]);
     assert_eq!(cache.children("/t/a"), [""; 0]);
     assert_eq!(cache.get("/t/c").expect("the node is cached").data.as_deref(), Some(&b"new"[..]));
@@ -633,11 +636,11 @@ async fn a_tree_cache_follows_its_subtree() {
     assert_eq!(cache.get("/t/a/b"), None);
 
     fake.member.expire(client.session_id());
-    while in_time(cache.changed()).await.is_ok() {}
+    while with_timeout(cache.changed()).await.is_ok() {}
 }
 
 #[tokio::test]
-async fn a_tree_cache_keeps_what_it_has_while_it_reads_again_behind_a_gap() {
+async fn a_tree_cache_keeps_its_nodes_while_reloading_after_a_gap() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     for path in ["/t", "/t/a", "/t/a/b", "/t/c"] {
@@ -647,16 +650,16 @@ async fn a_tree_cache_keeps_what_it_has_while_it_reads_again_behind_a_gap() {
     let other = fake.client().await;
     fake.member.cut();
     other.delete_recursive("/t/a").await.expect("delete should succeed");
-    forget(&fake).await;
+    truncate_change_log(&fake).await;
     let last = other.set("/t/c", "last").await.expect("set should succeed").mzxid;
-    while in_time(cache.changed()).await.expect("an update should arrive") < last {
+    while with_timeout(cache.changed()).await.expect("an update should arrive") < last {
         assert!(cache.get("/t/c").is_some(), "an existing node must stay cached during a reload");
     }
     assert_eq!(cache.snapshot().into_keys().collect::<Vec<_>>(), ["/t", "/t/c"]);
 }
 
 #[tokio::test]
-async fn a_recipe_below_a_node_whose_parent_may_not_be_written_finds_its_way() {
+async fn ensure_path_works_below_a_read_only_ancestor() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/app", "").await.expect("create should succeed");
@@ -665,6 +668,6 @@ async fn a_recipe_below_a_node_whose_parent_may_not_be_written_finds_its_way() {
         .await
         .expect("set should succeed");
     client.ensure_path("/app/locks/l").await.expect("/app exists and is writable");
-    let refused = client.ensure_path("/other/l").await.expect_err("the root is read-only");
-    assert_eq!(refused.kind(), ErrorKind::NoAuth);
+    let rejected = client.ensure_path("/other/l").await.expect_err("the root is read-only");
+    assert_eq!(rejected.kind(), ErrorKind::NoAuth);
 }

@@ -10,7 +10,7 @@ use quorate::{AclEntry, Client, Error, ErrorKind, Permissions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns an instance whose address accepts connections: that of the fake member.
 fn instance(fake: &Fake, id: &str) -> Instance {
@@ -19,27 +19,31 @@ fn instance(fake: &Fake, id: &str) -> Instance {
 }
 
 async fn register(client: &Client, fake: &Fake, id: &str) {
-    client.registry().register_lasting("orders", instance(fake, id)).await.expect("register should succeed");
+    client
+        .registry()
+        .register_persistent("orders", instance(fake, id))
+        .await
+        .expect("register should succeed");
 }
 
 /// Waits until the channel's candidates have exactly these ids.
-async fn until_ids(channel: &Balanced, wanted: &[&str]) {
+async fn until_ids(channel: &Balanced, expected: &[&str]) {
     let waiting = async {
         loop {
             let selection = channel.selection();
             let ids: Vec<&str> = selection.candidates().map(|one| one.entry.instance.id.as_str()).collect();
-            if ids == wanted {
+            if ids == expected {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    let waited = timeout(PATIENCE, waiting).await;
-    assert!(waited.is_ok(), "still {:?} rather than {wanted:?}", channel.selection());
+    let waited = timeout(TIMEOUT, waiting).await;
+    assert!(waited.is_ok(), "still {:?} rather than {expected:?}", channel.selection());
 }
 
 #[tokio::test]
-async fn a_balanced_channel_follows_on_in_another_session_when_its_own_is_lost() {
+async fn a_balanced_channel_opens_a_new_session_after_an_expiry() {
     let fake = Fake::start().await;
     let (client, other) = (fake.client().await, fake.client().await);
     register(&other, &fake, "a").await;
@@ -51,13 +55,13 @@ async fn a_balanced_channel_follows_on_in_another_session_when_its_own_is_lost()
     until_ids(&channel, &["a", "b"]).await;
     // Expire the second session too, this time while new sessions are rejected. The channel keeps using the
     // instances that it knows.
-    let next = client.successor().await.expect("connect should succeed");
-    fake.member.faults.refuse.store(true, Ordering::SeqCst);
+    let next = client.ensure_session().await.expect("connect should succeed");
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
     fake.member.expire(next.session_id());
     assert_eq!(next.ended().await, Error::SessionExpired);
     other.registry().deregister("orders", "a").await.expect("deregister should succeed");
     until_ids(&channel, &["a", "b"]).await;
-    fake.member.faults.refuse.store(false, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(false, Ordering::SeqCst);
     until_ids(&channel, &["b"]).await;
 }
 
@@ -69,13 +73,13 @@ async fn a_balanced_channel_of_a_closed_client_opens_no_session() {
     let channel = balance::channel(&client, "orders").await.expect("follow should succeed");
     until_ids(&channel, &["a"]).await;
     client.clone().close().await.expect("close should succeed");
-    assert_eq!(client.successor().await.expect_err("the client was closed"), Error::Closed);
+    assert_eq!(client.ensure_session().await.expect_err("the client was closed"), Error::Closed);
     until_ids(&channel, &["a"]).await;
     assert_eq!(fake.member.sessions(), 0);
 }
 
 #[tokio::test]
-async fn nobody_may_own_anything_by_what_a_lost_session_told() {
+async fn may_own_is_false_after_the_session_expires() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     register(&client, &fake, "a").await;
@@ -85,7 +89,7 @@ async fn nobody_may_own_anything_by_what_a_lost_session_told() {
     client.ended().await;
     assert!(!follower.may_own("a", "key"), "an expired session must not claim ownership");
     assert!(follower.locate("key").is_some(), "lookups still use the last known instances");
-    let next = client.successor().await.expect("connect should succeed");
+    let next = client.ensure_session().await.expect("connect should succeed");
     let follower = next.registry().follow("orders").await.expect("follow should succeed");
     assert!(follower.may_own("a", "key"));
 }
@@ -98,21 +102,21 @@ async fn a_registration_removes_only_what_it_registered() {
         let instance = Instance { generation, ..instance(&fake, "a") };
         client.registry().register("orders", instance).await.expect("register should succeed")
     };
-    let stands = async || {
+    let is_registered = async || {
         let service = one.registry().service("orders").await.expect("read should succeed");
         service.entry("a").is_some()
     };
     let old = registered(&one, 1).await;
     let newer = registered(&two, 2).await;
     old.deregister().await.expect("deregistering a replaced instance succeeds");
-    assert!(stands().await, "another session's newer generation must remain");
+    assert!(is_registered().await, "another session's newer generation must remain");
     let again = registered(&two, 2).await;
     drop(newer);
     two.sync("/").await.expect("sync should succeed");
-    assert!(stands().await, "a newer registration in the same session must remain");
+    assert!(is_registered().await, "a newer registration in the same session must remain");
     drop(again);
     two.sync("/").await.expect("sync should succeed");
-    assert!(!stands().await);
+    assert!(!is_registered().await);
 }
 
 #[tokio::test]
@@ -134,7 +138,7 @@ async fn a_registration_changes_only_what_it_registered() {
 }
 
 #[tokio::test]
-async fn who_may_not_create_at_the_top_registers_where_the_parents_stand() {
+async fn registering_needs_no_permission_on_existing_ancestors() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let read_only = || vec![AclEntry { permissions: Permissions::READ, ..AclEntry::open().remove(0) }];
@@ -144,13 +148,13 @@ async fn who_may_not_create_at_the_top_registers_where_the_parents_stand() {
     // With the registry root read-only too, only existing namespaces accept registrations.
     client.set_acl("/quorate/registry", read_only()).await.expect("set_acl should succeed");
     let registry = client.registry();
-    let refused = registry.register_lasting("elsewhere/orders", instance(&fake, "a")).await;
-    assert_eq!(refused.expect_err("a new namespace cannot be created").kind(), ErrorKind::NoAuth);
+    let rejected = registry.register_persistent("elsewhere/orders", instance(&fake, "a")).await;
+    assert_eq!(rejected.expect_err("a new namespace cannot be created").kind(), ErrorKind::NoAuth);
     register(&client, &fake, "b").await;
 }
 
 #[tokio::test]
-async fn a_follower_shows_no_transaction_by_half() {
+async fn a_follower_never_shows_a_partial_transaction() {
     const ROUNDS: u32 = 300;
     let fake = Fake::start().await;
     let (client, other) = (fake.client().await, fake.client().await);
@@ -180,11 +184,11 @@ async fn a_follower_shows_no_transaction_by_half() {
             }
         }
     };
-    timeout(PATIENCE, async { tokio::join!(writer, reader) }).await.expect("the operation timed out");
+    timeout(TIMEOUT, async { tokio::join!(writer, reader) }).await.expect("the operation timed out");
 }
 
 #[tokio::test]
-async fn a_follower_outlives_a_moment_with_too_many_requests() {
+async fn a_follower_survives_a_full_request_queue() {
     let fake = Fake::start().await;
     let other = fake.client().await;
     let client = Client::builder().endpoints([fake.address.clone()]).outstanding_max(4).connect().await;
@@ -193,7 +197,7 @@ async fn a_follower_outlives_a_moment_with_too_many_requests() {
     let mut follower = client.registry().follow("orders").await.expect("follow should succeed");
 
     // Drop responses but deliver events, so that the follower's reads find the request queue full.
-    fake.member.faults.mute.store(true, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
     let mut flood = JoinSet::new();
     for _ in 0..16 {
         let client = client.clone();
@@ -205,24 +209,24 @@ async fn a_follower_outlives_a_moment_with_too_many_requests() {
         });
     }
     tokio::time::sleep(Duration::from_millis(50)).await;
-    let unheard = tokio::spawn({
+    let blocked = tokio::spawn({
         let (other, instance) = (other.clone(), instance(&fake, "b"));
-        async move { other.registry().register_lasting("orders", instance).await }
+        async move { other.registry().register_persistent("orders", instance).await }
     });
     tokio::time::sleep(Duration::from_millis(150)).await;
     flood.shutdown().await;
-    fake.member.faults.mute.store(false, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(false, Ordering::SeqCst);
     fake.member.cut();
-    unheard.await.expect("the task should not panic").expect("register should succeed");
+    blocked.await.expect("the task should not panic").expect("register should succeed");
 
     let last = Instance::new("last", "127.0.0.1", 1);
-    other.registry().register_lasting("orders", last).await.expect("register should succeed");
+    other.registry().register_persistent("orders", last).await.expect("register should succeed");
     let following = async {
         while follower.current().entry("last").is_none() {
             follower.changed().await.expect("the follower should still be running");
         }
     };
-    timeout(PATIENCE, following).await.expect("the follower should see the last instance");
+    timeout(TIMEOUT, following).await.expect("the follower should see the last instance");
     let owner = |key: &str| follower.locate(key).expect("the service has instances").instance.id.clone();
     let moved = (0..1000)
         .map(|key| key.to_string())

@@ -16,8 +16,8 @@ async fn a_client_creates_reads_sets_lists_and_deletes() {
     assert_eq!(client.get("/a").await.expect("read should succeed").data.as_deref(), Some(&b"one"[..]));
     let stat = client.set("/a", "two").version(0).await.expect("set should succeed");
     assert_eq!(stat.version, 1);
-    let refused = client.set("/a", "three").version(0).await.expect_err("the version is stale");
-    assert_eq!(refused.kind(), ErrorKind::BadVersion);
+    let rejected = client.set("/a", "three").version(0).await.expect_err("the version is stale");
+    assert_eq!(rejected.kind(), ErrorKind::BadVersion);
     assert!(client.exists("/b").await.expect("request should succeed").is_none());
     for name in ["x", "y", "z"] {
         client.create(&format!("/a/{name}"), name).await.expect("create should succeed");
@@ -83,9 +83,9 @@ async fn a_transaction_is_all_or_nothing_and_names_the_failing_operation() {
     assert_eq!(committed.results.len(), 3);
     assert!(matches!(&committed.results[0], WriteResult::Created { path, .. } if path == "/t"));
 
-    let refused = client.transaction().set("/t", "3").guard_absent("/t").await.expect_err("the node exists");
-    assert_eq!(refused.kind(), ErrorKind::GuardFailed);
-    let Error::Refused { error, .. } = refused else { panic!("expected a rejection: {refused}") };
+    let rejected = client.transaction().set("/t", "3").guard_absent("/t").await.expect_err("the node exists");
+    assert_eq!(rejected.kind(), ErrorKind::GuardFailed);
+    let Error::Refused { error, .. } = rejected else { panic!("expected a rejection: {rejected}") };
     assert_eq!(error.operation, Some(1));
     assert_eq!(client.get("/t").await.expect("read should succeed").data.as_deref(), Some(&b"2"[..]));
 }
@@ -99,7 +99,7 @@ async fn writes_survive_lost_connections_and_take_effect_once() {
     // In each round the connection fails after some writes were applied but before their responses were sent.
     let mut created = Vec::new();
     for round in 0..20 {
-        fake.member.cut_behind(round % 4);
+        fake.member.cut_after(round % 4);
         let calls: Vec<_> = (0..10)
             .map(|_| client.create("/seq/n-", "").mode(CreateMode::PersistentSequential).send())
             .collect();
@@ -117,38 +117,38 @@ async fn writes_survive_lost_connections_and_take_effect_once() {
 async fn applied_writes_are_not_sent_again() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    fake.member.cut_behind(3);
+    fake.member.cut_after(3);
     let calls: Vec<_> = (0..6).map(|number| client.create(&format!("/n{number}"), "").send()).collect();
     for call in calls {
         call.await.expect("create should succeed");
     }
     assert_eq!(
-        fake.member.arrived(),
+        fake.member.received_writes(),
         [1, 2, 3, 4, 5, 6],
         "writes 1 to 3 were applied before the disconnect and must not be resent"
     );
 }
 
 #[tokio::test]
-async fn reads_are_asked_again_after_a_lost_connection() {
+async fn reads_are_retried_after_a_lost_connection() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/r", "value").await.expect("create should succeed");
-    fake.member.faults.mute.store(true, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
     let read = client.get("/r").send();
     client.state().borrow_and_update();
     tokio::time::sleep(Duration::from_millis(50)).await;
-    fake.member.faults.mute.store(false, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(false, Ordering::SeqCst);
     fake.member.cut();
     assert_eq!(read.await.expect("read should succeed").data.as_deref(), Some(&b"value"[..]));
 }
 
 /// Waits until the member has received `writes` writes in total, then unmutes it and drops all connections.
-async fn cut_behind_effect(fake: &Fake, writes: usize) {
-    while fake.member.arrived().len() < writes {
+async fn cut_after_writes(fake: &Fake, writes: usize) {
+    while fake.member.received_writes().len() < writes {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    fake.member.faults.mute.store(false, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(false, Ordering::SeqCst);
     fake.member.cut();
 }
 
@@ -157,13 +157,13 @@ async fn a_read_that_was_sent_before_writes_never_sees_them() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/r", "0").await.expect("create should succeed");
-    fake.member.faults.mute.store(true, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
     let before = client.get("/r").send();
     let one = client.set("/r", "1").send();
     let between = client.get("/r").send();
     let deletion = client.delete("/r").send();
     let behind = client.exists("/r").send();
-    cut_behind_effect(&fake, 3).await;
+    cut_after_writes(&fake, 3).await;
 
     // A retry of either `get` would see the later deletion, so both must fail.
     let late = before.await.expect_err("a later write was applied");
@@ -176,16 +176,16 @@ async fn a_read_that_was_sent_before_writes_never_sees_them() {
 }
 
 #[tokio::test]
-async fn a_read_that_is_awaited_has_its_answer_whatever_others_write() {
+async fn an_awaited_read_is_retried_despite_concurrent_writes() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/r", "0").await.expect("create should succeed");
-    fake.member.faults.mute.store(true, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
     let reader = client.clone();
     let read = tokio::spawn(async move { reader.get("/r").await });
     tokio::time::sleep(Duration::from_millis(50)).await;
     let write = client.set("/r", "1").send();
-    cut_behind_effect(&fake, 2).await;
+    cut_after_writes(&fake, 2).await;
     assert_eq!(
         read.await.expect("the task should not panic").expect("read should succeed").data.as_deref(),
         Some(&b"1"[..])
@@ -194,16 +194,16 @@ async fn a_read_that_is_awaited_has_its_answer_whatever_others_write() {
 }
 
 #[tokio::test]
-async fn the_state_tells_of_a_lost_and_a_new_connection() {
+async fn the_state_reports_a_disconnect_and_a_reconnect() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let session = client.session_id();
     let mut state = client.state();
     assert_eq!(*state.borrow_and_update(), SessionState::Connected);
-    fake.member.faults.refuse.store(true, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
     fake.member.cut();
     state.wait_for(|state| *state == SessionState::Suspended).await.expect("an update should arrive");
-    fake.member.faults.refuse.store(false, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(false, Ordering::SeqCst);
     state.wait_for(|state| *state == SessionState::Connected).await.expect("an update should arrive");
     assert_eq!(client.session_id(), session);
 }
@@ -214,8 +214,8 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
     let timeout = Duration::from_millis(900);
     let client = fake.client_with_timeout(timeout).await;
     client.create("/before", "").await.expect("create should succeed");
-    fake.member.faults.refuse.store(true, Ordering::SeqCst);
-    fake.member.cut_behind(0);
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
+    fake.member.cut_after(0);
     let sent = client.create("/sent", "").send();
     let mut state = client.state();
     state.wait_for(|state| *state == SessionState::Suspended).await.expect("an update should arrive");
@@ -231,7 +231,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
     assert_eq!(*client.state().borrow(), SessionState::Expired);
 
     // The member accepts connections again, but the expired session must not resume or send anything.
-    fake.member.faults.refuse.store(false, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(false, Ordering::SeqCst);
     assert_eq!(client.create("/after", "").await, Err(Error::SessionExpired));
     let other = fake.client().await;
     for path in ["/sent", "/unsent", "/after"] {
@@ -240,7 +240,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn the_deadline_counts_from_the_sending_of_the_last_answered_heartbeat() {
+async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
     let fake = Fake::start().await;
     let timeout = Duration::from_millis(1200);
     let client = fake.client_with_timeout(timeout).await;
@@ -248,14 +248,14 @@ async fn the_deadline_counts_from_the_sending_of_the_last_answered_heartbeat() {
     tokio::time::sleep(timeout * 2).await;
     assert_eq!(*client.state().borrow(), SessionState::Connected);
     // The member serves requests but ignores heartbeats, and reconnects are rejected.
-    fake.member.faults.deaf.store(true, Ordering::SeqCst);
-    let deaf = Instant::now();
-    fake.member.faults.refuse.store(true, Ordering::SeqCst);
+    fake.member.faults.ignore_heartbeats.store(true, Ordering::SeqCst);
+    let ignored_since = Instant::now();
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
     while client.exists("/").await.is_ok() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(client.ended().await, Error::SessionExpired);
-    let lasted = deaf.elapsed();
+    let lasted = ignored_since.elapsed();
     assert!(lasted <= timeout + Duration::from_millis(500), "{lasted:?}");
     assert!(
         lasted >= timeout / 2,
@@ -264,7 +264,7 @@ async fn the_deadline_counts_from_the_sending_of_the_last_answered_heartbeat() {
 }
 
 #[tokio::test]
-async fn a_member_that_answers_requests_but_no_heartbeats_is_left_while_there_is_time() {
+async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
     let fake = Fake::start().await;
     let timeout = Duration::from_millis(1200);
     let client = fake.client_with_timeout(timeout).await;
@@ -277,16 +277,16 @@ async fn a_member_that_answers_requests_but_no_heartbeats_is_left_while_there_is
         }
     });
     // First case: the reconnect succeeds, and the session survives.
-    fake.member.faults.deaf.store(true, Ordering::SeqCst);
+    fake.member.faults.ignore_heartbeats.store(true, Ordering::SeqCst);
     state.wait_for(|state| *state != SessionState::Connected).await.expect("an update should arrive");
     assert_eq!(*state.borrow(), SessionState::Suspended);
-    fake.member.faults.deaf.store(false, Ordering::SeqCst);
+    fake.member.faults.ignore_heartbeats.store(false, Ordering::SeqCst);
     state.wait_for(|state| *state == SessionState::Connected).await.expect("an update should arrive");
     assert_eq!(client.session_id(), session);
     // Second case: reconnects are rejected, and the session expires.
     tokio::time::sleep(timeout / 2).await;
-    fake.member.faults.deaf.store(true, Ordering::SeqCst);
-    fake.member.faults.refuse.store(true, Ordering::SeqCst);
+    fake.member.faults.ignore_heartbeats.store(true, Ordering::SeqCst);
+    fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
     state.wait_for(|state| *state != SessionState::Connected).await.expect("an update should arrive");
     let left = Instant::now();
     assert_eq!(client.ended().await, Error::SessionExpired);
@@ -295,7 +295,7 @@ async fn a_member_that_answers_requests_but_no_heartbeats_is_left_while_there_is
 }
 
 #[tokio::test]
-async fn a_member_is_not_left_for_a_heartbeat_that_was_late_here() {
+async fn a_client_side_stall_causes_no_failover() {
     let fake = Fake::start().await;
     let timeout = Duration::from_millis(1200);
     let client = fake.client_with_timeout(timeout).await;
@@ -308,19 +308,19 @@ async fn a_member_is_not_left_for_a_heartbeat_that_was_late_here() {
 }
 
 #[tokio::test]
-async fn a_member_that_does_not_read_is_left_while_there_is_time() {
+async fn the_client_fails_over_in_time_if_the_member_stops_reading() {
     let fake = Fake::start().await;
     let timeout = Duration::from_millis(1200);
     let client = fake.client_with_timeout(timeout).await;
     let (session, mut state) = (client.session_id(), client.state());
     client.create("/bulk", "").await.expect("create should succeed");
     // Send more than the flow control window holds, so that no heartbeat can be sent.
-    fake.member.faults.stuck.store(true, Ordering::SeqCst);
+    fake.member.faults.stop_reading.store(true, Ordering::SeqCst);
     let data = vec![0; 256 << 10];
     let writes: Vec<_> = (0..16).map(|_| client.set("/bulk", data.clone()).send()).collect();
     state.wait_for(|state| *state != SessionState::Connected).await.expect("an update should arrive");
     assert_eq!(*state.borrow(), SessionState::Suspended);
-    fake.member.faults.stuck.store(false, Ordering::SeqCst);
+    fake.member.faults.stop_reading.store(false, Ordering::SeqCst);
     for (number, write) in writes.into_iter().enumerate() {
         assert_eq!(write.await.expect("set should succeed").version as usize, number + 1);
     }
@@ -337,11 +337,11 @@ async fn a_session_that_the_cluster_ended_is_expired() {
 }
 
 #[tokio::test]
-async fn clones_of_a_lost_client_have_one_successor_with_all_its_credentials() {
+async fn clones_share_one_replacement_session_with_all_credentials() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     assert_eq!(
-        client.successor().await.expect("the session should be alive").session_id(),
+        client.ensure_session().await.expect("the session should be alive").session_id(),
         client.session_id()
     );
     client.auth("digest", "alice:secret").await.expect("auth should succeed");
@@ -350,7 +350,7 @@ async fn clones_of_a_lost_client_have_one_successor_with_all_its_credentials() {
     fake.member.expire(client.session_id());
     client.ended().await;
     let clone = client.clone();
-    let (one, two) = tokio::join!(client.successor(), clone.successor());
+    let (one, two) = tokio::join!(client.ensure_session(), clone.ensure_session());
     let (one, two) = (one.expect("open should succeed"), two.expect("open should succeed"));
     assert_eq!(one.session_id(), two.session_id());
     assert_ne!(one.session_id(), client.session_id());
@@ -363,11 +363,11 @@ async fn clones_of_a_lost_client_have_one_successor_with_all_its_credentials() {
     // Once all holders have dropped the replacement session, the next call opens another one.
     let second = one.session_id();
     drop((one, two));
-    assert_ne!(client.successor().await.expect("open should succeed").session_id(), second);
+    assert_ne!(client.ensure_session().await.expect("open should succeed").session_id(), second);
 }
 
 #[tokio::test]
-async fn closing_ends_the_session_behind_all_that_was_asked() {
+async fn close_takes_effect_after_all_queued_requests() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let last = client.create("/last", "").send();
@@ -419,7 +419,7 @@ async fn a_chroot_maps_paths_both_ways() {
 }
 
 #[tokio::test]
-async fn identities_are_proved_again_on_a_new_connection() {
+async fn credentials_are_resent_on_a_new_connection() {
     let fake = Fake::start().await;
     let client = Client::builder()
         .endpoints([fake.address.clone()])
@@ -435,7 +435,7 @@ async fn identities_are_proved_again_on_a_new_connection() {
 }
 
 #[tokio::test]
-async fn too_many_requests_are_refused_and_those_before_them_are_not() {
+async fn only_requests_beyond_the_queue_limit_are_rejected() {
     let fake = Fake::start().await;
     let builder = Client::builder().endpoints([fake.address.clone()]).outstanding_max(8);
     let client = builder.connect().await.expect("connect should succeed");
@@ -464,7 +464,7 @@ async fn a_cluster_that_cannot_be_reached_is_an_error_in_time() {
 }
 
 #[tokio::test]
-async fn an_unreachable_endpoint_beside_a_good_one_is_passed_over() {
+async fn an_unreachable_endpoint_is_skipped() {
     let fake = Fake::start().await;
     let endpoints = ["127.0.0.1:1".to_string(), fake.address.clone()];
     for _ in 0..5 {
@@ -485,7 +485,7 @@ async fn missing_parents_are_created() {
 }
 
 #[tokio::test]
-async fn the_largest_bounds_that_can_be_said_are_taken() {
+async fn maximum_option_values_are_accepted() {
     let fake = Fake::start().await;
     let builder = Client::builder().endpoints([fake.address.clone()]);
     let builder = builder.connect_timeout(Duration::MAX).outstanding_max(usize::MAX);
@@ -497,11 +497,11 @@ async fn the_largest_bounds_that_can_be_said_are_taken() {
 }
 
 #[tokio::test]
-async fn a_request_that_no_member_would_take_is_refused_here() {
+async fn an_oversized_request_is_rejected_by_the_client() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/a", "").await.expect("create should succeed");
-    let refused = client.set("/a", vec![0; 80 << 20]).await.expect_err("the request exceeds the size limit");
-    assert_eq!(refused.kind(), ErrorKind::TooLarge);
+    let rejected = client.set("/a", vec![0; 80 << 20]).await.expect_err("the request exceeds the size limit");
+    assert_eq!(rejected.kind(), ErrorKind::TooLarge);
     client.set("/a", "small").await.expect("the session is still usable");
 }

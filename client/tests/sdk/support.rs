@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use quorate::{Client, ErrorKind, Refusal};
+use quorate::{Client, ErrorKind, Rejection};
 use quorate_core::acl::Identity;
 use quorate_core::command::{CloseReason, Command, Operation, Origin, Stamp};
 use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, Timestamp, WriteNumber, Zxid};
@@ -47,16 +47,16 @@ impl Drop for Fake {
 #[derive(Default)]
 pub struct Faults {
     /// Rejects every `Connect`.
-    pub refuse: AtomicBool,
+    pub reject_connects: AtomicBool,
     /// Ignores heartbeats.
-    pub deaf: AtomicBool,
+    pub ignore_heartbeats: AtomicBool,
     /// Stops reading frames.
-    pub stuck: AtomicBool,
+    pub stop_reading: AtomicBool,
     /// The number of writes to apply, without responding, before the next write drops all connections.
     /// `u64::MAX` disables this fault.
     pub writes_until_cut: AtomicU64,
     /// Drops responses. Events are still sent.
-    pub mute: AtomicBool,
+    pub drop_responses: AtomicBool,
 }
 
 pub struct Member {
@@ -71,7 +71,7 @@ struct Inner {
     connection_last: u64,
     clock: i64,
     /// The numbers of all received writes, including duplicates.
-    arrived: Vec<u64>,
+    received_writes: Vec<u64>,
 }
 
 struct Connection {
@@ -93,11 +93,11 @@ impl Fake {
                 connections: HashMap::new(),
                 connection_last: 0,
                 clock: 0,
-                arrived: Vec::new(),
+                received_writes: Vec::new(),
             }),
             faults: Faults { writes_until_cut: AtomicU64::new(u64::MAX), ..Faults::default() },
         });
-        let service = v1::session_server::SessionServer::new(Door(member.clone()));
+        let service = v1::session_server::SessionServer::new(SessionService(member.clone()));
         let task = tokio::spawn(async move {
             let incoming = TcpListenerStream::new(listener);
             let served =
@@ -136,13 +136,13 @@ impl Member {
     }
 
     /// Applies `writes` more writes without responding to them, then drops all connections at the next write.
-    pub fn cut_behind(&self, writes: u64) {
+    pub fn cut_after(&self, writes: u64) {
         self.faults.writes_until_cut.store(writes, Ordering::SeqCst);
     }
 
     /// Returns the numbers of all received writes, including duplicates.
-    pub fn arrived(&self) -> Vec<u64> {
-        self.lock().arrived.clone()
+    pub fn received_writes(&self) -> Vec<u64> {
+        self.lock().received_writes.clone()
     }
 
     pub fn sessions(&self) -> usize {
@@ -200,7 +200,7 @@ impl Inner {
             let by_owner = closed && !matches!(command.origin, Origin::House);
             for connection in self.connections.values().filter(|connection| connection.session == ended) {
                 if !by_owner {
-                    let expired = Refusal::from(ErrorKind::SessionExpired);
+                    let expired = Rejection::from(ErrorKind::SessionExpired);
                     let _ = connection.frames.send(Err(status_from_error(&expired)));
                 }
             }
@@ -216,14 +216,14 @@ impl Inner {
         }
     }
 
-    fn attach(&mut self, operation: Operation) -> Result<Attachment, Refusal> {
+    fn attach(&mut self, operation: Operation) -> Result<Attachment, Rejection> {
         match self.call(operation).result? {
             WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) => Ok(attachment),
             other => panic!("unexpected result of an attach: {other:?}"),
         }
     }
 
-    fn add_watch(&mut self, id: u64, request: &ReadRequest) -> Result<ReadResult, Refusal> {
+    fn add_watch(&mut self, id: u64, request: &ReadRequest) -> Result<ReadResult, Rejection> {
         let ReadRequest::AddWatch { id: watch, path, kind, since, with_value } = request else {
             unreachable!("called for AddWatch only")
         };
@@ -242,7 +242,7 @@ impl Inner {
         Ok(ReadResult::Watch)
     }
 
-    fn read(&mut self, id: u64, request: &ReadRequest) -> Result<ReadResult, Refusal> {
+    fn read(&mut self, id: u64, request: &ReadRequest) -> Result<ReadResult, Rejection> {
         match request {
             ReadRequest::AddWatch { .. } => return self.add_watch(id, request),
             ReadRequest::RemoveWatch { id: watch, path, kind } => {
@@ -253,13 +253,13 @@ impl Inner {
         let connection = &self.connections[&id];
         let caller = Caller { identities: &connection.identities, session: Some(connection.session) };
         let result = self.state.read(request, &caller);
-        let leaves = match request {
+        let requested_watch = match request {
             ReadRequest::Get { path, watch } => watch.map(|watch| (watch, path, WatchKind::Data)),
             ReadRequest::Exists { path, watch } => watch.map(|watch| (watch, path, WatchKind::Exists)),
             ReadRequest::List { path, watch, .. } => watch.map(|watch| (watch, path, WatchKind::Child)),
             _ => None,
         };
-        if let Some((watch, path, kind)) = leaves
+        if let Some((watch, path, kind)) = requested_watch
             && (result.is_ok() || kind == WatchKind::Exists)
         {
             self.watches.add(WatcherId(id), watch, path, kind, false);
@@ -275,12 +275,12 @@ impl Connection {
     }
 }
 
-struct Door(Arc<Member>);
+struct SessionService(Arc<Member>);
 
 type Frames = Pin<Box<dyn Stream<Item = Result<v1::ServerFrame, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl v1::session_server::Session for Door {
+impl v1::session_server::Session for SessionService {
     type OpenStream = Frames;
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
@@ -288,11 +288,11 @@ impl v1::session_server::Session for Door {
         let first = incoming.message().await?.expect("the client sends a handshake frame");
         let (sender, frames) = mpsc::unbounded_channel();
         let member = self.0.clone();
-        match member.greet(first, sender.clone()) {
+        match member.handshake(first, sender.clone()) {
             Ok(id) => {
                 tokio::spawn(async move {
                     while let Ok(Some(frame)) = incoming.message().await {
-                        while member.faults.stuck.load(Ordering::SeqCst) {
+                        while member.faults.stop_reading.load(Ordering::SeqCst) {
                             tokio::time::sleep(Duration::from_millis(5)).await;
                         }
                         if member.serve(id, frame).is_err() {
@@ -317,14 +317,14 @@ impl v1::session_server::Session for Door {
 struct Cut;
 
 impl Member {
-    fn greet(
+    fn handshake(
         &self,
         first: v1::ClientFrame,
         frames: mpsc::UnboundedSender<Result<v1::ServerFrame, Status>>,
-    ) -> Result<u64, Refusal> {
+    ) -> Result<u64, Rejection> {
         let hello = first.connect.expect("the first frame carries a Connect");
-        if self.faults.refuse.load(Ordering::SeqCst) {
-            return Err(Refusal::new(ErrorKind::Unavailable, "injected handshake failure"));
+        if self.faults.reject_connects.load(Ordering::SeqCst) {
+            return Err(Rejection::new(ErrorKind::Unavailable, "injected handshake failure"));
         }
         let mut inner = self.lock();
         if inner.state.zxid().0 < hello.last_zxid_seen {
@@ -386,7 +386,7 @@ impl Member {
                     if left != u64::MAX {
                         self.faults.writes_until_cut.store(left - 1, Ordering::SeqCst);
                     }
-                    inner.arrived.push(number.0);
+                    inner.received_writes.push(number.0);
                     let (epoch, acknowledged, identities) = {
                         let connection = &inner.connections[&id];
                         (connection.epoch, connection.acknowledged, connection.identities.clone())
@@ -394,7 +394,7 @@ impl Member {
                     let origin = Origin::Session { session, epoch, number, acknowledged };
                     let answer = inner.apply(origin, identities, operation);
                     // Withhold responses while a disconnect is scheduled, as if the disconnect had lost them.
-                    let muted = left != u64::MAX || self.faults.mute.load(Ordering::SeqCst);
+                    let muted = left != u64::MAX || self.faults.drop_responses.load(Ordering::SeqCst);
                     match answer {
                         Answer::Reply(reply) | Answer::Repeat(reply) if !muted => {
                             inner.connections[&id].send(reply_to_write(number, reply).into());
@@ -406,7 +406,7 @@ impl Member {
                 SessionRequest::Read { xid, request, .. } => {
                     let result = inner.read(id, &request);
                     let reply = ReadReply { zxid: inner.state.zxid(), result };
-                    if !self.faults.mute.load(Ordering::SeqCst) {
+                    if !self.faults.drop_responses.load(Ordering::SeqCst) {
                         inner.connections[&id].send(reply_to_read(xid, reply).into());
                     }
                 }
@@ -420,7 +420,7 @@ impl Member {
             }
         }
         if let Some(heartbeat) = frame.heartbeat
-            && !self.faults.deaf.load(Ordering::SeqCst)
+            && !self.faults.ignore_heartbeats.load(Ordering::SeqCst)
         {
             let zxid = inner.state.zxid();
             let answer = v1::HeartbeatAnswer {

@@ -10,10 +10,10 @@ use quorate_core::command::{Create, Operation};
 use quorate_core::settings::Setting;
 
 async fn next(watch: &mut Watch) -> NodeEvent {
-    let told = tokio::time::timeout(Duration::from_secs(5), watch.next())
+    let item = tokio::time::timeout(Duration::from_secs(5), watch.next())
         .await
         .expect("an event should arrive in time");
-    match told.expect("the watch should be open").expect("no error is expected") {
+    match item.expect("the watch should be open").expect("no error is expected") {
         WatchEvent::Node(event) => event,
         WatchEvent::Gap(position) => panic!("unexpected watch gap at {position:?}"),
     }
@@ -37,7 +37,7 @@ fn text(event: &NodeEvent) -> &str {
     std::str::from_utf8(data).expect("the value is UTF-8")
 }
 
-async fn no_watches(fake: &Fake) {
+async fn wait_for_no_watches(fake: &Fake) {
     let gone = async {
         while fake.member.watches() > 0 {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -47,37 +47,38 @@ async fn no_watches(fake: &Fake) {
 }
 
 #[tokio::test]
-async fn a_watch_that_writes_sent_behind_it_have_overtaken_is_none() {
+async fn a_watch_overtaken_by_a_later_write_is_not_registered() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/w", "0").await.expect("create should succeed");
     let start = Position::after(fake.member.zxid());
-    fake.member.faults.mute.store(true, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(true, Ordering::SeqCst);
     let once = client.get("/w").and_watch().send();
-    let lasting = client.watch("/w").send();
-    let placed = client.watch("/w").since(start).send();
+    let persistent = client.watch("/w").send();
+    let positioned = client.watch("/w").since(start).send();
     let set = client.set("/w", "1").send();
-    while fake.member.arrived().len() < 2 {
+    while fake.member.received_writes().len() < 2 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    fake.member.faults.mute.store(false, Ordering::SeqCst);
+    fake.member.faults.drop_responses.store(false, Ordering::SeqCst);
     fake.member.cut();
 
     // If these two watches were registered now, they would miss the write that was sent after them.
     assert_eq!(once.await.expect_err("a later write was applied"), Error::Overtaken);
-    assert_eq!(lasting.await.expect_err("a later write was applied"), Error::Overtaken);
+    assert_eq!(persistent.await.expect_err("a later write was applied"), Error::Overtaken);
     set.await.expect("set should succeed");
     // The watch with an explicit start position can be retried safely.
-    let mut placed = placed.await.expect("watch should succeed");
-    let told = placed.next().await.expect("the watch should be open").expect("the session should be alive");
-    assert!(matches!(told, WatchEvent::Node(event) if event.kind == EventKind::NodeDataChanged));
+    let mut positioned = positioned.await.expect("watch should succeed");
+    let item =
+        positioned.next().await.expect("the watch should be open").expect("the session should be alive");
+    assert!(matches!(item, WatchEvent::Node(event) if event.kind == EventKind::NodeDataChanged));
     assert_eq!(fake.member.watches(), 1, "the failed watches must not stay registered");
-    drop(placed);
-    no_watches(&fake).await;
+    drop(positioned);
+    wait_for_no_watches(&fake).await;
 }
 
 #[tokio::test]
-async fn a_persistent_watch_tells_all_four_kinds() {
+async fn a_persistent_watch_reports_all_four_event_kinds() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let mut watch = client.watch("/w").await.expect("watch should succeed");
@@ -110,7 +111,7 @@ async fn an_event_comes_before_the_reply_that_shows_its_change() {
 }
 
 #[tokio::test]
-async fn a_watch_resumes_behind_its_position_without_loss_or_repeat() {
+async fn a_watch_resumes_without_loss_or_duplicates() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/w", "").await.expect("create should succeed");
@@ -160,7 +161,7 @@ async fn a_quiet_watch_advances_with_the_heartbeats() {
 }
 
 #[tokio::test]
-async fn a_gap_is_told_and_what_follows_it_is_not_lost() {
+async fn a_gap_is_reported_and_later_events_are_delivered() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/w", "").await.expect("create should succeed");
@@ -170,8 +171,8 @@ async fn a_gap_is_told_and_what_follows_it_is_not_lost() {
     for number in 0..10 {
         fake.member.write(set("/w", &number.to_string()));
     }
-    let told = watch.next().await.expect("the watch should be open").expect("the session should be alive");
-    let WatchEvent::Gap(position) = told else { panic!("not a gap: {told:?}") };
+    let item = watch.next().await.expect("the watch should be open").expect("the session should be alive");
+    let WatchEvent::Gap(position) = item else { panic!("not a gap: {item:?}") };
     let node = client.get("/w").await.expect("read should succeed");
     assert_eq!(node.data.as_deref(), Some(&b"9"[..]));
     assert!(Position::after(node.zxid) >= position);
@@ -180,7 +181,7 @@ async fn a_gap_is_told_and_what_follows_it_is_not_lost() {
 }
 
 #[tokio::test]
-async fn a_watch_can_begin_in_the_past_or_be_refused() {
+async fn a_watch_can_start_at_any_position_in_the_change_log() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/w", "").await.expect("create should succeed");
@@ -195,9 +196,9 @@ async fn a_watch_can_begin_in_the_past_or_be_refused() {
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(1)));
     fake.member.write(set("/w", "3"));
     fake.member.write(set("/w", "4"));
-    let refused =
+    let rejected =
         client.watch("/w").since(Position::after(Zxid(1))).await.expect_err("the change log was truncated");
-    assert_eq!(refused.kind(), ErrorKind::WatchGap);
+    assert_eq!(rejected.kind(), ErrorKind::WatchGap);
 }
 
 #[tokio::test]
@@ -217,7 +218,7 @@ async fn a_slow_listener_catches_up_without_loss() {
 }
 
 #[tokio::test]
-async fn a_long_past_is_told_through_a_short_queue() {
+async fn a_long_replay_passes_through_a_small_queue() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     let created = client.create("/w", "").await.expect("create should succeed");
@@ -280,17 +281,17 @@ async fn a_dropped_watch_is_removed_at_the_member() {
     assert_eq!(fake.member.watches(), 2);
     drop(watch);
     drop(changed);
-    no_watches(&fake).await;
+    wait_for_no_watches(&fake).await;
     // Drop a watch while it is being re-registered after a disconnect.
     let watch = client.watch("/w").await.expect("watch should succeed");
     fake.member.cut();
     drop(watch);
     client.exists("/").await.expect("the client should reconnect");
-    no_watches(&fake).await;
+    wait_for_no_watches(&fake).await;
     // Drop a watch before its registration completes. It must be removed too.
     drop(client.watch("/w").send());
     client.exists("/").await.expect("exists should succeed");
-    no_watches(&fake).await;
+    wait_for_no_watches(&fake).await;
 }
 
 #[tokio::test]
@@ -304,7 +305,7 @@ async fn a_watch_ends_with_its_session() {
 }
 
 #[tokio::test]
-async fn many_watches_share_an_event_and_each_hears_it_once() {
+async fn each_of_many_watches_receives_an_event_once() {
     let fake = Fake::start().await;
     let client = fake.client().await;
     client.create("/w", "").await.expect("create should succeed");
