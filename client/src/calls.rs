@@ -18,7 +18,7 @@ use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::pending::Pending;
-use crate::session::{Response, Outcome, ReadOrder};
+use crate::session::{Outcome, ReadOrder, Response};
 use crate::watch::AndWatch;
 
 /// The session task's response to a request, or the error.
@@ -162,7 +162,9 @@ impl<'a> CreateCall<'a> {
     /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Created> {
         self.client.write(Operation::Create(self.create), |response, chroot| match write_result(response)? {
-            (WriteResult::Created { path, stat }, _) => Ok(Created { path: chroot.to_client_path(path), stat }),
+            (WriteResult::Created { path, stat }, _) => {
+                Ok(Created { path: chroot.to_client_path(path), stat })
+            }
             other => Err(unexpected(&other)),
         })
     }
@@ -195,9 +197,11 @@ impl<'a> SetCall<'a> {
     /// Queues the request immediately, and returns a future for its result.
     pub fn send(self) -> Pending<Stat> {
         let SetCall { client, path, data, version } = self;
-        client.write(Operation::SetData { path, data, version }, |response, _| match write_result(response)? {
-            (WriteResult::DataSet(stat), _) => Ok(stat),
-            other => Err(unexpected(&other)),
+        client.write(Operation::SetData { path, data, version }, |response, _| {
+            match write_result(response)? {
+                (WriteResult::DataSet(stat), _) => Ok(stat),
+                other => Err(unexpected(&other)),
+            }
         })
     }
 }
@@ -592,7 +596,9 @@ pub(crate) fn unexpected(result: &dyn std::fmt::Debug) -> Error {
 /// Strips the chroot prefix from all paths in a write's result.
 pub(crate) fn to_client_path(result: WriteResult, chroot: &Chroot) -> WriteResult {
     match result {
-        WriteResult::Created { path, stat } => WriteResult::Created { path: chroot.to_client_path(path), stat },
+        WriteResult::Created { path, stat } => {
+            WriteResult::Created { path: chroot.to_client_path(path), stat }
+        }
         WriteResult::Multi(results) => {
             WriteResult::Multi(results.into_iter().map(|result| to_client_path(result, chroot)).collect())
         }

@@ -17,14 +17,14 @@ use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 
 use crate::calls::{
-    AclCall, ResponseResult, CountCall, CreateCall, DeleteCall, DeleteRecursiveCall, EphemeralsCall, ExistsCall,
-    GetCall, ListCall, SetAclCall, SetCall, read_result, unexpected,
+    AclCall, CountCall, CreateCall, DeleteCall, DeleteRecursiveCall, EphemeralsCall, ExistsCall, GetCall,
+    ListCall, ResponseResult, SetAclCall, SetCall, read_result, unexpected,
 };
 use crate::chroot::Chroot;
 use crate::error::{Error, Result};
 use crate::options::ClientBuilder;
 use crate::pending::Pending;
-use crate::session::{JobKind, Handle, ReadOrder, SessionState};
+use crate::session::{Handle, JobKind, ReadOrder, SessionState};
 use crate::transaction::Transaction;
 use crate::watch::WatchCall;
 
@@ -301,7 +301,7 @@ impl Client {
     /// The former name of [`Client::ensure_session`].
     #[deprecated(since = "0.3.0", note = "renamed to `ensure_session`")]
     pub async fn successor(&self) -> Result<Client> {
-    self.ensure_session().await
+        self.ensure_session().await
     }
 
     /// Returns the session's id.

@@ -58,9 +58,12 @@ impl Connector {
         let member = self.failover.search(&[], time_left).await;
         let member = member.map_err(|error| Rejection::new(ErrorKind::Unavailable, error.reason))?;
         let deadline = deadline.min(Instant::now() + handshake_max.min(HANDSHAKE_TIMEOUT));
-        let connection = tokio::time::timeout_at(deadline, handshake(member.clone(), hello, self.compression))
-            .await
-            .unwrap_or_else(|_| Err(Rejection::new(ErrorKind::Unavailable, "the session handshake timed out")));
+        let connection =
+            tokio::time::timeout_at(deadline, handshake(member.clone(), hello, self.compression))
+                .await
+                .unwrap_or_else(|_| {
+                    Err(Rejection::new(ErrorKind::Unavailable, "the session handshake timed out"))
+                });
         match connection {
             Ok(_) => self.failures = 0,
             Err(_) => self.failover.abandon(&member),

@@ -52,7 +52,10 @@ impl Tls {
                 Some(TlsSource::Files(files)) => files.load()?,
                 None => TlsFiles::default().load()?,
             };
-            return endpoint.clone().tls_config(config).map_err(|error| Error::BadArguments(describe(&error)));
+            return endpoint
+                .clone()
+                .tls_config(config)
+                .map_err(|error| Error::BadArguments(describe(&error)));
         }
         if cfg!(not(feature = "tls")) && endpoint.uri().scheme_str() == Some("https") {
             return Err(Error::BadArguments(format!(
@@ -138,7 +141,7 @@ mod files {
         /// The former name of [`TlsFiles::ca_certificate`].
         #[deprecated(since = "0.3.0", note = "renamed to `ca_certificate`")]
         pub fn authority(self, path: impl Into<PathBuf>) -> TlsFiles {
-        self.ca_certificate(path)
+            self.ca_certificate(path)
         }
 
         /// Sets the client certificate and its private key, for mutual TLS.

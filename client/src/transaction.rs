@@ -9,7 +9,7 @@ use quorate_core::id::Zxid;
 use quorate_core::reply::WriteResult;
 use quorate_core::znode::CreateMode;
 
-use crate::calls::{write_result, to_client_path, unexpected};
+use crate::calls::{to_client_path, unexpected, write_result};
 use crate::client::Client;
 use crate::error::Result;
 use crate::pending::Pending;

@@ -20,7 +20,7 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::session::watches::{WatchMessage, WatchSender};
-use crate::session::{JobKind, Control, SharedState, ReadOrder};
+use crate::session::{Control, JobKind, ReadOrder, SharedState};
 
 /// The default of [`WatchCall::capacity`].
 const CAPACITY: usize = 1024;
@@ -286,7 +286,9 @@ impl Listener {
         loop {
             return match self.queue.poll_recv(context) {
                 Poll::Pending => Poll::Pending,
-                Poll::Ready(Some(WatchMessage::Event(body))) => Poll::Ready(Ok(WatchEvent::Node(self.event(&body)))),
+                Poll::Ready(Some(WatchMessage::Event(body))) => {
+                    Poll::Ready(Ok(WatchEvent::Node(self.event(&body))))
+                }
                 Poll::Ready(Some(WatchMessage::Gap(position))) => Poll::Ready(Ok(WatchEvent::Gap(position))),
                 Poll::Ready(Some(WatchMessage::Failed(error))) => Poll::Ready(Err(error)),
                 Poll::Ready(Some(WatchMessage::Paused)) => {

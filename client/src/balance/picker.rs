@@ -48,7 +48,7 @@ impl Choice<'_> {
     /// The former name of [`Choice::is_eligible`].
     #[deprecated(since = "0.3.0", note = "renamed to `is_eligible`")]
     pub fn is_open(&self, index: usize) -> bool {
-    self.is_eligible(index)
+        self.is_eligible(index)
     }
 
     /// Returns a random candidate, by weight.

@@ -208,7 +208,12 @@ impl KeyedPlacement {
 
 /// Returns the instances in this caller's nearest usable failover tier. Critical instances count towards the
 /// size of their tier, but are not returned.
-fn nearest(service: &Service, known: Vec<WeightedTarget>, policy: &Policy, locale: &Locale) -> Vec<WeightedTarget> {
+fn nearest(
+    service: &Service,
+    known: Vec<WeightedTarget>,
+    policy: &Policy,
+    locale: &Locale,
+) -> Vec<WeightedTarget> {
     let is_known: BTreeSet<String> = known.iter().map(|(entry, ..)| entry.instance.id.clone()).collect();
     let critical = service.entries().iter().filter(|entry| {
         entry.instance.status() == Status::Critical && !is_known.contains(&entry.instance.id)

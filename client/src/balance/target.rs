@@ -144,7 +144,10 @@ impl Target {
         if outlier.failures == 0 || failures < outlier.failures || self.is_ejected.load(Ordering::Acquire) {
             return;
         }
-        let took = self.ejection_budget.fetch_update(Ordering::AcqRel, Ordering::Acquire, |ejection_budget| ejection_budget.checked_sub(1));
+        let took =
+            self.ejection_budget.fetch_update(Ordering::AcqRel, Ordering::Acquire, |ejection_budget| {
+                ejection_budget.checked_sub(1)
+            });
         if took.is_err() {
             return;
         }
@@ -155,7 +158,8 @@ impl Target {
         }
         times.ejections += 1;
         let until = now + once * times.ejections.min(EJECTION_FACTOR_MAX);
-        (times.ejected_until, times.ejections_reset_at) = (Some(until), Some(until + once * EJECTION_FACTOR_MAX));
+        (times.ejected_until, times.ejections_reset_at) =
+            (Some(until), Some(until + once * EJECTION_FACTOR_MAX));
         times.slow_start_since = None;
         drop(times);
         self.failures.store(0, Ordering::Relaxed);
@@ -438,7 +442,8 @@ mod tests {
     async fn consecutive_timeouts_close_the_connection() {
         let target = Target::stub(outlier(), Arc::default());
         *target.lock_channel() = Some((7, Endpoint::from_static("http://127.0.0.1:1").connect_lazy()));
-        let record_timeout = |times: usize| (0..times).for_each(|_| target.record_timeout(7, COUNTED_TIMEOUT_MIN));
+        let record_timeout =
+            |times: usize| (0..times).for_each(|_| target.record_timeout(7, COUNTED_TIMEOUT_MIN));
         record_timeout(2);
         target.record_response();
         record_timeout(2);

@@ -155,7 +155,9 @@ impl Contender {
                 [] => return Ok(()),
                 [holder] => {
                     match likely {
-                        Some((watched, name)) if name == *holder => self.wait_for_deletion_with(watched, holder).await?,
+                        Some((watched, name)) if name == *holder => {
+                            self.wait_for_deletion_with(watched, holder).await?
+                        }
                         _ => self.wait_for_deletion(holder).await?,
                     }
                     if read_at.elapsed() <= OWN_READ_MAX_AGE {

@@ -84,8 +84,16 @@ mod tests {
         assert_eq!(predecessors(sdk_names(7..4000), 9), Some(sdk_names([7, 8])));
         assert_eq!(predecessors(sdk_names(0..4000), 3999), Some(sdk_names([3997, 3998])));
         assert_eq!(predecessors(sdk_names([0, 1, 2, 9]), 9), Some(sdk_names([1, 2])));
-        assert_eq!(predecessors(sdk_names([5, 900]), 900), Some(sdk_names([5])), "the only predecessor is at the front");
-        assert_eq!(predecessors(sdk_names([5, 6, 7, 900]), 900), None, "the predecessors are outside the search window");
+        assert_eq!(
+            predecessors(sdk_names([5, 900]), 900),
+            Some(sdk_names([5])),
+            "the only predecessor is at the front"
+        );
+        assert_eq!(
+            predecessors(sdk_names([5, 6, 7, 900]), 900),
+            None,
+            "the predecessors are outside the search window"
+        );
     }
 
     #[test]

@@ -102,7 +102,7 @@ impl Registry {
     /// The former name of [`Registry::register_persistent`].
     #[deprecated(since = "0.3.0", note = "renamed to `register_persistent`")]
     pub async fn register_lasting(&self, service: &str, instance: Instance) -> Result<()> {
-    self.register_persistent(service, instance).await
+        self.register_persistent(service, instance).await
     }
 
     /// Deregisters an instance, even if another client registered it. Returns whether the instance existed.
@@ -432,7 +432,8 @@ pub(crate) type Current = Arc<arc_swap::ArcSwap<Service>>;
 impl ServiceFollower {
     async fn start(client: Client, name: ServiceName) -> Result<ServiceFollower> {
         let session = client.state();
-        let watch = client.watch(&name.path()).recursive().with_value().capacity(EVENT_QUEUE_CAPACITY).await?;
+        let watch =
+            client.watch(&name.path()).recursive().with_value().capacity(EVENT_QUEUE_CAPACITY).await?;
         let catalog = Catalog::default();
         let mut source =
             Updater { client, name, watch, held: None, catalog, has_read: false, needs_reload: false };
@@ -557,11 +558,17 @@ impl Updater {
     /// Returns the last zxid that the member has applied, by sending a read.
     async fn applied_zxid(&self) -> Result<Zxid> {
         let request = ReadRequest::Exists { path: self.name.path(), watch: None };
-        let pending = self.client.read(request, Consistency::Session, ReadOrder::Relaxed, |response, _| match response {
-            Ok(response) => Ok(response.zxid),
-            Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::NoNode => Ok(zxid),
-            Err(error) => Err(error),
-        });
+        let pending =
+            self.client.read(
+                request,
+                Consistency::Session,
+                ReadOrder::Relaxed,
+                |response, _| match response {
+                    Ok(response) => Ok(response.zxid),
+                    Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::NoNode => Ok(zxid),
+                    Err(error) => Err(error),
+                },
+            );
         pending.await
     }
 

@@ -255,7 +255,10 @@ mod tests {
         assert!(requests.complete_write(WriteNumber(1)).is_some());
         assert_eq!(requests.acknowledged(), 2);
         assert!(requests.complete_write(WriteNumber(2)).is_none(), "a duplicate response is ignored");
-        assert!(requests.complete_write(WriteNumber(5)).is_none(), "a response to an unknown write is ignored");
+        assert!(
+            requests.complete_write(WriteNumber(5)).is_none(),
+            "a response to an unknown write is ignored"
+        );
         assert_eq!(write(&mut requests), 5);
         assert_eq!(requests.len(), 3);
     }

@@ -28,7 +28,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::requests::{Purpose, Requests};
 use super::watches::Watches;
-use super::{Response, JobKind, Control, SharedState, Job, Outcome, ReadOrder, SessionState};
+use super::{Control, Job, JobKind, Outcome, ReadOrder, Response, SessionState, SharedState};
 use crate::connector::{Connection, Connector, stream_error};
 use crate::error::{Error, Result};
 use crate::options::Options;

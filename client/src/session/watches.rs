@@ -83,8 +83,15 @@ impl Watches {
     /// wire id.
     pub(crate) fn expect(&mut self, sender: WatchSender) -> WatchId {
         let (key, position) = (sender.key, sender.since);
-        let watch =
-            Watch { sender, wire_id: 0, position, is_active: false, was_registered: false, gap: false, paused: false };
+        let watch = Watch {
+            sender,
+            wire_id: 0,
+            position,
+            is_active: false,
+            was_registered: false,
+            gap: false,
+            paused: false,
+        };
         self.by_key.insert(key, watch);
         WatchId(self.assign_wire_id(key))
     }
@@ -361,7 +368,11 @@ mod tests {
         let (xid, since) = sent(&mut watches)[0];
         assert_eq!(since, Some(None));
         assert!(watches.handle_response(xid, Zxid(20), None));
-        assert_eq!(sent(&mut watches), [(REMOVAL_FLAG | (xid & !REREGISTER_FLAG), None)], "the paused watch is removed");
+        assert_eq!(
+            sent(&mut watches),
+            [(REMOVAL_FLAG | (xid & !REREGISTER_FLAG), None)],
+            "the paused watch is removed"
+        );
 
         assert!(matches!(listener.try_recv(), Ok(WatchMessage::Event(_))));
         assert!(matches!(listener.try_recv(), Ok(WatchMessage::Paused)));

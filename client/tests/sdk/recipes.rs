@@ -29,6 +29,16 @@ async fn assert_blocks<T>(future: impl Future<Output = T>) {
     assert!(tokio::time::timeout(BLOCKED_FOR, future).await.is_err(), "the future should have blocked");
 }
 
+/// Yields to the other tasks until `condition` holds.
+async fn wait_until(condition: impl Fn() -> bool) {
+    with_timeout(async {
+        while !condition() {
+            tokio::task::yield_now().await;
+        }
+    })
+    .await;
+}
+
 async fn children(client: &Client, path: &str) -> usize {
     client.list(path).await.expect("list should succeed").children.len()
 }
@@ -54,8 +64,9 @@ async fn a_lock_excludes_and_its_tokens_grow() {
             tokens
         }));
     }
-    for _ in 0..10 {
-        tokio::time::sleep(Duration::from_millis(5)).await;
+    // The 25 acquires and releases take at least 50 writes. Disconnect after every fourth of the first 40.
+    for round in 1..=10 {
+        wait_until(|| fake.member.received_writes().len() >= 4 * round).await;
         fake.member.cut();
     }
     for task in tasks {
@@ -162,10 +173,11 @@ async fn waiters_read_again_after_a_watch_gap() {
         let barrier = Barrier::new(&two, "/b");
         async move { barrier.wait().await }
     });
-    tokio::time::sleep(BLOCKED_FOR).await;
+    // Each of the three tasks holds one watch while it waits, and registers it again after a gap.
+    wait_until(|| fake.member.watches() == 3).await;
     for _ in 0..3 {
         truncate_change_log(&fake).await;
-        tokio::time::sleep(BLOCKED_FOR).await;
+        wait_until(|| fake.member.watches() == 3).await;
     }
     assert!(!lost.is_finished(), "the permit is still held");
     assert!(!second.is_finished() && !passed.is_finished());
@@ -312,15 +324,13 @@ async fn a_waiter_fails_if_its_queue_is_recreated() {
         let fake = Fake::start().await;
         let (holder, waiter, other) = (fake.client().await, fake.client().await, fake.client().await);
         let held = Lock::new(&holder, "/l").acquire().await.expect("acquire should succeed");
-        let waiting = tokio::spawn(acquire(waiter));
-        while children(&other, "/l").await < 2 {
-            tokio::task::yield_now().await;
-        }
-        // Who saw his own node a moment ago believes in it: the guard tells of its loss.
-        tokio::time::sleep(5 * BLOCKED_FOR).await;
+        let mut waiting = tokio::spawn(acquire(waiter));
+        wait_until(|| fake.member.watches() == 1).await;
+        // A waiter trusts a read of its own node for 50 ms, which is less than `BLOCKED_FOR`.
+        assert_blocks(&mut waiting).await;
         let recreated = recreate_queue(&other).await;
-        // Time enough to take one of these for its own.
-        tokio::time::sleep(BLOCKED_FOR).await;
+        // A waiter that mistook a new node for its own would watch its predecessor again.
+        wait_until(|| waiting.is_finished() || fake.member.watches() > 0).await;
         other.delete(&recreated[0]).await.expect("delete should succeed");
         let lost = with_timeout(waiting).await.expect("the task should not panic");
         assert_eq!(lost.map(|error| error.kind()), Some(ErrorKind::GuardFailed), "{kind}");
@@ -550,9 +560,9 @@ async fn a_queue_gives_each_item_to_one_consumer_in_order() {
 #[tokio::test]
 async fn a_counter_counts_every_addition_once() {
     let fake = Fake::start().await;
+    let clients = futures_util::future::join_all((0..4).map(|_| fake.client())).await;
     let mut tasks = Vec::new();
-    for _ in 0..4 {
-        let client = fake.client().await;
+    for client in clients {
         tasks.push(tokio::spawn(async move {
             let counter = Counter::new(&client, "/counters/c");
             for _ in 0..10 {
@@ -562,7 +572,9 @@ async fn a_counter_counts_every_addition_once() {
     }
     for _ in 0..5 {
         fake.member.cut_after(3);
-        tokio::time::sleep(Duration::from_millis(5)).await;
+        // The disconnect needs a fourth write, which may never come once a client has finished.
+        let is_cut = || fake.member.faults.writes_until_cut.load(Ordering::SeqCst) == u64::MAX;
+        wait_until(|| is_cut() || tasks.iter().any(JoinHandle::is_finished)).await;
     }
     // Disable the fault, and reconnect any client that is waiting for a withheld response.
     fake.member.cut_after(u64::MAX);
