@@ -180,7 +180,7 @@ impl Shared {
         loop {
             let candidate = deadline.limit(self.candidate(hash)).await??;
             let copy = body
-                .again()
+                .replay()
                 .ok_or_else(|| Status::internal("cannot retry: the request body was not buffered"))?;
             let mut request = http::Request::new(Body::new(copy));
             *request.method_mut() = parts.method.clone();

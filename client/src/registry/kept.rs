@@ -57,7 +57,8 @@ pub struct KeptRegistration {
 
 impl Registry {
     /// Registers an instance like [`Registry::register`], and re-registers it in a new session
-    /// ([`Client::ensure_session`](crate::Client::ensure_session)) after an outage or a process pause of any length.
+    /// ([`Client::ensure_session`](crate::Client::ensure_session)) after an outage or a process pause of any
+    /// length.
     ///
     /// # Notable behaviour
     /// - If the earlier registration still exists, one transaction replaces it. A registration of another
@@ -77,10 +78,10 @@ impl Registry {
     /// Same as [`Registry::register`].
     pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<KeptRegistration> {
         let (service, id) = (self.name(service)?, instance.id.clone());
-        let keeper = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
-        let (state, latest) = (keeper.state.subscribe(), keeper.latest.subscribe());
+        let updater = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
+        let (state, latest) = (updater.state.subscribe(), keeper.latest.subscribe());
         let (stop, stopped) = oneshot::channel();
-        let task = self.client.handle.runtime().spawn(keeper.run(stopped));
+        let task = self.client.handle.runtime().spawn(updater.run(stopped));
         Ok(KeptRegistration { service, id, state, latest, stop, task })
     }
 }
@@ -99,8 +100,8 @@ impl KeptRegistration {
     /// Updates the instance's record. The change carries over when the instance is re-registered.
     ///
     /// # Errors
-    /// Same as [`Registration::update`](super::Registration::update). After `SessionExpired`, try again when the
-    /// state is [`RegistrationState::Registered`].
+    /// Same as [`Registration::update`](super::Registration::update). After `SessionExpired`, try again when
+    /// the state is [`RegistrationState::Registered`].
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may or may not be applied.

@@ -472,8 +472,8 @@ impl ServiceFollower {
     /// Waits until the service has changed since the last call (or since the start).
     ///
     /// # Errors
-    /// The session has ended, and the copy is no longer updated. Call [`Client::ensure_session`] and follow the
-    /// service again. A balanced channel does this automatically.
+    /// The session has ended, and the copy is no longer updated. Call [`Client::ensure_session`] and follow
+    /// the service again. A balanced channel does this automatically.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

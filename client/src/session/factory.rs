@@ -10,8 +10,8 @@ use crate::connector::Connector;
 use crate::error::{Error, Result};
 use crate::options::Options;
 
-/// Holds what is needed to open a replacement session. The `Debug` output is empty because of the
-/// credentials.
+/// Holds what is needed to open a replacement session. The `Debug` output omits all fields, which
+/// include credentials.
 pub(crate) struct SessionFactory {
     options: Options,
     connector: Connector,
@@ -31,7 +31,7 @@ impl SessionFactory {
 
 impl fmt::Debug for SessionFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Opening").finish_non_exhaustive()
+        f.debug_struct("SessionFactory").finish_non_exhaustive()
     }
 }
 

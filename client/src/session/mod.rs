@@ -125,7 +125,7 @@ struct AddedCredentials(Mutex<Vec<(String, Bytes)>>);
 
 impl fmt::Debug for AddedCredentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Proved").finish_non_exhaustive()
+        f.debug_struct("AddedCredentials").finish_non_exhaustive()
     }
 }
 

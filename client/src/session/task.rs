@@ -261,7 +261,7 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Returns how long to keep waiting for the oldest outstanding heartbeat, or `None` to fail over now.
+    /// Returns the deadline for the oldest outstanding heartbeat's response, or `None` to fail over now.
     /// Called when a third of the session timeout is left.
     ///
     /// A member that does not acknowledge heartbeats does not keep the session alive, even if it serves

@@ -89,7 +89,7 @@ impl FaultInjector {
                 if round % 4 == 3 {
                     let started = std::time::Instant::now();
                     let transferred = cluster.transfer_leader(TransferLeaderRequest { to: None }).await;
-                    let leader = transferred.map(|answer| answer.into_inner().leader_id);
+                    let leader = transferred.map(|response| response.into_inner().leader_id);
                     println!("leadership transfer: {leader:?} after {:?}", started.elapsed());
                 }
                 for proxy in proxies.iter() {

@@ -126,8 +126,8 @@ async fn a_dropped_guard_releases_even_if_the_request_queue_is_full() {
     let mut waiting = Vec::new();
     let rejected = loop {
         let mut pending = client.create("/l/other", "").send();
-        if let Some(answer) = (&mut pending).now_or_never() {
-            break answer;
+        if let Some(response) = (&mut pending).now_or_never() {
+            break response;
         }
         waiting.push(pending);
         tokio::task::yield_now().await;
@@ -459,7 +459,7 @@ async fn an_election_has_one_leader_whose_value_is_followed() {
 async fn a_barrier_holds_until_it_is_opened() {
     let fake = Fake::start().await;
     let client = fake.client().await;
-    let barrier = Barrier::new(&client, "/gates/b");
+    let barrier = Barrier::new(&client, "/barriers/b");
     with_timeout(barrier.wait()).await.expect("the barrier is open");
     assert!(barrier.close().await.expect("close should succeed"));
     assert!(!barrier.close().await.expect("a second close should succeed"));

@@ -162,7 +162,7 @@ async fn a_read_that_was_sent_before_writes_never_sees_them() {
     let one = client.set("/r", "1").send();
     let between = client.get("/r").send();
     let deletion = client.delete("/r").send();
-    let behind = client.exists("/r").send();
+    let trailing = client.exists("/r").send();
     cut_after_writes(&fake, 3).await;
 
     // A retry of either `get` would see the later deletion, so both must fail.
@@ -171,7 +171,7 @@ async fn a_read_that_was_sent_before_writes_never_sees_them() {
     assert_eq!(between.await, Err(Error::Overtaken));
     assert_eq!(one.await.expect("set should succeed").version, 1);
     deletion.await.expect("delete should succeed");
-    assert_eq!(behind.await, Ok(None), "no write follows this read, so it is retried");
+    assert_eq!(trailing.await, Ok(None), "no write follows this read, so it is retried");
     assert_eq!(client.get("/r").await.expect_err("the node was deleted").kind(), ErrorKind::NoNode);
 }
 

@@ -176,8 +176,8 @@ async fn a_gap_is_reported_and_later_events_are_delivered() {
     let node = client.get("/w").await.expect("read should succeed");
     assert_eq!(node.data.as_deref(), Some(&b"9"[..]));
     assert!(Position::after(node.zxid) >= position);
-    client.set("/w", "behind").await.expect("set should succeed");
-    assert_eq!(text(&next(&mut watch).await), "behind");
+    client.set("/w", "after").await.expect("set should succeed");
+    assert_eq!(text(&next(&mut watch).await), "after");
 }
 
 #[tokio::test]
