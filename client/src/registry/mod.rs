@@ -17,8 +17,8 @@
 //! The registry is cluster-wide: a client's chroot does not apply. `quorate_core::registry` defines instances
 //! and services. [`crate::balance`] load-balances calls across a service's instances.
 
-mod keeper;
-mod kept;
+mod managed;
+mod task;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-pub use kept::{KeptRegistration, RegistrationState};
+pub use managed::{KeptRegistration, RegistrationState};
 
 use crate::calls::write_result;
 use crate::chroot::Chroot;
@@ -309,7 +309,7 @@ impl Registry {
         self.client.ensure_nodes(&service.instances_path(), nodes).await
     }
 
-    /// Writes a registration. Also creates the `marker` node (see [`keeper`]) in the same transaction, unless
+    /// Writes a registration. Also creates the `marker` node (see [`task`]) in the same transaction, unless
     /// an ACL or a quota forbids it.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {

@@ -1,4 +1,4 @@
-//! A registration that is restored automatically after a session expires. [`super::keeper`] has its
+//! A registration that is restored automatically after a session expires. [`super::task`] has its
 //! background task.
 
 use std::time::Duration;
@@ -7,7 +7,7 @@ use quorate_core::id::Zxid;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
-use super::keeper::RegistrationTask;
+use super::task::RegistrationTask;
 use super::{Instance, Mode, Registry, ServiceName};
 use crate::error::{Error, Result};
 
@@ -79,7 +79,7 @@ impl Registry {
     pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<KeptRegistration> {
         let (service, id) = (self.name(service)?, instance.id.clone());
         let updater = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
-        let (state, latest) = (updater.state.subscribe(), keeper.latest.subscribe());
+        let (state, latest) = (updater.state.subscribe(), updater.latest.subscribe());
         let (stop, stopped) = oneshot::channel();
         let task = self.client.handle.runtime().spawn(updater.run(stopped));
         Ok(KeptRegistration { service, id, state, latest, stop, task })
