@@ -1,9 +1,7 @@
 //! Injected bugs, which the simulator and the test harness must detect.
 //!
-//! `--cfg quorate_break="name"` compiles in one bug. `"any"` compiles in all of them, and the environment
-//! variable `QUORATE_BREAK` selects one at run time. Such a build fails unless the test runner sets
-//! `QUORATE_BREAK_RUNNER`. In every other build [`is_broken`] is a constant `false`, so the compiler removes
-//! the injected code.
+//! Only a build with debug assertions contains them, and only the simulator calls [`inject`]. In a release build
+//! [`is_broken`] is a constant `false`, so the compiler removes the injected code.
 
 use std::sync::OnceLock;
 
@@ -13,9 +11,8 @@ macro_rules! injected_bugs {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Break { $($(#[$doc])+ $bug,)+ }
 
-        /// Every injectable bug, with its name and whether it is compiled into this build.
-        pub const BREAKS: &[(Break, &str, bool)] =
-            &[$((Break::$bug, $name, cfg!(quorate_break = $name)),)+];
+        /// Every injectable bug, with its name.
+        pub const BREAKS: &[(Break, &str)] = &[$((Break::$bug, $name),)+];
     };
 }
 
@@ -42,32 +39,32 @@ injected_bugs! {
     /// again.
     ForgetsNewLeader = "forgets_new_leader",
     /// A leader that restarts within its term continues to lead in that term.
-    RestartedLeaderLeadsOn = "restarted_leader_leads_on",
+    RestartedLeaderLeadsOn = "restarted_leader_keeps_term",
     /// A membership change that a leader change interrupted is never completed, so the old voters still
     /// count.
-    ChangeStaysCutShort = "change_stays_cut_short",
+    ChangeStaysCutShort = "interrupted_change_not_resumed",
     /// A leader relies on openraft's read index to confirm its leadership.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
     /// A leader ignores members of release 0.1.0 when it confirms its leadership.
-    OldMembersDoNotCount = "old_members_do_not_count",
+    OldMembersDoNotCount = "old_members_ignored",
     /// A lock guard succeeds with any fencing token.
-    GuardsLetAllIn = "guards_let_all_in",
+    GuardsLetAllIn = "guards_ignore_token",
     /// A write takes effect even if the expected version does not match.
-    VersionsDoNotCount = "versions_do_not_count",
+    VersionsDoNotCount = "versions_ignored",
     /// Ephemeral nodes outlive their session.
-    EphemeralsStay = "ephemerals_stay",
+    EphemeralsStay = "ephemerals_not_deleted",
     /// A linearizable read does not wait for what was committed before it.
     ReadsDoNotWait = "reads_do_not_wait",
     /// A re-elected leader reuses the expiry deadlines from its earlier term.
     OldDeadlines = "old_deadlines",
     /// A create does not increment the parent's counter of created children.
-    CountersStay = "counters_stay",
+    CountersStay = "counters_not_incremented",
     /// A rejected write does not consume a zxid.
-    RefusalsTakeNoNumber = "refusals_take_no_number",
+    RefusalsTakeNoNumber = "rejections_consume_no_zxid",
     /// A resumed session reports a last applied write number that is one too low.
     LastWriteForgotten = "last_write_forgotten",
     /// A session's write is applied even though the preceding write number is missing.
-    GapsPass = "gaps_pass",
+    GapsPass = "write_gaps_accepted",
     /// A new session gets the number of sessions as its id.
     SessionIdsRepeat = "session_ids_repeat",
     /// Attaching a session to a new connection does not increment its epoch.
@@ -75,31 +72,31 @@ injected_bugs! {
     /// A long list of children omits the last child.
     ListsEndEarly = "lists_end_early",
     /// Recursive watches do not fire on data changes.
-    ChangesGoUnheard = "changes_go_unheard",
+    ChangesGoUnheard = "recursive_watches_miss_changes",
     /// A resumed watch receives its last event again.
     ReplayRepeats = "replay_repeats",
     /// A watch that is resumed misses its first event.
     ReplaySkips = "replay_skips",
     /// A failed multi is not rolled back.
-    HalfTransactionsStay = "half_transactions_stay",
+    HalfTransactionsStay = "multi_not_rolled_back",
     /// A checkpoint keeps the records of deleted nodes.
-    DeletedRecordsStay = "deleted_records_stay",
+    DeletedRecordsStay = "deleted_records_kept",
     /// A checkpoint reads the current value of a node instead of its value when the checkpoint started.
     FrozenViewMoves = "frozen_view_moves",
     /// A checkpoint stores sessions without their cached replies.
     RepliesNotStored = "replies_not_stored",
     /// A resumed session does not receive the responses that it missed.
-    KeptAnswersStay = "kept_answers_stay",
+    KeptAnswersStay = "missed_responses_not_resent",
     /// A resumed session receives the missed responses in reverse order.
-    AnswersReversed = "answers_reversed",
+    AnswersReversed = "responses_reversed",
     /// Writes that were lost in a leader change are not proposed again.
-    LostWritesStayLost = "lost_writes_stay_lost",
+    LostWritesStayLost = "lost_writes_not_resent",
     /// Sessions expire after half of their timeout.
     HalfTheTimeout = "half_the_timeout",
     /// A new leader expires the sessions from which it has not yet received a heartbeat.
     NewLeaderExpiresAll = "new_leader_expires_all",
     /// A follower serves reads at its local commit index, without requesting a read index from the leader.
-    FollowersAskNobody = "followers_ask_nobody",
+    FollowersAskNobody = "followers_skip_read_index",
     /// A leader confirms its leadership without contacting a quorum.
     OneVoterConfirms = "one_voter_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
@@ -110,51 +107,18 @@ injected_bugs! {
     NoPeerIdleTimeout = "no_peer_idle_timeout",
 }
 
-/// Whether `QUORATE_BREAK` selects the bug at run time.
-const ANY: bool = cfg!(quorate_break = "any");
+/// Whether this build contains the injected bugs.
+pub const HAS_INJECTED_BUGS: bool = cfg!(debug_assertions);
 
-/// Whether any injected bug is compiled into this build.
-pub const HAS_INJECTED_BUGS: bool = ANY || {
-    let mut broken = false;
-    let mut index = 0;
-    while index < BREAKS.len() {
-        broken |= BREAKS[index].2;
-        index += 1;
-    }
-    broken
-};
+static INJECTED: OnceLock<Break> = OnceLock::new();
 
-const _: () = assert!(
-    !HAS_INJECTED_BUGS || option_env!("QUORATE_BREAK_RUNNER").is_some(),
-    "quorate_break injects bugs and is only for `jepsen-tests breaks`; never use it for a production build"
-);
+/// Enables one bug for the rest of this process. Later calls have no effect.
+pub fn inject(bug: Break) {
+    INJECTED.get_or_init(|| bug);
+}
 
-/// Returns whether `bug` is enabled in this build.
+/// Returns whether `bug` is enabled.
 #[inline(always)]
 pub fn is_broken(bug: Break) -> bool {
-    HAS_INJECTED_BUGS && chosen(bug)
-}
-
-fn chosen(bug: Break) -> bool {
-    static CHOSEN: OnceLock<Option<String>> = OnceLock::new();
-    let (_, name, is_built) = BREAKS[bug as usize];
-    let asked = || std::env::var("QUORATE_BREAK").ok();
-    is_built || (ANY && CHOSEN.get_or_init(asked).as_deref() == Some(name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_table_is_indexed_by_discriminant() {
-        for (index, (bug, _, _)) in BREAKS.iter().enumerate() {
-            assert_eq!(*bug as usize, index);
-        }
-    }
-
-    #[test]
-    fn a_normal_build_has_no_injected_bugs() {
-        assert!(HAS_INJECTED_BUGS || BREAKS.iter().all(|(bug, _, _)| !is_broken(*bug)));
-    }
+    HAS_INJECTED_BUGS && INJECTED.get() == Some(&bug)
 }

@@ -13,6 +13,7 @@ use jepsen_tests::scenarios::{self, Failure, Measured, many_services};
 use jepsen_tests::workloads::Door;
 use jepsen_tests::zookeeper::calibrate;
 use jepsen_tests::{differential, nemesis, parse_duration, run_local, series, simulation, workloads};
+use quorate_core::breaks::Break;
 
 /// Inject faults into a cluster of real members, and check the client histories.
 #[derive(Parser)]
@@ -114,6 +115,9 @@ enum Command {
         /// Stop at the first seed that fails.
         #[arg(long)]
         fail_fast: bool,
+        /// With --seed: inject this bug into the members.
+        #[arg(long, value_parser = simulation::breaks::parse)]
+        inject: Option<(Break, &'static str)>,
         /// With --seed: write the full trace to this file.
         #[arg(long)]
         trace: Option<PathBuf>,
@@ -135,9 +139,9 @@ enum Command {
         /// Simulated duration of the fault phase for each seed.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
-        /// Use this binary, already built with injected bugs, instead of building one.
-        #[arg(long)]
-        program: Option<PathBuf>,
+        /// The bugs to inject, comma-separated. Default: all.
+        #[arg(long, value_delimiter = ',', value_parser = simulation::breaks::parse)]
+        bugs: Vec<(Break, &'static str)>,
     },
     /// Send the same random requests to a real ZooKeeper and to Quorate, and show differences.
     Differential(differential::Plan),
@@ -185,9 +189,6 @@ enum Scenario {
 }
 
 fn main() -> ExitCode {
-    if let Some(compiled) = simulation::breaks::compile_if_asked() {
-        return compiled;
-    }
     let Arguments { released, command } = Arguments::parse();
     if let Some(dir) = released {
         Released::set_dir(dir);
@@ -229,14 +230,19 @@ fn main() -> ExitCode {
         },
         Command::Calibrate { time, dir } => calibrate(time, dir),
         Command::Soak(arguments) => series::soak::run(&arguments).map_err(RunError::from),
-        Command::Simulate { seed: Some(seed), time, trace, json, log, .. } => {
+        Command::Simulate { seed: Some(seed), time, inject, trace, json, log, .. } => {
+            if let Some((bug, _)) = inject {
+                quorate_core::breaks::inject(bug);
+            }
             return simulation::main::one(seed, time, trace.as_deref(), json, log);
         }
         Command::Simulate { seeds, jobs, time, twice, fail_fast, .. } => {
             return simulation::main::many(&seeds, jobs, time, twice, fail_fast);
         }
-        Command::Breaks { seeds, jobs, time, program } => {
-            return simulation::breaks::show(&seeds, jobs, time, program);
+        Command::Breaks { seeds, jobs, time, bugs } => {
+            let names: Vec<&str> = bugs.iter().map(|(_, name)| *name).collect();
+            let names = if names.is_empty() { simulation::breaks::all() } else { names };
+            return simulation::breaks::show(&names, &seeds, jobs, time);
         }
         Command::Differential(plan) => return differential::main(&plan),
         Command::Scenario { name, times, seed } => return scenario(name, times, seed),

@@ -77,7 +77,7 @@ impl LongFaults {
 impl Plan {
     /// Returns the shell command that repeats this run.
     pub fn command(&self) -> String {
-        format!("cargo run -p jepsen-tests --release -- {}", self.arguments().join(" "))
+        format!("cargo run -p jepsen-tests --profile harness -- {}", self.arguments().join(" "))
     }
 
     /// Returns the `jepsen-tests` arguments that repeat this run.

@@ -63,12 +63,20 @@ fn build(profile: &Path) -> Result<(), String> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
     command
-        .args(["build", "-p", "quorate-server", "-p", "quorate-cli", "--manifest-path"])
+        .args([
+            "build",
+            "--no-default-features",
+            "-p",
+            "quorate-server",
+            "-p",
+            "quorate-cli",
+            "--manifest-path",
+        ])
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("../Cargo.toml"))
         .arg("--target-dir")
         .arg(target);
-    if profile.ends_with("release") {
-        command.arg("--release");
+    if let Some(name) = profile.file_name().filter(|name| *name != "debug") {
+        command.arg("--profile").arg(name);
     }
     match command.status() {
         Ok(status) if status.success() => Ok(()),

@@ -35,7 +35,7 @@ pub struct Batch {
     pub twice: bool,
     /// Stop at the first failing seed.
     pub fail_fast: bool,
-    /// The injected bug to enable. Requires a program built with injected bugs.
+    /// The injected bug to enable.
     pub bug: Option<&'static str>,
 }
 
@@ -155,7 +155,7 @@ fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
     command.args(["simulate", "--json", "--seed", &seed.to_string()]);
     command.args(["--time", &format!("{}ms", batch.time.as_millis())]);
     if let Some(bug) = batch.bug {
-        command.env("QUORATE_BREAK", bug);
+        command.args(["--inject", bug]);
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut running = command.spawn().map_err(|error| format!("{}: {error}", batch.program.display()))?;
@@ -242,7 +242,7 @@ pub fn show(batch: &Batch, summary: &Summary) {
 /// Returns the command that reproduces a seed.
 pub fn repeat(batch: &Batch, seed: u64) -> String {
     format!(
-        "cargo run -p jepsen-tests --release -- simulate --seed {seed} --time {}ms",
+        "cargo run -p jepsen-tests --profile harness -- simulate --seed {seed} --time {}ms",
         batch.time.as_millis()
     )
 }

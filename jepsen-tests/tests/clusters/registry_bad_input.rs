@@ -34,7 +34,7 @@ async fn rejection(client: &RegistryClient<Channel>, request: RegisterRequest) -
 #[test]
 fn bad_registrations_are_rejected_and_flapping_is_throttled() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let mut cluster = Cluster::start(Options::members(3).flag("--check-targets", "127.0.0.1/32")).await?;
         cluster.wait_all_ready().await?;
         let channel = admin::channel(&cluster.member(1).client).await.map_err(Failure::Broken)?;
         let frontend = RegistryClient::new(channel);
@@ -74,7 +74,7 @@ fn bad_registrations_are_rejected_and_flapping_is_throttled() -> Result<(), Fail
         }
         let kind = Some(proto::health_check::Kind::Http(proto::HttpCheck { path: "/latest".into() }));
         let check = Some(proto::HealthCheck { kind, ..Default::default() });
-        let probing = Instance { address: "169.254.169.254".into(), check, ..instance("b") };
+        let probing = Instance { address: "127.0.0.2".into(), check, ..instance("b") };
         let (kind, detail) = rejection(&frontend, request(FLAPPING, probing)).await;
         assert_eq!((kind, detail.contains("instance.address")), (ErrorKind::BadArguments, true), "{detail}");
 

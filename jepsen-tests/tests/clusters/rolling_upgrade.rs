@@ -1,37 +1,33 @@
 //! Upgrades each release to this build under load, rolls back and raises the cluster version, without losing
-//! data. The tests are skipped with a message if the released binaries are not available.
+//! data.
 
-use jepsen_tests::cluster::{Release, Released};
+use jepsen_tests::cluster::Release;
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
 use jepsen_tests::workloads::Door;
 
 #[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), Failure> {
     for release in Release::ALL {
-        if Released::find_or_say(release, "rolling upgrade")?.is_some() {
-            println!("{}", run_local(rolling_upgrade::run(release, 1))?);
-        }
+        println!("{}", run_local(rolling_upgrade::run(release, 1))?);
     }
     Ok(())
 }
 
 #[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn snapshots_go_from_either_release_to_the_other() -> Result<(), Failure> {
     for release in Release::ALL {
-        if Released::find_or_say(release, "mixed snapshots")?.is_some() {
-            println!("{}", run_local(mixed_snapshots::run(release))?);
-        }
+        println!("{}", run_local(mixed_snapshots::run(release))?);
     }
     Ok(())
 }
 
 #[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
-    if Released::find_or_say(Release::selected(), "nemesis versions")?.is_none() {
-        return Ok(());
-    }
     let directory = tempfile::tempdir()?;
     let plan = Plan {
         workload: "register".into(),

@@ -2,12 +2,11 @@
 //! metrics, output and exit codes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::io::Write;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use jepsen_tests::cluster::{Binaries, Cluster, Options, admin};
+use jepsen_tests::cluster::{Binaries, Cluster, Options, Release, Released, admin};
 use jepsen_tests::run::RunError;
 use jepsen_tests::run_local;
 
@@ -15,8 +14,15 @@ use super::exceptions::{Incompatibility, assert_compatible};
 use super::recording::{replay, run};
 use super::{RELEASES, read, released};
 
-/// Environment variable that names a directory with each release's artifacts, including its binaries.
-const RELEASED: &str = "QUORATE_RELEASED";
+/// Released flags that are now hidden aliases, with the flags that `--help` shows instead.
+const ALIASES: [(&str, &str); 6] = [
+    ("--lasting", "--persistent"),
+    ("--panic", "--panic-threshold"),
+    ("--healthy", "--allow-healthy"),
+    ("--their-endpoints", "--remote-endpoints"),
+    ("--their-tls-ca", "--remote-tls-ca"),
+    ("--their-tls-server-name", "--remote-tls-server-name"),
+];
 
 /// Parses help text into a map from each option to its stable properties: environment variable, default and
 /// possible values.
@@ -39,7 +45,7 @@ fn options(help: &str) -> BTreeMap<String, BTreeSet<String>> {
     for paragraph in paragraphs {
         let words: Vec<&str> = paragraph.split_whitespace().collect();
         let Some(first) = words.first().filter(|word| word.starts_with(['-', '<', '['])) else { continue };
-        let long = words.iter().find(|word| word.starts_with("--"));
+        let long = words.iter().find(|word| first.starts_with('-') && word.starts_with("--"));
         let name = long.unwrap_or(first).to_string();
         let mut promised = BTreeSet::new();
         if first.starts_with('-') && !first.starts_with("--") {
@@ -81,7 +87,8 @@ fn released_commands_flags_and_variables_still_exist() {
             let mut words = command.split(' ');
             let program =
                 if words.next() == Some("quorated") { &binaries.quorated } else { &binaries.quorate };
-            let output = Command::new(program).args(words).arg("-h").output().expect("the program starts");
+            let output =
+                Command::new(program).args(words.clone()).arg("-h").output().expect("the program starts");
             if !output.status.success() {
                 incompatibilities
                     .push(Incompatibility { name: command.clone(), found: "was removed".into() });
@@ -90,7 +97,15 @@ fn released_commands_flags_and_variables_still_exist() {
             let new = options(&String::from_utf8_lossy(&output.stdout));
             for (option, promised) in options(old) {
                 let name = format!("{command} {option}");
-                match new.get(&option) {
+                // An unknown flag fails before `-h` is read.
+                let is_accepted = || {
+                    let value = promised.contains("takes a value").then_some("1");
+                    let mut command = Command::new(program);
+                    command.args(words.clone()).arg(&option).args(value).arg("-h");
+                    command.output().expect("the program starts").status.success()
+                };
+                let renamed = ALIASES.iter().find(|(alias, _)| *alias == option && is_accepted());
+                match new.get(&option).or_else(|| new.get(renamed?.1)) {
                     None => incompatibilities.push(Incompatibility { name, found: "was removed".into() }),
                     Some(new) => incompatibilities.extend(promised.difference(new).map(|lost| {
                         Incompatibility { name: format!("{name}: {lost}"), found: format!("now: {new:?}") }
@@ -247,24 +262,10 @@ fn membership_command_output_matches_the_release() -> Result<(), RunError> {
 
 /// Also covers each release's SDK, which its CLI uses for locks, elections, registrations and watches.
 #[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn released_binaries_work_with_the_current_server() -> Result<(), RunError> {
-    RELEASES.iter().try_for_each(|release| {
-        let directory = std::env::var_os(RELEASED).map(|directory| PathBuf::from(directory).join(release));
-        let archive = directory
-            .map(|directory| directory.join("binaries-x86_64.tar.xz"))
-            .filter(|archive| archive.is_file());
-        let Some(archive) = archive.filter(|_| cfg!(all(target_os = "linux", target_arch = "x86_64"))) else {
-            // Write to stderr directly, because the test harness captures `eprintln!`.
-            writeln!(
-                std::io::stderr(),
-                "skipped: {RELEASED} does not name a directory with the binaries of {release}"
-            )?;
-            return Ok(());
-        };
-        let unpack_dir = tempfile::tempdir()?;
-        let unpacked =
-            Command::new("tar").arg("-xJf").arg(&archive).arg("-C").arg(unpack_dir.path()).status()?;
-        assert!(unpacked.success(), "{}", archive.display());
-        run_local(replay_commands(release, "programs", &unpack_dir.path().join("quorate"))).map(drop)
+    Release::ALL.into_iter().try_for_each(|release| {
+        let quorate = &Released::find(release)?.binaries.quorate;
+        run_local(replay_commands(release.commit, "programs", quorate)).map(drop)
     })
 }
