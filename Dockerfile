@@ -5,8 +5,8 @@ ARG RUN_BASE=debian:bookworm-slim
 FROM ${BUILD_BASE} AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --profile dist --locked -p quorate-server -p quorate-cli --features quorate-cli/s3,quorate-server/otlp \
- && strip --strip-unneeded target/dist/quorated target/dist/quorate
+RUN cargo build --release --locked \
+ && strip --strip-unneeded target/release/quorated target/release/quorate
 
 FROM ${RUN_BASE}
 # The user is numeric because Kubernetes cannot verify runAsNonRoot for a name, and fixed because volumes store file ownership.
@@ -14,7 +14,7 @@ FROM ${RUN_BASE}
 RUN groupadd --system --gid 999 quorate \
  && useradd --system --uid 999 --gid 999 --home-dir /var/lib/quorate quorate \
  && install -d -o quorate -g quorate /var/lib/quorate
-COPY --from=build /source/target/dist/quorated /source/target/dist/quorate /usr/local/bin/
+COPY --from=build /source/target/release/quorated /source/target/release/quorate /usr/local/bin/
 ENV QUORATE_DATA_DIR=/var/lib/quorate
 USER 999:999
 VOLUME /var/lib/quorate

@@ -3,7 +3,7 @@
 # loopback, and rebuilds with the collected profile. Installs quorated and quorate-bench in target/tuned.
 # The steps follow https://doc.rust-lang.org/rustc/profile-guided-optimization.html
 #
-# Arguments are passed to cargo, for example `--features otlp`.
+# Arguments are passed to cargo, for example `--no-default-features`.
 # LLVM_PROFDATA=program   path of llvm-profdata, if it is neither installed by rustup nor on PATH
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -27,7 +27,7 @@ fi
 
 work=$(mktemp -d "$target/tuning.XXXXXX")
 trap 'rm -r "$work"' EXIT
-built=$work/$host/dist/quorated
+built=$work/$host/release/quorated
 options=("$@")
 read -ra own_flags <<<"${RUSTFLAGS:-}"
 
@@ -36,17 +36,17 @@ build() {
   local flags
   flags=$(printf '%s\037' ${own_flags[@]+"${own_flags[@]}"} "$@")
   CARGO_ENCODED_RUSTFLAGS=${flags%?} \
-    cargo build --locked --profile dist -p quorate-server --target "$host" --target-dir "$work" ${options[@]+"${options[@]}"}
+    cargo build --locked --release -p quorate-server --target "$host" --target-dir "$work" ${options[@]+"${options[@]}"}
 }
 
 echo "1/4 building the load generator" >&2
-cargo build --locked --profile dist -p quorate-bench
+cargo build --locked --release -p quorate-bench
 
 echo "2/4 building the instrumented server" >&2
 build "-Cprofile-generate=$work/profile"
 
 echo "3/4 running the training load" >&2
-QUORATED=$built "$target/dist/quorate-bench" train
+QUORATED=$built "$target/release/quorate-bench" train
 "$profdata" merge --output "$work/profile.profdata" "$work/profile"
 
 echo "4/4 building the optimised server" >&2
@@ -56,5 +56,5 @@ if [[ $host == x86_64-unknown-linux-gnu ]]; then tuning+=("-Clink-arg=-Wl,-z,kee
 build "${tuning[@]}"
 
 mkdir -p "$target/tuned"
-install "$built" "$target/dist/quorate-bench" "$target/tuned"
+install "$built" "$target/release/quorate-bench" "$target/tuned"
 echo "$target/tuned/quorated"

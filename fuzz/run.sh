@@ -18,8 +18,8 @@ if [[ -n ${FUZZ_QUICK:-} ]]; then
   read -ra flags <<<"$FUZZ_FLAGS"
   cargo rustc "${program[@]}" -- "${flags[@]}"
 else
-  built=$target/release
-  RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrument.sh cargo build --release "${program[@]}"
+  built=$target/harness
+  RUSTC_WORKSPACE_WRAPPER=$PWD/fuzz/instrument.sh cargo build --profile harness "${program[@]}"
 fi
 mkdir -p "$target/fuzz"
 if ! names=$("$built/quorate-fuzz" "$target/fuzz/inputs" 2>"$target/fuzz/seeds.log"); then

@@ -3,7 +3,7 @@
 # bucket and an unreachable endpoint. Cleans up on exit. Requires python3 with venv, and a package index for pip.
 #
 # QUORATED=path     use this server instead of target/debug/quorated
-# QUORATE=path      use this CLI, which must be built with --features quorate-cli/s3
+# QUORATE=path      use this CLI, which must be built with the default features
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 # shellcheck source=compat-tests/processes.sh
@@ -18,7 +18,7 @@ finish() {
 }
 trap finish EXIT
 if [[ -z ${QUORATE:-} ]]; then
-  (cd "$root" && cargo build --locked --quiet -p quorate-server && cargo build --locked --quiet -p quorate-cli --features quorate-cli/s3)
+  (cd "$root" && cargo build --locked --quiet)
   QUORATE=$target/debug/quorate
 fi
 python3 -m venv "$work/venv"
@@ -96,7 +96,7 @@ expect_error() {
   if "$@" 2>"$work/error.log"; then echo "expected this command to fail: $*"; exit 1; fi
   grep --fixed-strings "$message" "$work/error.log" || { cat "$work/error.log"; exit 1; }
 }
-expect_error "there is no such bucket" quorate backup run --once --to s3://missing/x
-expect_error "holds no backup" quorate backup list --from s3://backups/elsewhere
+expect_error "the bucket does not exist" quorate backup run --once --to s3://missing/x
+expect_error "no backup found" quorate backup list --from s3://backups/elsewhere
 AWS_ENDPOINT=http://127.0.0.1:1 expect_error "cannot" quorate backup list --from "$location"
 echo "passed: backup to S3"

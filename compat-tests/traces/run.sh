@@ -2,11 +2,11 @@
 # Checks that a member exports spans to an OpenTelemetry collector, and that they join the caller's trace. Cleans up on exit.
 # Requires python3 with venv, and a package index for pip.
 #
-# QUORATED=path     use this server, which must be built with --features quorate-server/otlp; default: build one
+# QUORATED=path     use this server, which must be built with the default features; default: build one
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 if [ -z "${QUORATED:-}" ]; then
-  (cd "$here/../.." && cargo build --locked -p quorate-server --features quorate-server/otlp)
+  (cd "$here/../.." && cargo build --locked -p quorate-server)
 fi
 # shellcheck source=compat-tests/generated.sh
 . "$here/../generated.sh"

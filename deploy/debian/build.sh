@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Builds target/debian/quorate_VERSION_ARCH.deb. Requires dpkg-deb and help2man.
 #
-# PROGRAMS=dir      package quorated and quorate from this directory instead of building them with the `dist` profile
+# PROGRAMS=dir      package quorated and quorate from this directory instead of building them with the `release` profile
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 if [[ -z ${PROGRAMS:-} ]]; then
-  (cd "$root" && cargo build --locked --profile dist -p quorate-server -p quorate-cli --features quorate-cli/s3,quorate-server/otlp)
-  PROGRAMS=$target/dist
+  (cd "$root" && cargo build --locked --release)
+  PROGRAMS=$target/release
 fi
 version=$("$PROGRAMS/quorated" --version | cut -d' ' -f2)
 architecture=$(dpkg --print-architecture)

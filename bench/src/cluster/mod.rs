@@ -72,7 +72,7 @@ impl Programs {
         };
         if !quorated.is_file() {
             return Err(format!(
-                "{} not found; run `cargo build --profile dist -p quorate-server`, or set QUORATED",
+                "{} not found; run `cargo build --release -p quorate-server`, or set QUORATED",
                 quorated.display()
             )
             .into());

@@ -104,7 +104,7 @@ impl Store {
             Some(_) => {
                 let failure = Failure::usage(format!("{location}: this build has no S3 support"));
                 return Err(failure.with_hint(
-                    "install a release package, or build with: cargo build --features quorate-cli/s3",
+                    "install a release package, or build with: cargo build --release",
                 ));
             }
             None => Backend::Directory(Directory::new(location)),
