@@ -13,11 +13,11 @@ use std::time::Duration;
 use quorate_consensus::startup::{Disk, SegmentSizes};
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, MemoryCheckpoints, Replacement, Ticket, Visitor,
-    WorkMode,
+    CheckpointError, CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor, WorkMode,
 };
-use quorate_storage::files::{Fault, File, Files, MemoryFiles};
+use quorate_storage::files::{File, Files};
 use quorate_storage::log_store::{Pace, WriterMode};
+use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 use tokio::sync::Notify;
 
 use super::incarnation::Incarnation;

@@ -12,7 +12,8 @@ use quorate_consensus::cluster_id;
 use quorate_consensus::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
 use quorate_runtime::environment::Environment;
 use quorate_server::config::{Config, Settings};
-use quorate_storage::files::{Files, MemoryFiles};
+use quorate_storage::files::Files;
+use quorate_testing::MemoryFiles;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
 

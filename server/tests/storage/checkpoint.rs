@@ -9,11 +9,12 @@ use crate::world::{World, stored};
 use bytes::Bytes;
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{
-    CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, MemoryCheckpoints, SledCheckpoints,
-    WorkMode, check_reaches, load_state,
+    CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode, check_reaches,
+    load_state,
 };
-use quorate_storage::files::{DiskFiles, Fault, MemoryFiles};
+use quorate_storage::files::DiskFiles;
 use quorate_storage::snapshot_store::{Received, SnapshotReceiver, SnapshotStore, open_or_rebuild};
+use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 
 fn place() -> &'static Path {
     Path::new("the store under test")

@@ -6,8 +6,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use openraft::storage::RaftLogStorage;
-use quorate_storage::files::{File, Files, MemoryFiles};
+use quorate_storage::files::{File, Files};
 use quorate_storage::log_store::{Begin, LogOptions, LogStore};
+use quorate_testing::MemoryFiles;
 
 use crate::support::{appended, entry, id};
 

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::support::{Dice, append, block_on, entry, id, read_all};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
-use quorate_storage::files::{Fault, Files, MemoryFiles};
+use quorate_storage::files::Files;
 use quorate_storage::log_store::{Begin, LogError, LogOptions, LogStore, WriterMode};
 use quorate_storage::types::{Entry, EntryPayload, Payload, Vote};
+use quorate_testing::{Fault, MemoryFiles};
 
 const LOG: &str = "/log";
 

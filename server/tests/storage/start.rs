@@ -13,10 +13,11 @@ use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError}
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_server::config::{Config, Settings};
-use quorate_storage::checkpoint::{Checkpointer, MemoryCheckpoints, WorkMode};
-use quorate_storage::files::{DiskFiles, File, Files, MemoryFiles};
+use quorate_storage::checkpoint::{Checkpointer, WorkMode};
+use quorate_storage::files::{DiskFiles, File, Files};
 use quorate_storage::log_store::WriterMode;
 use quorate_storage::snapshot_store::SnapshotStore;
+use quorate_testing::{MemoryCheckpoints, MemoryFiles};
 
 fn config(directory: &Path) -> Config {
     let settings = Settings {

@@ -20,7 +20,6 @@ mod database;
 mod error;
 mod load;
 mod manifest;
-mod memory_store;
 mod meta;
 mod panics;
 mod runs;
@@ -35,7 +34,6 @@ pub use error::CheckpointError;
 pub(crate) use load::check_state;
 pub use load::{check_reaches, load_state, store_state};
 pub use manifest::Manifest;
-pub use memory_store::MemoryCheckpoints;
 pub use meta::{CheckpointMeta, MetaError};
 pub use panics::abort_on_panic;
 pub(crate) use runs::piece_error;
@@ -43,7 +41,7 @@ pub use sled_store::SledCheckpoints;
 
 /// Names the checkpoint being written; worthless once a snapshot was installed over it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket(u64);
+pub struct Ticket(pub u64);
 
 /// Told each record in the order of the keys; says whether to go on.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;

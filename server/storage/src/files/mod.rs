@@ -7,14 +7,12 @@
 //! [`CheckpointStore`](crate::checkpoint::CheckpointStore).
 
 mod disk;
-mod memory;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use disk::DiskFiles;
-pub use memory::{Fault, MemoryFiles};
 
 /// A file system, as far as durability needs one.
 ///

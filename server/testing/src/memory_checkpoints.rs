@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use quorate_core::record::RecordWrite;
-
-use super::{CheckpointError, CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor};
+use quorate_storage::checkpoint::{
+    CheckpointError, CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor,
+};
 
 /// Checkpoints in memory. Clones share them, so one survives its simulated member.
 #[derive(Clone, Default)]

@@ -11,7 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::{File, Files};
+use quorate_storage::files::{File, Files};
 
 /// Writes survive a power loss or not in units of this size.
 const SECTOR: usize = 512;
@@ -419,11 +419,11 @@ mod tests {
     fn what_was_read_of_a_replaced_file_is_what_a_power_loss_leaves() {
         let (files, _) = one_file();
         let path = Path::new("/d/small");
-        crate::files::replace_whole(&files, path, b"old").expect("durable");
+        quorate_storage::files::replace_whole(&files, path, b"old").expect("durable");
         // The file's sync is the first, its directory's the second.
         files.inject_at(2, Fault::KilledBeforeSync);
-        assert!(crate::files::replace_whole(&files, path, b"new").is_err());
-        let read = crate::files::read_whole(&files, path).expect("whole");
+        assert!(quorate_storage::files::replace_whole(&files, path, b"new").is_err());
+        let read = quorate_storage::files::read_whole(&files, path).expect("whole");
         files.crash(|| false);
         assert_eq!(files.contents(path), Some(read));
     }
