@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::support::{Dice, append, block_on, entry, id, read_all};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -22,7 +21,6 @@ fn options(files: &MemoryFiles, segment_bytes: u64) -> LogOptions {
         segment_bytes,
         growth_bytes: 4096,
         writer: WriterMode::Inline,
-        fatal: Arc::new(|_| {}),
         sync_meter: None,
     }
 }
@@ -164,26 +162,20 @@ fn one_append_of_many_entries_is_one_sync() {
 }
 
 #[test]
-fn after_a_failed_write_or_sync_nothing_is_written_and_the_member_is_told_once() {
+fn after_a_failed_write_or_sync_every_later_write_fails() {
     for fault in [Fault::SyncFails, Fault::WriteFails] {
         let files = MemoryFiles::new();
-        let told = Arc::new(AtomicUsize::new(0));
-        let mut options = options(&files, 1 << 20);
-        let count = told.clone();
-        options.fatal = Arc::new(move |error| {
-            assert!(error.to_string().contains("log-0000000000000001.seg"), "{error}");
-            count.fetch_add(1, Ordering::SeqCst);
-        });
-        let mut log = LogStore::open(options, Begin::New).expect("a new log").0;
+        let mut log = create(&files, 1 << 20);
         append(&mut log, [entry(1, 1, 10)]).expect("durable");
         files.inject(fault);
-        assert!(append(&mut log, [entry(1, 2, 10)]).is_err(), "{fault:?}");
+        let error = append(&mut log, [entry(1, 2, 10)]).expect_err("the fault fails the append").to_string();
+        assert!(error.contains("log-0000000000000001.seg"), "{fault:?}: {error}");
         // The disk works again, but what it holds is unknown.
         let syncs = files.syncs();
         assert!(append(&mut log, [entry(1, 3, 10)]).is_err());
         assert!(block_on(log.save_vote(&Vote::new(9, 9))).is_err());
-        assert!(block_on(log.flush()).is_err());
-        assert_eq!((files.syncs(), told.load(Ordering::SeqCst)), (syncs, 1));
+        assert_eq!(block_on(log.flush()).map_err(|later| later.to_string()), Err(error));
+        assert_eq!(files.syncs(), syncs);
         drop(log);
         files.crash(|| false);
         let mut log = reopen(&files, 1 << 20).expect("whole");

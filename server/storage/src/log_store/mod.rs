@@ -46,9 +46,6 @@ use self::writer::{Job, Writer, begin_segment, lock};
 use crate::files::{DiskFiles, Files};
 use crate::types::{Entry, IoFlushed, LogId, LogState, TypeConfig, Vote};
 
-/// Told once, when the log cannot be written any more. The member must then stop serving.
-pub type FatalHook = Arc<dyn Fn(&LogError) + Send + Sync>;
-
 /// Jobs that can wait for the writer. Beyond that, `append` waits.
 const QUEUE: usize = 4096;
 
@@ -68,8 +65,6 @@ pub struct LogOptions {
     pub growth_bytes: u64,
     /// Who writes.
     pub writer: WriterMode,
-    /// Told when the log fails.
-    pub fatal: FatalHook,
     /// How long each group takes to be written and synced.
     pub sync_meter: Option<Histogram>,
 }
@@ -119,7 +114,6 @@ impl LogOptions {
             segment_bytes: 64 << 20,
             growth_bytes: 256 << 10,
             writer: WriterMode::Thread,
-            fatal: Arc::new(|_| {}),
             sync_meter: None,
         }
     }

@@ -178,7 +178,6 @@ impl Writer {
         let reason: Arc<str> = error.to_string().into();
         lock(&self.view).failure = Some(reason.clone());
         tracing::error!("the log cannot be written, so this member must stop: {reason}");
-        (self.options.fatal)(&error);
         reason
     }
 
