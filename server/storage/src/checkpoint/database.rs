@@ -252,6 +252,17 @@ impl Database {
     }
 }
 
+/// Frees the memory that a closed sled instance has left to crossbeam-epoch.
+///
+/// crossbeam-epoch frees it only when a thread pins an epoch, and no thread does until sled is opened again.
+pub fn collect_garbage() {
+    // Each flush frees only part of the garbage, and nothing whose epoch is still current.
+    const ROUNDS: usize = 64;
+    for _ in 0..ROUNDS {
+        crossbeam_epoch::pin().flush();
+    }
+}
+
 fn batch_of(writes: Vec<BlockWrite>) -> sled::Batch {
     let mut batch = sled::Batch::default();
     for write in writes {

@@ -28,7 +28,7 @@ use quorate_core::record::RecordWrite;
 
 use super::apply::{Overlay, cost, plan, sort};
 use super::blocks::BlockBuilder;
-use super::database::{Database, sync_directory};
+use super::database::{Database, collect_garbage, sync_directory};
 use super::error::CheckpointError;
 use super::manifest::{self, Manifest};
 use super::runs;
@@ -47,8 +47,6 @@ const RUNS_MAX: usize = 12;
 const RUNS_SHARE: u64 = 2;
 /// So many blocks are read before the visitor has seen the ones before.
 const BLOCKS_AHEAD: usize = 64;
-/// A flush collects a part of sled's garbage, and none before its epoch has passed.
-const GARBAGE_ROUNDS: usize = 64;
 
 /// Checkpoints in a directory. Clones share it.
 #[derive(Clone)]
@@ -386,10 +384,7 @@ impl CheckpointStore for SledCheckpoints {
         // Taken out first: sled writes to its files and waits for its threads when the last handle goes.
         let database = self.0.open().take();
         drop(database);
-        // What sled has thrown away waits for somebody to pass by, and nobody will until the next time.
-        for _ in 0..GARBAGE_ROUNDS {
-            crossbeam_epoch::pin().flush();
-        }
+        collect_garbage();
     }
 
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError> {
