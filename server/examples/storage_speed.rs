@@ -1,11 +1,11 @@
-//! Measures how fast the log takes entries, and how fast and how large a checkpoint of a million nodes is.
+//! Measures log append throughput, and the time and memory needed to checkpoint a million znodes.
 //!
 //! ```text
 //! cargo run --release -p quorate-server --example storage_speed -- log [directory]
 //! cargo run --release -p quorate-server --example storage_speed -- checkpoint [directory] [nodes]
 //! ```
 //!
-//! The results depend on the disk, so name a directory on the disk that matters.
+//! The results depend on the disk, so pass a directory on the disk that you want to measure.
 
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
@@ -44,7 +44,7 @@ fn main() {
         Some("log") => log(&directory),
         Some("checkpoint") => {
             remove(&directory);
-            // Loading is measured in a process that holds nothing else.
+            // Run each step in a new process, so that earlier steps do not distort the measurement.
             for step in ["write", "load", "load"] {
                 let program = std::env::current_exe().expect("a running program has a path");
                 let status = Process::new(program)
@@ -56,7 +56,7 @@ fn main() {
         }
         Some("write") => write(&directory, nodes),
         Some("load") => load(&directory),
-        _ => eprintln!("say \"log\" or \"checkpoint\""),
+        _ => eprintln!("usage: storage_speed log [directory] | checkpoint [directory] [nodes]"),
     }
 }
 
@@ -71,7 +71,7 @@ fn id(index: u64) -> LogId {
     LogId::new(LeaderId::new_committed(1, 1), index)
 }
 
-/// Appends of one entry each, so many in flight at a time: the writer gathers them into groups.
+/// Measures single-entry appends with varying numbers in flight. The writer group-commits them.
 fn log(directory: &Path) {
     let payload = Payload(Bytes::from(vec![7; 256]));
     println!("in flight   entries/s   p50 µs   p99 µs");
@@ -94,9 +94,9 @@ fn log(directory: &Path) {
                     index += 1;
                 }
                 let (since, answer) = waiting.pop_front().expect("some are waiting");
-                answer.await.expect("told").expect("durable");
+                answer.await.expect("the callback is called").expect("the write succeeds");
                 waits.push(since.elapsed());
-                // Purging is part of a log's life.
+                // Purge periodically, as a real member does.
                 if index % 200_000 == 0 {
                     log.purge(id(index - 100_000)).await.expect("accepted");
                 }
@@ -174,23 +174,23 @@ fn write(directory: &Path, nodes: u64) {
     let checkpointer = Checkpointer::start(store.clone(), WorkMode::Thread).expect("a thread");
     let checkpoint = |what: &str| {
         let begun = Instant::now();
-        runtime.block_on(checkpointer.checkpoint(source.clone())).expect("durable");
+        runtime.block_on(checkpointer.checkpoint(source.clone())).expect("the write succeeds");
         println!("{what}: {:.2?}, {}", begun.elapsed(), memory());
     };
-    checkpoint("first checkpoint, everything");
+    checkpoint("first checkpoint (all nodes)");
     source.set(nodes, 1000);
     checkpoint("checkpoint of 1,000 scattered changes");
     source.set(nodes, 100_000);
     checkpoint("checkpoint of 100,000 scattered changes");
     source.create(nodes, nodes / 10);
-    checkpoint("checkpoint of a tenth more nodes");
+    checkpoint("checkpoint of 10% new nodes");
     let files = SnapshotStore::open(Arc::new(DiskFiles), directory.join("snapshots")).expect("opened");
     let begun = Instant::now();
     let built = runtime.block_on(checkpointer.run(move |store| files.build(store)));
     let file = built.expect("done").expect("built");
     let length = std::fs::metadata(&file.path).expect("a file").len() >> 20;
     println!("snapshot file: {:.2?}, {length} MiB, {}", begun.elapsed(), memory());
-    assert!(store.meta().expect("known").is_some());
+    assert!(store.meta().expect("the read succeeds").is_some());
 }
 
 fn load(directory: &Path) {
@@ -204,14 +204,14 @@ fn load(directory: &Path) {
             bytes += key.len() + value.len();
             std::ops::ControlFlow::Continue(())
         })
-        .expect("whole");
+        .expect("the data is valid");
     println!("read all {} MiB of records: {:.2?}, {}", bytes >> 20, begun.elapsed(), memory());
     let begun = Instant::now();
-    let (state, _) = load_state(&store, directory, 0).expect("whole").expect("there");
+    let (state, _) = load_state(&store, directory, 0).expect("the data is valid").expect("it exists");
     println!("load {} nodes: {:.2?}, {}", state.counts().znodes, begun.elapsed(), memory());
 }
 
-/// Resident memory now, and at its highest.
+/// Formats the current and peak resident memory.
 fn memory() -> String {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mebibytes = |name| {
@@ -219,5 +219,5 @@ fn memory() -> String {
         Some(line.trim().trim_end_matches(" kB").parse::<u64>().ok()? >> 10)
     };
     let (now, peak) = (mebibytes("VmRSS:"), mebibytes("VmHWM:"));
-    format!("resident {} MiB, at most {} MiB", now.unwrap_or(0), peak.unwrap_or(0))
+    format!("resident {} MiB, peak {} MiB", now.unwrap_or(0), peak.unwrap_or(0))
 }

@@ -1,32 +1,33 @@
-//! Large blocks of zeros that take no memory until they are written.
+//! Large zeroed allocations that are not resident until they are written.
 //!
-//! sled asks for 6 MiB of zeros for its page table, and uses a few kilobytes of them. mimalloc writes such zeros
-//! itself once anything was freed beside them, which makes all of them resident.
+//! sled allocates 6 MiB of zeroed memory for its page table and uses a few kilobytes of it. Once adjacent
+//! memory has been freed, mimalloc zeroes such an allocation by writing to it, which makes all of it
+//! resident.
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-/// Smaller blocks of zeros are buffers, which are about to be filled.
+/// Minimum size in bytes for lazy zeroing. Smaller zeroed allocations are buffers that will soon be filled.
 const LARGE: usize = 2 << 20;
-/// A multiple of the usual sizes of pages.
+/// Alignment in bytes for `madvise`: a multiple of all common page sizes.
 const PAGES: usize = 64 << 10;
 
-/// mimalloc, with large blocks of zeros from the kernel.
+/// mimalloc, except that the kernel zeroes large allocations lazily.
 #[derive(Debug)]
 pub struct Allocator;
 
-// SAFETY: every block is one of mimalloc's, with the layout that was asked for.
+// SAFETY: every block is allocated by mimalloc with the requested layout.
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on, and a new block is nobody else's.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract, and the new block is not shared yet.
         unsafe {
             if layout.size() < LARGE {
                 return MiMalloc.alloc_zeroed(layout);
@@ -41,21 +42,21 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { MiMalloc.dealloc(block, layout) }
     }
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller's promises are passed on.
+        // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { MiMalloc.realloc(block, layout, size) }
     }
 }
 
-/// Drops the whole pages of a block, and writes zeros to what is before and behind them.
+/// Zeroes a block by discarding its whole pages and writing zeros to the unaligned parts at both ends.
 ///
 /// # Safety
-/// It is a block of mimalloc that the caller owns, of at least [`LARGE`] bytes.
+/// `block` must be a mimalloc allocation of at least [`LARGE`] bytes that the caller owns.
 #[cold]
 unsafe fn clear(block: *mut u8, size: usize) {
     let before = block.addr().wrapping_neg() % PAGES;
@@ -71,12 +72,13 @@ unsafe fn clear(block: *mut u8, size: usize) {
     }
 }
 
-/// Returns whether the pages are zeros now. madvise(2) promises that of private anonymous memory, which mimalloc's is.
+/// Discards the pages and returns whether they now read as zeros. madvise(2) guarantees this for private
+/// anonymous memory, which mimalloc uses.
 #[cfg(target_os = "linux")]
 unsafe fn drop_pages(first: *mut u8, size: usize) -> bool {
     // SAFETY: the caller owns these pages.
     unsafe {
-        // Of huge pages, which mimalloc can be told to use, the last may stay as it is without an error.
+        // If mimalloc is configured to use huge pages, `madvise` may skip the last page without an error.
         let last = first.add(size - 1);
         last.write(1);
         rustix::mm::madvise(first.cast(), size, rustix::mm::Advice::LinuxDontNeed).is_ok() && last.read() == 0
@@ -101,9 +103,9 @@ mod tests {
             let mut used = vec![0xff_u8; 2 * LARGE];
             let mut expected = used.clone();
             expected[start..start + size].fill(0);
-            // SAFETY: it is a part of `used`.
+            // SAFETY: the range lies within `used`.
             unsafe { clear(used.as_mut_ptr().add(start), size) };
-            assert!(used == expected, "{size} bytes from {start} on");
+            assert!(used == expected, "{size} bytes at offset {start}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The process returns the memory that an ended thread has freed.
+//! Tests that memory freed by an exited thread is returned to the OS.
 
 mod memory;
 
@@ -14,8 +14,13 @@ fn what_an_ended_thread_freed_goes_back_although_some_of_it_lives_on() {
         free_nearly_all(&mut blocks);
         (blocks, peak)
     });
-    let (_survivors, peak) = thread.join().expect("it ends");
-    assert!(peak > before + TAKEN, "{peak} after {before}");
+    let (_survivors, peak) = thread.join().expect("the thread does not panic");
+    assert!(peak > before + TAKEN, "resident memory only grew from {before} to {peak} bytes");
     let after = resident();
-    assert!(after < before + TAKEN / 2, "{} MiB of {} stayed", (after - before) / MIB, TAKEN / MIB);
+    assert!(
+        after < before + TAKEN / 2,
+        "{} of {} MiB are still resident",
+        (after - before) / MIB,
+        TAKEN / MIB
+    );
 }

@@ -1,5 +1,5 @@
-//! The process returns the memory that a living thread has freed, once it is asked to. The test is alone in
-//! its process, because it measures the process' memory.
+//! Tests that memory freed by a running thread is returned to the OS on request. The test has its own binary
+//! because it measures the memory of the whole process.
 
 mod memory;
 
@@ -13,5 +13,10 @@ fn what_a_living_thread_freed_goes_back_when_asked_although_some_of_it_lives_on(
     free_nearly_all(&mut blocks);
     quorate_allocator::give_back();
     let after = resident();
-    assert!(after < before + TAKEN / 4, "{} MiB of {} stayed", (after - before) / MIB, TAKEN / MIB);
+    assert!(
+        after < before + TAKEN / 4,
+        "{} of {} MiB are still resident",
+        (after - before) / MIB,
+        TAKEN / MIB
+    );
 }

@@ -1,7 +1,8 @@
-//! A small certificate authority, for teams that have none: `quorate tls` and `quorated dev --tls` use it.
+//! A small certificate authority (CA) for teams without one. Used by `quorate tls` and `quorated dev --tls`.
 //!
-//! A member's certificate names its cluster and its id, so that members know each other; a client's or an operator's
-//! names whom ACLs and roles mean. All names are SPIFFE URIs.
+//! A member's certificate contains its cluster name and member id, which its peers authenticate. A client's
+//! or operator's certificate contains the identity that ACLs and roles refer to. All identities are SPIFFE
+//! URIs.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -12,24 +13,24 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, SanType,
 };
 
-/// The trust domain of all names: every cluster's authority is its own.
+/// The SPIFFE trust domain. It can be the same for all clusters because each has its own CA.
 const TRUST_DOMAIN: &str = "quorate.internal";
-/// Certificates are valid from this long ago: clocks differ.
+/// Certificates are backdated by this much to tolerate clock skew.
 const EARLIER: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Why there is no certificate.
+/// An error while creating a CA or issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// A name that no URI can have.
-    #[error("{0:?}: a name has letters, digits, '-', '_' and '.' only")]
+    /// The name is not valid in a SPIFFE URI.
+    #[error("invalid name {0:?}: use only letters, digits, '-', '_' and '.'")]
     Name(String),
-    /// What was given cannot be used.
+    /// rcgen rejected a key, certificate or host name.
     #[error(transparent)]
     Unusable(#[from] rcgen::Error),
 }
 
-/// Whose certificate it is.
+/// The subject of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Owner {
     /// A member of a cluster.
@@ -38,17 +39,17 @@ pub enum Owner {
         cluster: String,
         /// The member's id.
         id: u64,
-        /// The names and addresses by which clients reach it.
+        /// The host names and IP addresses that clients connect to.
         hosts: Vec<String>,
     },
     /// A service or person that uses the cluster.
     Client(String),
-    /// Somebody who looks after the cluster.
+    /// A person who administers the cluster.
     Operator(String),
 }
 
 impl Owner {
-    /// The name that its certificate proves.
+    /// Returns the SPIFFE URI that identifies this subject.
     pub fn uri(&self) -> String {
         let path = match self {
             Owner::Member { cluster, id, .. } => format!("quorate/{cluster}/member/{id}"),
@@ -69,17 +70,17 @@ impl Owner {
 /// A certificate and its private key, as PEM.
 #[derive(Clone)]
 pub struct Pair {
-    /// For everybody.
+    /// The public certificate.
     pub certificate: String,
-    /// For its owner alone.
+    /// The private key.
     pub key: String,
 }
 
 impl Pair {
-    /// Writes both files. Only the owner may read the key. Nothing is overwritten.
+    /// Writes the certificate and the key to new files. The key file is readable only by its owner.
     ///
     /// # Errors
-    /// The file system's, or one of the files exists.
+    /// Fails on an I/O error, or if either file already exists.
     pub fn write(&self, certificate: &Path, key: &Path) -> std::io::Result<()> {
         create(key, 0o600, &self.key)?;
         create(certificate, 0o644, &self.certificate)
@@ -101,17 +102,17 @@ fn create(path: &Path, mode: u32, contents: &str) -> std::io::Result<()> {
         .map_err(|error| std::io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
-/// Signs certificates.
+/// A CA that issues certificates.
 #[derive(Debug)]
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
 impl Authority {
-    /// A new one, with its own certificate and key.
+    /// Creates a self-signed CA and returns it with its certificate and key.
     ///
     /// # Errors
-    /// There are no random numbers.
+    /// Fails if the key cannot be generated.
     pub fn create(name: &str, days: u32) -> Result<(Authority, Pair), AuthorityError> {
         let mut parameters = parameters(name, days);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -121,19 +122,19 @@ impl Authority {
         Ok((Authority { issuer: Issuer::new(parameters, key) }, own))
     }
 
-    /// One that was made before.
+    /// Loads an existing CA from its certificate and key.
     ///
     /// # Errors
-    /// The files' contents are not an authority's.
+    /// Fails if `own` is not a valid CA certificate and key.
     pub fn load(own: &Pair) -> Result<Authority, AuthorityError> {
         let issuer = Issuer::from_ca_cert_pem(&own.certificate, KeyPair::from_pem(&own.key)?)?;
         Ok(Authority { issuer })
     }
 
-    /// Makes a certificate.
+    /// Issues a certificate for `owner` that is valid for `days` days.
     ///
     /// # Errors
-    /// A name that cannot be in one.
+    /// Fails if a name or host is not valid in a certificate.
     pub fn issue(&self, owner: &Owner, days: u32) -> Result<Pair, AuthorityError> {
         let uri = owner.uri();
         let names = uri.trim_start_matches("spiffe://").split('/');

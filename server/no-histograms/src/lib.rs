@@ -1,12 +1,12 @@
-//! Histograms that record nothing: stand in for the crate `base2histogram`.
+//! A no-op replacement for the `base2histogram` crate.
 //!
-//! openraft keeps statistics of its own work, and shows them only with its feature `runtime-stats`, which Quorate does
-//! not use. The real crate fills 26 MB with tables for them when a member starts.
+//! openraft collects runtime statistics but exposes them only with its `runtime-stats` feature, which Quorate
+//! does not use. The real crate allocates 26 MB of tables for them at startup.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Takes numbers and forgets them.
+/// A histogram that discards all samples.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
@@ -32,7 +32,7 @@ impl<T> Default for Histogram<T> {
     }
 }
 
-/// What an empty histogram tells: zeros.
+/// The percentiles of a histogram. Always zero here.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -52,7 +52,7 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// An empty picture.
+/// A chart that renders nothing.
 #[derive(Debug, Clone, Default)]
 pub struct AsciiChart;
 

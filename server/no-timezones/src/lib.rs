@@ -1,2 +1,2 @@
-//! Nothing: stands in for the crate `chrono-tz`, which `display-more`, a library of openraft's, names among its
-//! dependencies and does not use. The real one generates a database of time zones while it builds.
+//! An empty replacement for the `chrono-tz` crate. openraft's dependency `display-more` declares it but does
+//! not use it, and the real crate generates a time zone database at build time.

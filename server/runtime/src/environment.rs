@@ -1,49 +1,49 @@
-//! The wall clock and random numbers, passed in when the server is built.
+//! The wall clock and the random number generator, injected when the server is constructed.
 //!
-//! Monotonic time and timers are the async runtime's, which a simulator can drive. Network and disk come in
-//! through `quorate_transport::peer::PeerTransport` and the storage traits. Only server.rs asks the operating
-//! system for any of these.
+//! Monotonic time and timers come from the async runtime, which the simulator can drive. Network and disk are
+//! injected through `quorate_transport::peer::PeerTransport` and the storage traits. Only the server's wiring
+//! selects the real implementations.
 
 use std::fmt::Debug;
 use std::sync::Arc;
 
 use quorate_core::id::Timestamp;
 
-/// Wall clock and randomness. An implementer's `entropy` is unpredictable to clients.
+/// A source of wall-clock time and randomness. `entropy` must be unpredictable to clients.
 pub trait World: Send + Sync + Debug + 'static {
-    /// Milliseconds since the Unix epoch; may jump.
+    /// Returns milliseconds since the Unix epoch. Not monotonic.
     fn wall_clock(&self) -> Timestamp;
 
-    /// Sixteen bytes from a cryptographic generator.
+    /// Returns 16 bytes from a cryptographically secure generator.
     fn entropy(&self) -> [u8; 16];
 }
 
-/// A cheap handle to the [`World`].
+/// A cheaply cloneable handle to a [`World`].
 #[derive(Clone, Debug)]
 pub struct Environment(Arc<dyn World>);
 
 impl Environment {
-    /// The operating system's clock and generator.
+    /// Uses the operating system's clock and random number generator.
     pub fn system() -> Environment {
         Environment::new(SystemWorld)
     }
 
-    /// Any world.
+    /// Uses the given source, such as a simulated one.
     pub fn new(world: impl World) -> Environment {
         Environment(Arc::new(world))
     }
 
-    /// Milliseconds since the Unix epoch; may jump.
+    /// Returns milliseconds since the Unix epoch. Not monotonic.
     pub fn wall_clock(&self) -> Timestamp {
         self.0.wall_clock()
     }
 
-    /// Sixteen unpredictable bytes.
+    /// Returns 16 unpredictable bytes.
     pub fn entropy(&self) -> [u8; 16] {
         self.0.entropy()
     }
 
-    /// Eight of them, as a number.
+    /// Returns an unpredictable `u64`.
     pub fn random_u64(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0.entropy();
         u64::from_le_bytes([a, b, c, d, e, f, g, h])

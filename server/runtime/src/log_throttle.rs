@@ -1,14 +1,14 @@
-//! Log lines that do not repeat themselves. About a state that lasts: one when it begins, a reminder each minute, one when it
-//! ends. About steps that take long: one a minute.
+//! Rate-limited log messages. A persistent condition is logged when it starts, once a minute while it lasts,
+//! and when it ends. Slow operations are logged at most once a minute.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Pause between reminders.
+/// Minimum interval between repeated messages.
 const REMINDER: Duration = Duration::from_secs(60);
 
-/// What was said of one state.
+/// Logs the periods in which this member cannot serve clients.
 #[derive(Debug, Default)]
 pub struct StateLog {
     began: Option<Instant>,
@@ -16,7 +16,7 @@ pub struct StateLog {
 }
 
 impl StateLog {
-    /// Whether this member can serve, or why not.
+    /// Records that this member can serve clients (`Ok`), or why it cannot, and logs a message if one is due.
     pub fn note(&mut self, outcome: Result<(), &str>) {
         let now = Instant::now();
         match outcome {
@@ -36,19 +36,19 @@ impl StateLog {
     }
 }
 
-/// A step that takes longer than this is worth a line: it holds up everything behind it.
+/// Operations that take at least this long are logged, because they delay everything queued after them.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// What was said of one kind of step.
+/// Logs slow operations of one kind.
 #[derive(Debug, Default)]
 pub struct SlowLog {
     said: Option<Instant>,
-    /// Slow ones since then.
+    /// Slow operations since the last message.
     unsaid: u64,
 }
 
 impl SlowLog {
-    /// A step has taken so long.
+    /// Records an operation's duration. Logs `what` if the operation was slow and a message is due.
     pub fn note(&mut self, took: Duration, what: &'static str) {
         if took < SLOW {
             return;

@@ -8,15 +8,15 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
-/// What else gathers spans.
+/// An additional tracing layer, such as the trace exporter.
 pub type Further = Box<dyn Layer<Registry> + Send + Sync>;
 
-/// Installs the process's logger; later calls change nothing.
+/// Installs the global logger. Later calls have no effect.
 pub fn install(as_json: bool, default_filter: &str) {
     install_with(None, as_json, default_filter);
 }
 
-/// The same beside something else that hears of everything.
+/// Like [`install`], with an optional extra layer to which the log filter does not apply.
 pub fn install_with(further: Option<Further>, as_json: bool, default_filter: &str) {
     let parse = |text: &str| text.parse::<Targets>();
     let chosen = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
@@ -24,7 +24,7 @@ pub fn install_with(further: Option<Further>, as_json: bool, default_filter: &st
         Some(Ok(filter)) => filter,
         Some(Err(error)) => {
             eprintln!(
-                "RUST_LOG is ignored: {error}; it takes levels and targets, such as info,openraft=warn"
+                "ignoring invalid RUST_LOG: {error}; expected levels and targets, such as info,openraft=warn"
             );
             parse(default_filter).unwrap_or_default()
         }
@@ -40,6 +40,6 @@ pub fn install_with(further: Option<Further>, as_json: bool, default_filter: &st
         }
     };
     if installed.is_err() {
-        tracing::debug!("a logger is installed already");
+        tracing::debug!("a logger is already installed");
     }
 }

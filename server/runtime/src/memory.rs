@@ -1,27 +1,28 @@
-//! How much memory there is left for this process: of the machine, and of the control group that it runs in.
+//! Reports the memory available to this process, considering both the machine and its cgroup.
 //!
-//! Memory that only caches files counts as free. Without Linux's files nothing is known, and nothing is refused.
+//! Page cache counts as free. Without procfs the amount is unknown, and no request is rejected for lack of
+//! memory.
 
 use std::fs;
 use std::path::Path;
 
-/// Memory in bytes.
+/// Available and total memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
-    /// What can still be taken.
+    /// Bytes that can still be allocated.
     pub free: u64,
-    /// All that there is.
+    /// The machine's memory size or the cgroup's limit.
     pub total: u64,
 }
 
 impl Memory {
-    /// Whether so little is left that the kernel may soon kill this process: less than 128 MiB, or than a twentieth.
+    /// Returns whether an OOM kill is near: free memory is below both 128 MiB and 5% of the total.
     pub fn is_little(self) -> bool {
         self.free < (self.total / 20).min(128 << 20)
     }
 }
 
-/// What is left now, by the tighter of the two bounds.
+/// Returns the memory of the machine or of the cgroup, whichever has less available.
 pub fn left() -> Option<Memory> {
     left_below(Path::new("/"))
 }
@@ -40,13 +41,13 @@ fn of_machine(root: &Path) -> Option<Memory> {
     Some(Memory { free: kib("MemAvailable:")? << 10, total: kib("MemTotal:")? << 10 })
 }
 
-/// Of a control group of version 2, as the kernel's admin-guide/cgroup-v2.rst describes its files.
+/// Reads the cgroup v2 limit and usage. The kernel's admin-guide/cgroup-v2.rst describes the files.
 fn of_group(root: &Path) -> Option<Memory> {
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
     let folder = root.join("sys/fs/cgroup").join(own);
     let number = |name: &str| fs::read_to_string(folder.join(name)).ok()?.trim().parse::<u64>().ok();
-    // "max" is no number: there is no limit.
+    // Without a limit the file contains "max", which fails to parse and yields `None`.
     let total = number("memory.max")?;
     let used = number("memory.current")?;
     let stat = fs::read_to_string(folder.join("memory.stat")).unwrap_or_default();
@@ -61,10 +62,10 @@ mod tests {
 
     #[test]
     fn the_tighter_bound_counts_and_cached_files_do_not() {
-        let root = tempfile::tempdir().expect("a folder");
+        let root = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| {
             let file = root.path().join(name);
-            fs::create_dir_all(file.parent().expect("a folder")).expect("made");
+            fs::create_dir_all(file.parent().expect("a parent directory")).expect("the directory is created");
             fs::write(file, text).expect("written");
         };
         assert_eq!(left_below(root.path()), None);

@@ -1,7 +1,7 @@
 //! The member's metrics for Prometheus.
 //!
-//! Latencies are histograms in seconds. Sizes are gauges, set just before they are shown. frontends/http
-//! serves them.
+//! Latencies are histograms in seconds. Sizes are gauges that are set just before each scrape. The HTTP
+//! frontend serves the metrics.
 
 use prometheus::core::Collector;
 use prometheus::{
@@ -9,35 +9,35 @@ use prometheus::{
     Opts, Registry, TextEncoder,
 };
 
-/// All meters of one member. Cheap to clone: the meters are shared.
+/// All metrics of one member. Clones are cheap and share the same metrics.
 #[derive(Clone, Debug)]
 pub struct Metrics {
     registry: Registry,
-    /// From a unary write's arrival to its apply here.
+    /// Time from the arrival of a unary write until this member applies it.
     pub proposal: Histogram,
-    /// One group of log entries written and synced.
+    /// Time to write and sync one batch of log entries.
     pub fsync: Histogram,
-    /// One log entry applied.
+    /// Time to apply one log entry.
     pub apply: Histogram,
-    /// A unary read, its barrier included.
+    /// Duration of a unary read, including its read barrier.
     pub read: Histogram,
-    /// Turning a batch of replies and events into a frame for a client.
+    /// Time to encode a batch of replies and events into a frame for a client.
     pub delivery: Histogram,
-    /// Commands in one log entry.
+    /// Number of commands per log entry.
     pub commands_an_entry: Histogram,
     /// Commands proposed by this member as leader.
     pub commands_proposed: IntCounter,
-    /// Requests by door, method and outcome.
+    /// Requests by frontend, method and outcome.
     pub requests: IntCounterVec,
-    /// Sessions that this member, as leader, ended because nothing was heard of them.
+    /// Sessions that this member, as leader, expired for lack of heartbeats.
     pub sessions_expired: IntCounter,
-    /// Clients that were cut off because they did not take what waited for them.
+    /// Clients disconnected for reading too slowly.
     pub clients_cut_off: IntCounter,
-    /// Gauges, set by [`Metrics::show`]'s caller.
+    /// Gauges, which the caller updates before [`Metrics::show`].
     pub gauges: Gauges,
 }
 
-/// Sizes and positions.
+/// Gauges that describe the member's current state.
 #[derive(Clone, Debug)]
 pub struct Gauges {
     /// Sessions in the cluster.
@@ -46,19 +46,19 @@ pub struct Gauges {
     pub sessions_attached: IntGauge,
     /// Watches on this member.
     pub watches: IntGauge,
-    /// Znodes.
+    /// Znodes in the tree.
     pub znodes: IntGauge,
     /// Bytes of znode data.
     pub data_bytes: IntGauge,
-    /// Session writes not applied here yet.
+    /// Session writes that this member has not applied yet.
     pub writes_in_flight: IntGauge,
     /// Commands waiting to be proposed.
     pub proposal_queue: IntGauge,
-    /// Messages waiting for clients.
+    /// Messages queued for clients.
     pub outbox_messages: IntGauge,
-    /// 1 if a leader with a quorum answers this member.
+    /// 1 if this member can reach a leader that has a quorum.
     pub has_leader: IntGauge,
-    /// 1 if this member leads.
+    /// 1 if this member is the leader.
     pub is_leader: IntGauge,
     /// The Raft term.
     pub term: IntGauge,
@@ -66,54 +66,62 @@ pub struct Gauges {
     pub applied_index: IntGauge,
     /// Committed entries not applied yet.
     pub apply_lag: IntGauge,
-    /// The last transaction.
+    /// The zxid of the last applied transaction.
     pub zxid: IntGauge,
-    /// The rules that the cluster follows.
+    /// The current cluster version.
     pub rules_version: IntGauge,
-    /// The newest rules that this member can follow.
+    /// The highest cluster version that this member supports.
     pub rules_version_known: IntGauge,
     /// Seconds that this member's wall clock is ahead of the cluster's time.
     pub clock_ahead: Gauge,
     /// Bytes of the log on disk.
     pub log_bytes: IntGauge,
-    /// What is used of each quota, and what it allows, by path and kind.
+    /// Quota usage and quota limit, by path and kind.
     pub quotas: [IntGaugeVec; 2],
-    /// How far each backup reaches.
+    /// The time up to which each backup is complete.
     pub backups: IntGaugeVec,
-    /// By link: 1 if the other cluster answers, and of how many services the instances are stale.
+    /// Per link: 1 if the remote cluster is reachable, and the number of services with stale instances.
     pub links: [IntGaugeVec; 2],
-    /// By link: how far the leader is behind the other cluster.
+    /// Per link: seconds by which the leader lags behind the remote cluster.
     pub link_lags: GaugeVec,
     /// Resident memory of the process.
     pub resident_bytes: Gauge,
-    /// Files that the process has open, and may have.
+    /// Open file descriptors, and their limit.
     pub open_files: [IntGauge; 2],
-    /// Free bytes on the disk of the data directory, and how many are to stay free.
+    /// Free bytes on the data directory's disk, and the reserve that must stay free.
     pub disk: [IntGauge; 2],
 }
 
 impl Metrics {
-    /// Creates the metrics in a registry of their own, so that members in one process do not share them.
+    /// Creates the metrics in a new registry, so that members in the same process do not share them.
     pub fn new() -> Metrics {
         let registry = Registry::new();
         Metrics {
-            proposal: latency(&registry, "quorate_proposal_seconds", "Unary write, arrival to apply."),
+            proposal: latency(
+                &registry,
+                "quorate_proposal_seconds",
+                "Time from the arrival of a unary write until it is applied.",
+            ),
             fsync: latency(
                 &registry,
                 "quorate_log_sync_seconds",
-                "One group of log entries written and synced.",
+                "Time to write and sync one batch of log entries.",
             ),
-            apply: latency(&registry, "quorate_apply_seconds", "One log entry applied to the state."),
-            read: latency(&registry, "quorate_read_seconds", "Unary read, its barrier included."),
+            apply: latency(&registry, "quorate_apply_seconds", "Time to apply one log entry."),
+            read: latency(
+                &registry,
+                "quorate_read_seconds",
+                "Duration of a unary read, including its read barrier.",
+            ),
             delivery: latency(
                 &registry,
                 "quorate_delivery_seconds",
-                "Turning a batch of replies and watch events into a frame for a client.",
+                "Time to encode a batch of replies and watch events into a frame for a client.",
             ),
             commands_an_entry: register(
                 &registry,
                 Histogram::with_opts(
-                    HistogramOpts::new("quorate_commands_per_entry", "Commands gathered into one log entry.")
+                    HistogramOpts::new("quorate_commands_per_entry", "Number of commands per log entry.")
                         .buckets(vec![
                             1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0,
                         ]),
@@ -131,7 +139,7 @@ impl Metrics {
                 IntCounterVec::new(
                     Opts::new(
                         "quorate_requests_total",
-                        "Requests answered, by gRPC's code in every protocol.",
+                        "Completed requests. The outcome is a gRPC status code for all protocols.",
                     ),
                     &["door", "method", "outcome"],
                 ),
@@ -140,14 +148,14 @@ impl Metrics {
                 &registry,
                 IntCounter::new(
                     "quorate_sessions_expired_total",
-                    "Sessions that this member, as leader, ended because nothing was heard of them.",
+                    "Sessions that this member, as leader, expired for lack of heartbeats.",
                 ),
             ),
             clients_cut_off: register(
                 &registry,
                 IntCounter::new(
                     "quorate_clients_cut_off_total",
-                    "Clients that were cut off because they did not take what waited for them.",
+                    "Clients disconnected for reading too slowly.",
                 ),
             ),
             gauges: Gauges::new(&registry),
@@ -155,19 +163,19 @@ impl Metrics {
         }
     }
 
-    /// Shows a meter of another room. Each is added once.
+    /// Registers a metric defined by another component and returns it. Call this once per metric.
     ///
     /// # Panics
-    /// The name is invalid or taken.
+    /// Panics if the name is invalid or already registered.
     pub fn add<C: Collector + Clone + 'static>(&self, meter: prometheus::Result<C>) -> C {
         register(&self.registry, meter)
     }
 
-    /// All meters in Prometheus' text format.
+    /// Renders all metrics in the Prometheus text format.
     pub fn show(&self) -> String {
         let mut text = Vec::new();
         if let Err(error) = TextEncoder::new().encode(&self.registry.gather(), &mut text) {
-            tracing::error!(%error, "metrics cannot be encoded");
+            tracing::error!(%error, "failed to encode metrics");
         }
         String::from_utf8_lossy(&text).into_owned()
     }
@@ -182,8 +190,10 @@ impl Default for Metrics {
 impl Gauges {
     fn new(registry: &Registry) -> Gauges {
         let gauge = |name: &str, help: &str| register(registry, IntGauge::new(name, help));
-        let build =
-            IntGaugeVec::new(Opts::new("quorate_build_info", "1 for the release that runs."), &["version"]);
+        let build = IntGaugeVec::new(
+            Opts::new("quorate_build_info", "Always 1. The label gives the server version."),
+            &["version"],
+        );
         register(registry, build).with_label_values(&[env!("CARGO_PKG_VERSION")]).set(1);
         Gauges {
             sessions: gauge("quorate_sessions", "Sessions in the cluster."),
@@ -191,25 +201,25 @@ impl Gauges {
             watches: gauge("quorate_watches", "Watches on this member."),
             znodes: gauge("quorate_znodes", "Znodes in the tree."),
             data_bytes: gauge("quorate_data_bytes", "Bytes of znode data."),
-            writes_in_flight: gauge("quorate_writes_in_flight", "Session writes not applied here yet."),
-            proposal_queue: gauge("quorate_proposal_queue", "Groups of commands waiting to be proposed."),
-            outbox_messages: gauge("quorate_outbox_messages", "Messages waiting for clients of this member."),
+            writes_in_flight: gauge(
+                "quorate_writes_in_flight",
+                "Session writes that this member has not applied yet.",
+            ),
+            proposal_queue: gauge("quorate_proposal_queue", "Batches of commands waiting to be proposed."),
+            outbox_messages: gauge("quorate_outbox_messages", "Messages queued for clients of this member."),
             has_leader: gauge(
                 "quorate_has_leader",
-                "1 if a leader with a quorum answers this member, else 0.",
+                "1 if this member can reach a leader that has a quorum, else 0.",
             ),
-            is_leader: gauge("quorate_is_leader", "1 if this member leads, else 0."),
+            is_leader: gauge("quorate_is_leader", "1 if this member is the leader, else 0."),
             term: gauge("quorate_raft_term", "The Raft term."),
             applied_index: gauge("quorate_applied_index", "The last applied log index."),
             apply_lag: gauge("quorate_apply_lag", "Committed log entries not applied yet."),
-            zxid: gauge("quorate_zxid", "The last transaction applied."),
-            rules_version: gauge(
-                "quorate_rules_version",
-                "The version of the rules that the cluster follows.",
-            ),
+            zxid: gauge("quorate_zxid", "The zxid of the last applied transaction."),
+            rules_version: gauge("quorate_rules_version", "The current cluster version."),
             rules_version_known: gauge(
                 "quorate_rules_version_known",
-                "The newest version of the rules that this member can follow.",
+                "The highest cluster version that this member supports.",
             ),
             clock_ahead: register(
                 registry,
@@ -219,8 +229,8 @@ impl Gauges {
                 )),
             ),
             quotas: [
-                ("quorate_quota_used", "What is used of a quota."),
-                ("quorate_quota_limit", "What a quota allows."),
+                ("quorate_quota_used", "Current usage of a quota."),
+                ("quorate_quota_limit", "The limit of a quota."),
             ]
             .map(|(name, help)| {
                 register(registry, IntGaugeVec::new(Opts::new(name, help), &["path", "kind"]))
@@ -228,22 +238,25 @@ impl Gauges {
             backups: register(
                 registry,
                 IntGaugeVec::new(
-                    Opts::new("quorate_backup_timestamp_seconds", "Up to when a backup has everything."),
+                    Opts::new(
+                        "quorate_backup_timestamp_seconds",
+                        "Unix time up to which a backup is complete.",
+                    ),
                     &["name"],
                 ),
             ),
             links: [
-                ("quorate_link_connected", "1 if a linked cluster answers this one's leader."),
-                ("quorate_link_stale_services", "Services whose instances came by a link that is silent."),
+                ("quorate_link_connected", "1 if the leader can reach the linked cluster."),
+                (
+                    "quorate_link_stale_services",
+                    "Services with instances imported from an unreachable linked cluster.",
+                ),
             ]
             .map(|(name, help)| register(registry, IntGaugeVec::new(Opts::new(name, help), &["link"]))),
             link_lags: register(
                 registry,
                 GaugeVec::new(
-                    Opts::new(
-                        "quorate_link_lag_seconds",
-                        "How old this cluster's knowledge of a linked one is.",
-                    ),
+                    Opts::new("quorate_link_lag_seconds", "Age of the data imported from a linked cluster."),
                     &["link"],
                 ),
             ),
@@ -256,12 +269,15 @@ impl Gauges {
                 )),
             ),
             open_files: [
-                gauge("process_open_fds", "Files that the process has open; each client is one."),
-                gauge("process_max_fds", "Files that the process may have open."),
+                gauge("process_open_fds", "Open file descriptors, including one per client connection."),
+                gauge("process_max_fds", "Maximum number of open file descriptors."),
             ],
             disk: [
                 gauge("quorate_disk_free_bytes", "Free bytes on the disk of the data directory."),
-                gauge("quorate_disk_reserve_bytes", "Below this much free space, growth is refused."),
+                gauge(
+                    "quorate_disk_reserve_bytes",
+                    "Below this much free space, writes that add data are rejected.",
+                ),
             ],
         }
     }
@@ -275,9 +291,9 @@ fn latency(registry: &Registry, name: &str, help: &str) -> Histogram {
     register(registry, Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets)))
 }
 
-/// Names are constants of their files, each registered once: a failure is a programming error.
+/// Registers a metric. Names are constants that are registered once, so a failure is a programming error.
 fn register<C: Collector + Clone + 'static>(registry: &Registry, meter: prometheus::Result<C>) -> C {
-    let meter = meter.expect("meter names are valid constants");
-    registry.register(Box::new(meter.clone())).expect("each meter has a name of its own");
+    let meter = meter.expect("metric names are valid constants");
+    registry.register(Box::new(meter.clone())).expect("metric names are unique");
     meter
 }

@@ -1,11 +1,11 @@
-//! Spawned tasks with an owner: dropping a task's guard ends it.
+//! Owned tasks: dropping a task's guard aborts the task.
 
 use std::future::Future;
 
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-/// Owns a task; the task ends, at its next await, when this is dropped.
+/// Owns a spawned task. Dropping the guard aborts the task at its next await point.
 #[derive(Debug)]
 pub struct TaskGuard {
     name: &'static str,
@@ -13,17 +13,18 @@ pub struct TaskGuard {
 }
 
 impl TaskGuard {
-    /// Spawns a task on the current runtime. Boxed: tokio's machinery is then compiled once, not once a task.
+    /// Spawns a task on the current runtime. The future is boxed so that tokio's generic code is compiled
+    /// only once.
     pub fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskGuard {
         TaskGuard { name, handle: tokio::spawn(Box::pin(task) as BoxFuture<'static, ()>) }
     }
 
-    /// Whether the task has ended by itself.
+    /// Returns whether the task has finished.
     pub fn is_finished(&self) -> bool {
         self.handle.is_finished()
     }
 
-    /// What the task is for.
+    /// Returns the name given to [`TaskGuard::spawn`].
     pub fn name(&self) -> &'static str {
         self.name
     }

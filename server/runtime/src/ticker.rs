@@ -1,24 +1,26 @@
-//! A common beat for a member's periodic tasks, so that one wake-up serves all that are due.
+//! A shared ticker that aligns a member's periodic tasks, so that one wake-up serves all tasks that are due.
 //!
-//! On a member at rest, waking costs more than the work. Timeouts and pauses before a retry do not belong here.
+//! On an idle member, waking up costs more than the work itself. Do not use this for timeouts or retry
+//! backoff.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The moment from which all periods are counted.
+/// Aligns periodic timers to a common origin.
 #[derive(Clone, Copy, Debug)]
 pub struct Beat {
     origin: Instant,
 }
 
 impl Beat {
-    /// Begins now.
+    /// Creates a ticker whose origin is the current time.
     pub fn start() -> Beat {
         Beat { origin: Instant::now() }
     }
 
-    /// Sleeps until the next whole multiple of `period`, so for no longer than that. Missed beats are not made up for.
+    /// Sleeps until the next multiple of `period` since the origin, so for at most `period`. Missed ticks are
+    /// skipped.
     pub fn next(self, period: Duration) -> Sleep {
         let now = Instant::now();
         let into = (now - self.origin).as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
@@ -34,7 +36,7 @@ mod tests {
     async fn tasks_that_began_apart_wake_together_and_never_later_than_their_period() {
         let (beat, millis) = (Beat::start(), Duration::from_millis);
         let due = |period| beat.next(millis(period)).deadline() - beat.origin;
-        assert_eq!([due(50), due(1000)], [millis(50), millis(1000)], "a beat does not come twice");
+        assert_eq!([due(50), due(1000)], [millis(50), millis(1000)], "a tick does not fire twice");
         tokio::time::advance(millis(1970)).await;
         assert_eq!([due(50), due(500), due(1000)], [millis(2000); 3]);
         assert_eq!(due(0), millis(1970));

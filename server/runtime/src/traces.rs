@@ -1,9 +1,9 @@
-//! Traces of calls, sent to an OpenTelemetry collector: off unless `otlp_endpoint` is set.
+//! Exports request traces to an OpenTelemetry collector. Disabled unless `otlp_endpoint` is set.
 //!
-//! The spans have the target [`TARGET`], which no log shows. Without a collector nobody is interested in them, and they cost next
-//! to nothing. A call belongs to its caller's trace if it has a `traceparent` header.
+//! The spans use the target [`TARGET`], which is not logged. Without a collector they are disabled and cost
+//! almost nothing. A request with a `traceparent` header joins its caller's trace.
 
-/// What the spans of calls name as their target.
+/// The tracing target of request spans.
 pub const TARGET: &str = "quorate::calls";
 
 pub use of_this_build::{Traces, adopt};
@@ -24,16 +24,17 @@ mod of_this_build {
 
     use crate::logging::Further;
 
-    /// The way to the collector.
+    /// Exports spans to the collector.
     pub struct Traces {
         provider: SdkTracerProvider,
     }
 
     impl Traces {
-        /// Begins to send spans; the layer gathers them. A collector that does not answer costs spans, and nothing else.
+        /// Starts the exporter and returns the layer that feeds it. If the collector is unreachable, spans
+        /// are dropped.
         ///
         /// # Errors
-        /// The endpoint is no URL.
+        /// Fails if `endpoint` is not a valid URL.
         pub fn start(endpoint: &str) -> Result<(Traces, Further), String> {
             let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
             let exporter = exporter.map_err(|error| error.to_string())?;
@@ -47,12 +48,12 @@ mod of_this_build {
             Ok((Traces { provider }, Box::new(layer)))
         }
 
-        /// Sends what is left.
+        /// Flushes the remaining spans and shuts the exporter down.
         pub async fn end(self) {
-            // The exporter needs this thread.
+            // `shutdown` blocks, and the exporter needs this runtime thread to make progress.
             let ended = tokio::task::spawn_blocking(move || self.provider.shutdown());
             if let Ok(Err(error)) = ended.await {
-                tracing::debug!(%error, "the last traces could not be sent");
+                tracing::debug!(%error, "failed to flush traces at shutdown");
             }
         }
     }
@@ -69,11 +70,11 @@ mod of_this_build {
         }
     }
 
-    /// Makes a call part of its caller's trace.
+    /// Sets the span's parent from the request's `traceparent` header, if there is one.
     pub fn adopt(span: &Span, headers: &http::HeaderMap) {
         if !span.is_disabled() && headers.contains_key("traceparent") {
             let caller = TraceContextPropagator::new().extract(&Headers(headers));
-            // Only a span that has ended could not be adopted.
+            // This fails only for a span that has already ended.
             let _ = span.set_parent(caller);
         }
     }
@@ -85,24 +86,24 @@ mod of_this_build {
 
     use crate::logging::Further;
 
-    /// This build sends none.
+    /// Placeholder for builds without the `otlp` feature. It cannot be constructed.
     pub enum Traces {}
 
     impl Traces {
-        /// Refuses.
+        /// Reports that this build cannot export traces.
         ///
         /// # Errors
         /// Always.
         pub fn start(_endpoint: &str) -> Result<(Traces, Further), String> {
-            Err("this build sends no traces. The packages do; or build with: cargo build --features quorate-server/otlp".into())
+            Err("this build cannot export traces. Install a packaged build, or build with: cargo build --features quorate-server/otlp".into())
         }
 
-        /// There is nothing to end.
+        /// Unreachable, because no `Traces` value exists in this build.
         pub async fn end(self) {
             match self {}
         }
     }
 
-    /// Nobody gathers spans.
+    /// Does nothing, because this build does not export spans.
     pub fn adopt(_span: &Span, _headers: &http::HeaderMap) {}
 }

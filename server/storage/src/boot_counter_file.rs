@@ -1,7 +1,7 @@
-//! This disk's latest start, in a file of its own: `<data-dir>/starts`.
+//! The member's boot counter, stored in `<data-dir>/starts`.
 //!
-//! A directory that was put back from an older copy has forgotten votes and acknowledged entries, and later starts,
-//! too: that is how the other members notice (see `quorate_consensus::peer_table`).
+//! A data directory restored from an older copy has lost votes and acknowledged entries. Its boot counter is
+//! also too low, which is how the other members detect the rollback (see `quorate_consensus::peer_table`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,43 +14,43 @@ use crate::files::{self, Files};
 const NAME: &str = "starts";
 const FORMAT: &str = "quorate starts 1";
 
-/// What the file says.
+/// The contents of the boot counter file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Starts {
-    /// The latest start that is counted; 0 before the first.
+    /// The most recent boot. Its number is 0 before the first boot.
     Latest(Start),
-    /// An initial member has bootstrapped on this disk, and has not counted its first start yet.
+    /// An initial member has bootstrapped in this directory and has not counted its first boot yet.
     Anew,
-    /// The disk was found to be turned back: the cluster knew of this start.
+    /// The data directory was rolled back: the cluster knew of a later boot.
     TurnedBack {
-        /// The latest start that the cluster knew.
+        /// The highest boot number known to the cluster.
         known: u64,
     },
 }
 
-/// Why the file cannot be used.
+/// An error while reading or writing the boot counter file.
 #[derive(Debug, thiserror::Error)]
 pub enum StartsFileError {
-    /// The disk refused.
+    /// An I/O operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error(
-        "{} is damaged. It tells the other members whether this disk is the latest; without it, replace the member: \
-         quorate cluster replace", path.display()
+        "{} is damaged. Without this boot counter, the other members cannot verify that the data directory is up \
+         to date. Replace the member with `quorate cluster replace`", path.display()
     )]
     Damaged {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
     },
 }
 
-/// The file on one member's disk.
+/// A handle to a member's boot counter file.
 #[derive(Clone)]
 pub struct StartsFile {
     files: Arc<dyn Files>,
@@ -58,17 +58,17 @@ pub struct StartsFile {
 }
 
 impl StartsFile {
-    /// In this data directory.
+    /// Returns a handle to the file in the data directory `directory`.
     pub fn new(files: Arc<dyn Files>, directory: &Path) -> StartsFile {
         StartsFile { files, path: directory.join(NAME) }
     }
 
-    /// The data directory.
+    /// Returns the data directory.
     pub fn directory(&self) -> &Path {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    /// Reads it. Without a file the disk was never counted.
+    /// Reads the boot counter. A missing file means that no boot has been counted yet.
     pub fn read(&self) -> Result<Starts, StartsFileError> {
         match files::read_whole(self.files.as_ref(), &self.path) {
             Ok(bytes) => std::str::from_utf8(&bytes)
@@ -80,7 +80,7 @@ impl StartsFile {
         }
     }
 
-    /// Writes it: whole and durable, or not at all.
+    /// Writes the boot counter atomically and durably.
     pub fn write(&self, starts: Starts) -> Result<(), StartsFileError> {
         files::replace_whole(self.files.as_ref(), &self.path, show(starts).as_bytes())
             .map_err(|source| StartsFileError::Io { path: self.path.clone(), source })
@@ -97,7 +97,7 @@ fn show(starts: Starts) -> String {
     format!("{body}sum {:08x}\n", crc32fast::hash(body.as_bytes()))
 }
 
-/// Reads the file's text; `None` if it is damaged.
+/// Parses the file's text. Returns `None` if it is corrupt.
 pub fn parse(text: &str) -> Option<Starts> {
     let line = text.lines().nth(1)?;
     let starts = match line.split_once(' ') {

@@ -1,7 +1,7 @@
-//! A member's birth and its cluster's founding, on disk: `<data-dir>/founding`.
+//! The member's incarnation id and its cluster's bootstrap record, stored in `<data-dir>/founding`.
 //!
-//! Written when an empty directory is first used (phase founding), and again when the member may
-//! take part. Text, so that an operator can read it; its last line is a checksum of the others.
+//! The file is written when an empty directory is first used, and again when the member may participate in
+//! Raft. It is text, so that an operator can read it. The last line is a checksum of the others.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,57 +9,58 @@ use std::path::{Path, PathBuf};
 
 use crate::files::{self, Files};
 
-/// A random number drawn when an empty directory is first used.
+/// An incarnation id: a random number generated when an empty data directory is first used.
 pub type Birth = u128;
 
 const NAME: &str = "founding";
 const FORMAT: &str = "quorate founding 1";
 
-/// What the file says.
+/// The contents of the bootstrap file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BirthRecord {
     /// The cluster's id.
     pub cluster: u128,
-    /// Whose disk this is.
+    /// The id of the member that owns this data directory.
     pub id: u64,
-    /// This disk's birth.
+    /// The incarnation id of this data directory.
     pub birth: Birth,
-    /// The founders' births; empty until this member may take part.
+    /// The incarnation ids of the initial members, by member id. Empty until this member may participate in
+    /// Raft.
     pub births: BTreeMap<u64, Birth>,
-    /// Whether this member may take part.
+    /// Whether this member may participate in Raft.
     pub is_member: bool,
 }
 
-/// Why the file cannot be used.
+/// An error while reading or writing the bootstrap file.
 #[derive(Debug, thiserror::Error)]
 pub enum BirthFileError {
-    /// The disk refused.
+    /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// It is not what was written.
+    /// The file is corrupt.
     #[error(
-        "{path}: line {line} is damaged. The file says whether this disk may vote. Replace the member (quorate \
-         cluster replace), or put back a copy of the whole directory that was made since it last stopped"
+        "{path}: line {line} is damaged. This file records whether the member may vote. Replace the member (quorate \
+         cluster replace), or restore a copy of the whole data directory taken after the member last stopped"
     )]
     Damaged {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The first line that is wrong.
+        /// The number of the first invalid line.
         line: usize,
     },
 }
 
-/// Reads the file; `None` if there is none.
+/// Reads the bootstrap file. Returns `None` if it does not exist.
 pub fn read(files: &dyn Files, directory: &Path) -> Result<Option<BirthRecord>, BirthFileError> {
     let path = directory.join(NAME);
     match files::read_whole(files, &path) {
         Ok(bytes) => {
-            // What is not text is damaged in its first line.
+            // Report invalid UTF-8 as corruption in line 1.
             let parsed = std::str::from_utf8(&bytes).map_err(|_| 1).and_then(parse);
             parsed.map(Some).map_err(|line| BirthFileError::Damaged { path, line })
         }
@@ -68,12 +69,12 @@ pub fn read(files: &dyn Files, directory: &Path) -> Result<Option<BirthRecord>, 
     }
 }
 
-/// Writes the file: whole and durable, or not at all.
+/// Writes the bootstrap file atomically and durably.
 pub fn write(files: &dyn Files, directory: &Path, record: &BirthRecord) -> Result<(), BirthFileError> {
     let path = directory.join(NAME);
     let written = files.create_directory(directory).and_then(|()| {
         files::replace_whole(files, &path, show(record).as_bytes())?;
-        // The directory itself may be new as well.
+        // The data directory may be new too, so sync its parent.
         match directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             Some(parent) => files.sync_directory(parent),
             None => Ok(()),
@@ -95,7 +96,7 @@ fn show(record: &BirthRecord) -> String {
     text
 }
 
-/// The record, or the number of the first line that is wrong.
+/// Parses the file's text. On failure, returns the number of the first invalid line.
 pub fn parse(text: &str) -> Result<BirthRecord, usize> {
     let lines = text.lines().count();
     let (body, sum) = text.trim_end_matches('\n').rsplit_once('\n').ok_or(1_usize)?;
@@ -153,7 +154,7 @@ mod tests {
             }
         }
         for length in 0..text.len() - 1 {
-            assert!(parse(&text[..length]).is_err(), "cut to {length}");
+            assert!(parse(&text[..length]).is_err(), "truncated to {length}");
         }
     }
 }

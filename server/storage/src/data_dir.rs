@@ -1,7 +1,7 @@
-//! One process at a time: the lock on a data directory, `<data-dir>/LOCK`.
+//! The lock file `<data-dir>/LOCK`, which limits a data directory to one process at a time.
 //!
-//! Whose disk it is, and whether it may vote, is `quorate_consensus::bootstrap`'s question; what it holds is
-//! opened by `quorate_consensus::startup`.
+//! `quorate_consensus::bootstrap` checks which member owns the directory and whether it may vote.
+//! `quorate_consensus::startup` opens its contents.
 
 use std::fs::{self, TryLockError};
 use std::io::{self, Read, Write};
@@ -10,31 +10,31 @@ use std::path::{Path, PathBuf};
 
 /// The lock file's name.
 pub const LOCK: &str = "LOCK";
-/// What mkfs makes on a new disk.
+/// The directory that mkfs creates on a new file system.
 pub const LOST_AND_FOUND: &str = "lost+found";
 
-/// Why a data directory cannot be taken.
+/// An error while locking a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// The operating system refused something.
+    /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was attempted.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
-        "{} is in use by {holder}: stop that one first, or give this member a data directory of its own",
+        "{} is in use by {holder}: stop that process, or give this member its own data directory",
         path.display()
     )]
     Locked {
         /// The directory.
         path: PathBuf,
-        /// Who, as far as the lock file tells.
+        /// The process that holds the lock, as recorded in the lock file.
         holder: String,
     },
 }
@@ -52,7 +52,7 @@ pub struct DataDirLock {
     _file: fs::File,
 }
 
-/// Takes the directory for this process; makes it if it is not there, for this user alone.
+/// Locks the data directory for this process. Creates it with mode 0700 if it does not exist.
 pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
     make(path).map_err(DataDirError::io("create", path))?;
     let lock = path.join(LOCK);
@@ -67,7 +67,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
-            // Only for the message: the lock itself is the kernel's.
+            // The file's contents are only used in the error message. The kernel enforces the lock.
             let known = file.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
             let holder = if known { holder.trim().to_string() } else { "another process".to_string() };
             return Err(DataDirError::Locked { path: path.to_path_buf(), holder });
@@ -80,8 +80,8 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
     Ok(DataDirLock { _file: file })
 }
 
-/// Passwords of sessions and what ACLs protect lie in it. A directory that is there stays as its owner
-/// made it, and those above are made as usual.
+/// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data. An
+/// existing directory keeps its mode, and parent directories get the default mode.
 fn make(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
@@ -97,26 +97,26 @@ mod tests {
 
     #[test]
     fn a_new_directory_is_its_users_alone_and_one_that_stands_is_left_as_it_is() {
-        let mode = |path: &Path| fs::metadata(path).expect("there").permissions().mode() & 0o777;
+        let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
         let directory = tempfile::tempdir().expect("a directory");
         let (above, standing) = (directory.path().join("above"), directory.path().join("standing"));
         let new = above.join("data");
-        drop(lock_data_dir(&new).expect("free"));
+        drop(lock_data_dir(&new).expect("the directory is not locked"));
         assert_eq!(mode(&new), 0o700);
         assert_ne!(mode(&above), 0o700);
-        fs::create_dir(&standing).expect("made");
+        fs::create_dir(&standing).expect("the directory is created");
         fs::set_permissions(&standing, fs::Permissions::from_mode(0o750)).expect("set");
-        drop(lock_data_dir(&standing).expect("free"));
+        drop(lock_data_dir(&standing).expect("the directory is not locked"));
         assert_eq!(mode(&standing), 0o750);
     }
 
     #[test]
     fn only_one_process_has_the_directory() {
         let directory = tempfile::tempdir().expect("a directory");
-        let held = lock_data_dir(directory.path()).expect("free");
-        let error = lock_data_dir(directory.path()).expect_err("held").to_string();
+        let held = lock_data_dir(directory.path()).expect("the directory is not locked");
+        let error = lock_data_dir(directory.path()).expect_err("the lock is held").to_string();
         assert!(error.contains(&format!("process {}", std::process::id())), "{error}");
         drop(held);
-        drop(lock_data_dir(directory.path()).expect("free again"));
+        drop(lock_data_dir(directory.path()).expect("the directory is not locked"));
     }
 }

@@ -1,9 +1,7 @@
-//! The words of agreement: what openraft is told about us, and short names for its types.
+//! Quorate's openraft type configuration, and short aliases for openraft's generic types.
 //!
-//! This is not where the log or the state machine live; it is the one list of types that
-//! [`crate::log_store`], [`crate::checkpoint`] and the rest of this room share, so that no
-//! openraft type needs to be spelled with its parameters twice. Nothing outside `replica/` names
-//! anything from here except [`MemberAddress`].
+//! [`crate::log_store`], [`crate::checkpoint`] and `quorate_consensus` share these aliases, so that the type
+//! parameters are spelled out only once.
 
 use std::fmt;
 
@@ -21,7 +19,7 @@ openraft::declare_raft_types!(
         Node = MemberAddress,
 );
 
-/// What one log entry carries: an encoded batch of core commands, opaque to Raft and to the log.
+/// The payload of a log entry: an encoded batch of core commands, opaque to Raft and to the log.
 ///
 /// The bytes are reference-counted: the log's cache, the replication streams and apply share them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,12 +27,12 @@ openraft::declare_raft_types!(
 pub struct Payload(pub Bytes);
 
 impl Payload {
-    /// How many bytes the batch takes.
+    /// Returns the payload's length in bytes.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is nothing in it.
+    /// Returns whether the payload is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -46,7 +44,7 @@ impl From<Bytes> for Payload {
     }
 }
 
-// Payloads hold users' data: neither form shows more than the length.
+// Payloads hold user data, so `Display` and `Debug` show only the length.
 impl fmt::Display for Payload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} bytes", self.0.len())
@@ -59,17 +57,17 @@ impl fmt::Debug for Payload {
     }
 }
 
-/// Where a member is reached. Part of the replicated membership, so every member knows it.
+/// A member's name and addresses. Part of the replicated membership, so all members know them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberAddress {
     // The order is part of the stored format: append only.
-    /// For people: shown in status and logs.
+    /// A human-readable name, shown in status output and logs.
     pub name: String,
     /// `host:port` for other members.
     pub peer: String,
     /// `host:port` for clients.
     pub client: String,
-    /// `host:port` of the metrics and health door.
+    /// `host:port` of the HTTP listener for metrics and health checks.
     pub http: String,
 }
 
@@ -79,25 +77,25 @@ impl fmt::Display for MemberAddress {
     }
 }
 
-/// Who led when an entry was proposed: (term, member). Totally ordered.
+/// The term and member id of the leader that proposed an entry. Totally ordered.
 pub type LeaderId = alias::LeaderIdOf<TypeConfig>;
 /// The part of a [`LeaderId`] that committed entries carry.
 pub type CommittedLeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
-/// An entry's place in the log: who proposed it, and its index.
+/// An entry's id: the leader that proposed it, and its index.
 pub type LogId = alias::LogIdOf<TypeConfig>;
 /// One entry of the log.
 pub type Entry = alias::EntryOf<TypeConfig>;
-/// What an entry is about: nothing, a [`Payload`], or a membership.
+/// An entry's contents: blank, a [`Payload`], or a membership change.
 pub type EntryPayload = alias::PayloadOf<TypeConfig>;
-/// A vote given or a leadership acknowledged.
+/// A Raft vote: for a candidate, or committed for an established leader.
 pub type Vote = alias::VoteOf<TypeConfig>;
 /// The voters (in one or two configurations) and learners, with their addresses.
 pub type Membership = openraft::Membership<u64, MemberAddress>;
 /// A membership with the log id that set it.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
-/// What a snapshot stands for: its last log id and membership.
+/// A snapshot's last log id and membership.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
-/// Told when an append is on the disk, or that it failed.
+/// The callback that reports when an append is durable or has failed.
 pub type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
 /// The first and last log ids that a log store holds.
 pub type LogState = openraft::LogState<TypeConfig>;

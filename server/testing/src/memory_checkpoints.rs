@@ -1,4 +1,4 @@
-//! Checkpoints in memory, for the simulator: what is committed is durable, the rest goes in a crash.
+//! An in-memory checkpoint store. Committed checkpoints survive a simulated crash; staged changes do not.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor,
 };
 
-/// Checkpoints in memory. Clones share them, so one survives its simulated member.
+/// An in-memory [`CheckpointStore`]. Clones share the data, so it can outlive a simulated member.
 #[derive(Clone, Default)]
 pub struct MemoryCheckpoints(Arc<Mutex<Stored>>);
 
@@ -27,12 +27,12 @@ struct Stored {
 }
 
 impl MemoryCheckpoints {
-    /// An empty store.
+    /// Creates an empty store.
     pub fn new() -> MemoryCheckpoints {
         MemoryCheckpoints::default()
     }
 
-    /// The member dies: what was not committed is gone, and its tickets and replacements are void.
+    /// Simulates a crash: discards staged changes and invalidates all tickets and replacements.
     pub fn crash(&self) {
         let mut stored = self.lock();
         stored.ticket += 1;
@@ -40,13 +40,13 @@ impl MemoryCheckpoints {
         stored.gathering.clear();
     }
 
-    /// Makes the next commit fail, once, leaving the old checkpoint.
+    /// Makes the next commit fail and leave the old checkpoint in place.
     pub fn fail_next_commit(&self) {
         self.lock().failures += 1;
     }
 
     fn lock(&self) -> MutexGuard<'_, Stored> {
-        self.0.lock().expect("no code panics while it holds the checkpoint")
+        self.0.lock().expect("no code panics while it holds the checkpoint lock")
     }
 }
 
@@ -63,7 +63,7 @@ impl Stored {
         Err(CheckpointError::Io {
             action: "sync",
             path: PathBuf::from("memory"),
-            source: io::Error::other("injected"),
+            source: io::Error::other("injected commit failure"),
         })
     }
 }
@@ -121,7 +121,7 @@ struct MemoryReplacement {
     store: MemoryCheckpoints,
     life: u64,
     records: BTreeMap<Bytes, Bytes>,
-    /// There once it was sealed.
+    /// Set by [`Replacement::seal`].
     meta: Option<CheckpointMeta>,
 }
 
@@ -138,7 +138,7 @@ impl Replacement for MemoryReplacement {
 
     fn finish(self: Box<Self>) -> Result<(), CheckpointError> {
         let mut stored = self.store.lock();
-        // A task of a member that died must not write into its next life.
+        // A task from before a simulated crash must not write to the restarted member's store.
         if stored.life != self.life || self.meta.is_none() {
             return Err(CheckpointError::Superseded);
         }

@@ -1,10 +1,9 @@
-//! [`Files`] in memory, for the simulator: durable and volatile parts, crashes, faults.
+//! An in-memory [`Files`] implementation with simulated crashes and injected faults.
 //!
-//! A file has the bytes that a running process sees and, apart, the bytes that the disk holds for
-//! sure; a directory has both for its names. [`MemoryFiles::crash`] keeps only what was synced,
-//! plus, sector by sector as the caller's dice fall, some of what was not: that is how a power
-//! loss tears a write. Handles from before a crash are dead: a task that outlives its simulated
-//! member cannot write into the next life.
+//! Each file and directory has volatile contents, which a running process sees, and durable contents.
+//! [`MemoryFiles::crash`] keeps the synced data plus the unsynced sectors that the caller selects, which
+//! models torn writes after a power loss. A crash invalidates all open handles, so a task that outlives its
+//! simulated member cannot write to the restarted member's disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_storage::files::{File, Files};
 
-/// Writes survive a power loss or not in units of this size.
+/// The unit of atomic writes in a power loss, in bytes.
 const SECTOR: usize = 512;
 
 /// A fault to inject.
@@ -21,26 +20,26 @@ const SECTOR: usize = 512;
 pub enum Fault {
     /// The next write fails with "no space left on device".
     WriteFails,
-    /// The next sync fails, and as in a kernel what it should have written counts as written from
-    /// then on: no later sync makes it durable, unless it is written again.
+    /// The next sync fails. As in Linux, the dirty data is then marked clean, so a later sync does not
+    /// persist it unless it is written again.
     SyncFails,
-    /// The process is killed on its way to the next sync: the sync fails, and what was written
-    /// waits for the next one, which a later process may ask for.
+    /// The process is killed just before the next sync. The sync fails, but the data stays dirty, so a later
+    /// process can still sync it.
     KilledBeforeSync,
 }
 
-/// A file system in memory. Clones share it.
+/// An in-memory file system. Clones share the same files.
 #[derive(Clone, Default)]
 pub struct MemoryFiles(Arc<Mutex<Disk>>);
 
 #[derive(Default)]
 struct Disk {
-    /// Names as a running process sees them.
+    /// The directory entries that a running process sees.
     names: BTreeMap<PathBuf, Node>,
-    /// Names as they would be found after a crash.
+    /// The directory entries that survive a crash.
     durable_names: BTreeMap<PathBuf, Node>,
     life: u64,
-    /// Each with the operations of its kind until it happens.
+    /// Pending faults, each with the number of matching operations left until it fires.
     faults: Vec<(u64, Fault)>,
     syncs: u64,
 }
@@ -57,19 +56,18 @@ struct Content {
     durable: Vec<u8>,
     /// Byte ranges written since the last sync.
     dirty: Vec<(usize, usize)>,
-    /// Byte ranges that a failed sync has left behind: seen, perhaps on the disk, never synced.
+    /// Byte ranges whose sync failed. They are readable and may survive a crash, but later syncs skip them.
     failed: Vec<(usize, usize)>,
 }
 
 impl MemoryFiles {
-    /// An empty file system.
+    /// Creates an empty file system.
     pub fn new() -> MemoryFiles {
         MemoryFiles::default()
     }
 
-    /// The power goes: every file and directory falls back to what was synced. Each unsynced sector
-    /// of a written range survives if `survives()` says so, so a write may be torn anywhere.
-    /// Handles opened before are dead.
+    /// Simulates a power loss: every file and directory reverts to its synced state. Each unsynced sector is
+    /// kept if `survives()` returns true, so writes can be torn. Open handles become invalid.
     pub fn crash(&self, mut survives: impl FnMut() -> bool) {
         let mut disk = self.disk();
         disk.life += 1;
@@ -94,7 +92,8 @@ impl MemoryFiles {
                     start = end;
                 }
             }
-            // A file's length follows its surviving sectors, in whole pages as file systems do.
+            // Extend the file to cover its surviving sectors, rounded up to whole pages as real file systems
+            // do.
             if content.durable.len() > synced {
                 let pages = content.durable.len().next_multiple_of(4096).min(content.seen.len());
                 content.durable.resize(pages, 0);
@@ -113,12 +112,12 @@ impl MemoryFiles {
         self.disk().faults.push((nth, fault));
     }
 
-    /// How many syncs of files succeeded: what a test of group commit counts.
+    /// Returns the number of successful file syncs. Group commit tests use it.
     pub fn syncs(&self) -> u64 {
         self.disk().syncs
     }
 
-    /// A file's bytes as a running process sees them, for tests that look at or damage them.
+    /// Returns a file's contents as a running process sees them.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         match self.disk().names.get(path) {
             Some(Node::File(content)) => Some(lock(content).seen.clone()),
@@ -126,7 +125,8 @@ impl MemoryFiles {
         }
     }
 
-    /// Replaces a file's bytes, durably, behind everybody's back: damage for tests.
+    /// Durably replaces a file's contents without affecting open handles. Tests use it to simulate
+    /// corruption.
     pub fn overwrite(&self, path: &Path, bytes: Vec<u8>) {
         let content = Content { seen: bytes.clone(), durable: bytes, ..Content::default() };
         let node = Node::File(Arc::new(Mutex::new(content)));
@@ -254,7 +254,7 @@ impl Files for MemoryFiles {
         let current: Vec<_> =
             disk.names.iter().filter(|(name, _)| inside(name)).map(|(n, k)| (n.clone(), k.clone())).collect();
         disk.durable_names.extend(current);
-        // What leads to a synced directory is taken as durable: our directories are made once.
+        // Treat the ancestors of a synced directory as durable. Quorate creates its directories only once.
         for ancestor in path.ancestors().skip(1) {
             disk.durable_names.insert(ancestor.to_path_buf(), Node::Directory);
         }
@@ -404,7 +404,7 @@ mod tests {
             file.write_at(0, b"x").expect("write");
             files.inject(Fault::KilledBeforeSync);
             assert!(file.sync().is_err());
-            let next = files.open(Path::new("/d/f")).expect("there");
+            let next = files.open(Path::new("/d/f")).expect("it exists");
             assert_eq!(files.contents(Path::new("/d/f")).as_deref(), Some(&b"x"[..]));
             if is_synced {
                 next.sync().expect("sync");
@@ -419,11 +419,11 @@ mod tests {
     fn what_was_read_of_a_replaced_file_is_what_a_power_loss_leaves() {
         let (files, _) = one_file();
         let path = Path::new("/d/small");
-        quorate_storage::files::replace_whole(&files, path, b"old").expect("durable");
-        // The file's sync is the first, its directory's the second.
+        quorate_storage::files::replace_whole(&files, path, b"old").expect("the write succeeds");
+        // The first sync is for the file, the second for its directory.
         files.inject_at(2, Fault::KilledBeforeSync);
         assert!(quorate_storage::files::replace_whole(&files, path, b"new").is_err());
-        let read = quorate_storage::files::read_whole(&files, path).expect("whole");
+        let read = quorate_storage::files::read_whole(&files, path).expect("the data is valid");
         files.crash(|| false);
         assert_eq!(files.contents(path), Some(read));
     }

@@ -1,5 +1,5 @@
-//! Checkpoints and snapshots: the loaded state is the one that was frozen, or a refusal says what is wrong,
-//! where, and what to do.
+//! Tests checkpoints and snapshots. Loading must return exactly the frozen state, or an error that gives the
+//! problem, its location and the remedy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn checkpoint(
     block_on(checkpointer.checkpoint(world.clone())).map(|done| done.expect("something to write"))
 }
 
-/// Writes checkpoints of a changing world, small and large, and loads each again.
+/// Writes small and large checkpoints of a changing tree, and verifies each by loading it.
 fn checkpoints_come_back(open: impl Fn() -> Arc<dyn CheckpointStore>) {
     let world = Arc::new(World::new());
     let mut previous = None;
@@ -36,13 +36,14 @@ fn checkpoints_come_back(open: impl Fn() -> Arc<dyn CheckpointStore>) {
         world.change(commands);
         let expected = (world.meta(), world.records());
         let store = open();
-        let done = checkpoint(store.clone(), &world).expect("durable");
+        let done = checkpoint(store.clone(), &world).expect("the write succeeds");
         assert_eq!((&done.meta, &done.previous), (&expected.0, &previous));
         drop(store);
 
         let store = open();
-        assert!(stored(store.as_ref()) == expected.1, "the records are the frozen state's");
-        let (state, meta) = load_state(store.as_ref(), place(), 0).expect("whole").expect("there");
+        assert!(stored(store.as_ref()) == expected.1, "the stored records match the frozen state");
+        let (state, meta) =
+            load_state(store.as_ref(), place(), 0).expect("the data is valid").expect("it exists");
         assert_eq!((state.digest(), meta), (expected.0.digest, expected.0.clone()));
         assert!(state.all_records().eq(expected.1));
         assert_eq!(state.recompute_digest(), state.digest());
@@ -62,7 +63,7 @@ fn checkpoints_too_large_for_one_batch_come_back() {
     let open = || SledCheckpoints::open_sized(directory.path(), 64 << 10, 64 << 10).expect("opened");
     checkpoints_come_back(|| Arc::new(open()));
     let left = std::fs::read_dir(directory.path()).expect("a directory").count();
-    assert_eq!(left, 2, "a checkpoint, CURRENT, and no runs");
+    assert_eq!(left, 2, "only the checkpoint and CURRENT remain");
 }
 
 #[test]
@@ -77,7 +78,7 @@ fn large_values_stay_in_the_synced_file() {
     let world = Arc::new(World::new());
     world.grow(60, 900_000);
     let store = Arc::new(SledCheckpoints::open(directory.path()).expect("opened"));
-    checkpoint(store, &world).expect("durable");
+    checkpoint(store, &world).expect("the write succeeds");
     let current = std::fs::read_to_string(directory.path().join("CURRENT")).expect("readable");
     let blobs = directory.path().join(current.split(' ').next().expect("a name")).join("blobs");
     assert_eq!(std::fs::read_dir(blobs).expect("a directory").count(), 0, "sled never syncs blobs");
@@ -88,34 +89,35 @@ fn a_failed_checkpoint_leaves_the_old_one() {
     let store = MemoryCheckpoints::new();
     let world = Arc::new(World::new());
     world.change(50);
-    let first = checkpoint(Arc::new(store.clone()), &world).expect("durable");
+    let first = checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
     let before = stored(&store);
     world.change(100);
     store.fail_next_commit();
     assert!(checkpoint(Arc::new(store.clone()), &world).is_err());
-    assert_eq!(store.meta().expect("known"), Some(first.meta));
+    assert_eq!(store.meta().expect("the read succeeds"), Some(first.meta));
     assert!(stored(&store) == before);
 }
 
 #[test]
 fn a_crash_voids_what_was_being_written() {
     let store = MemoryCheckpoints::new();
-    let ticket = store.begin().expect("begun");
+    let ticket = store.begin().expect("the checkpoint begins");
     let meta = World::new().meta();
-    let mut replacement = store.begin_replacement().expect("begun");
-    replacement.seal(&meta).expect("whole");
+    let mut replacement = store.begin_replacement().expect("the checkpoint begins");
+    replacement.seal(&meta).expect("the data is valid");
     store.crash();
     assert!(matches!(store.stage(ticket, Vec::new()), Err(CheckpointError::Superseded)));
     assert!(matches!(store.commit(ticket, &meta), Err(CheckpointError::Superseded)));
     assert!(matches!(replacement.finish(), Err(CheckpointError::Superseded)));
-    assert_eq!(store.meta().expect("known"), None);
+    assert_eq!(store.meta().expect("the read succeeds"), None);
 }
 
 #[test]
 fn a_checkpoint_that_the_log_cannot_continue_is_refused() {
     let meta = World::new().meta();
     check_reaches(None, None, place()).expect("nothing was purged");
-    check_reaches(Some(&meta), Some(meta.applied), place()).expect("the log goes on right behind it");
+    check_reaches(Some(&meta), Some(meta.applied), place())
+        .expect("the log continues right after the checkpoint");
     let later = Some(id(1, meta.applied.index + 1));
     for found in [None, Some(&meta)] {
         let error = check_reaches(found, later, place()).expect_err("a gap").to_string();
@@ -125,7 +127,7 @@ fn a_checkpoint_that_the_log_cannot_continue_is_refused() {
 
 fn sled_with(world: &Arc<World>, directory: &Path) -> Arc<SledCheckpoints> {
     let store = Arc::new(SledCheckpoints::open(directory).expect("opened"));
-    checkpoint(store.clone(), world).expect("durable");
+    checkpoint(store.clone(), world).expect("the write succeeds");
     store
 }
 
@@ -133,14 +135,14 @@ fn snapshots(directory: &Path) -> SnapshotStore {
     SnapshotStore::open(Arc::new(DiskFiles), directory.join("snapshots")).expect("opened")
 }
 
-/// Every piece of a snapshot of this world.
+/// Builds a snapshot of the tree and returns its pieces.
 fn pieces_of(world: &Arc<World>) -> Vec<Bytes> {
     let store = MemoryCheckpoints::new();
-    checkpoint(Arc::new(store.clone()), world).expect("durable");
+    checkpoint(Arc::new(store.clone()), world).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(MemoryFiles::new()), "/snapshots").expect("opened");
     let file = files.build(&store).expect("built");
-    let mut reader = files.reader(&file.path).expect("whole");
-    std::iter::from_fn(|| reader.next_piece().expect("whole")).collect()
+    let mut reader = files.reader(&file.path).expect("the data is valid");
+    std::iter::from_fn(|| reader.next_piece().expect("the data is valid")).collect()
 }
 
 fn receive(store: &dyn CheckpointStore, pieces: &[Bytes]) -> Result<Received, CheckpointError> {
@@ -153,7 +155,10 @@ fn receive(store: &dyn CheckpointStore, pieces: &[Bytes]) -> Result<Received, Ch
 
 #[test]
 fn a_snapshot_brings_a_peer_to_the_same_state() {
-    let (ours, theirs) = (tempfile::tempdir().expect("made"), tempfile::tempdir().expect("made"));
+    let (ours, theirs) = (
+        tempfile::tempdir().expect("the directory is created"),
+        tempfile::tempdir().expect("the directory is created"),
+    );
     let world = Arc::new(World::new());
     world.change(3000);
     world.grow(2, 1_000_000);
@@ -162,41 +167,41 @@ fn a_snapshot_brings_a_peer_to_the_same_state() {
     let files = snapshots(ours.path());
     let file = files.build(store.as_ref()).expect("built");
     assert_eq!(file.meta, expected.0);
-    assert_eq!(files.build(store.as_ref()).expect("there already"), file);
+    assert_eq!(files.build(store.as_ref()).expect("the file is reused"), file);
     assert_eq!(files.newest().expect("readable"), Some(file.clone()));
 
-    // The peer has a state of its own, which goes.
+    // The peer has a different state, which the snapshot replaces.
     let other = Arc::new(World::new());
     other.change(700);
     let peer = sled_with(&other, theirs.path());
-    let ticket = peer.begin().expect("begun");
-    let mut reader = files.reader(&file.path).expect("whole");
-    let pieces: Vec<Bytes> = std::iter::from_fn(|| reader.next_piece().expect("whole")).collect();
+    let ticket = peer.begin().expect("the checkpoint begins");
+    let mut reader = files.reader(&file.path).expect("the data is valid");
+    let pieces: Vec<Bytes> = std::iter::from_fn(|| reader.next_piece().expect("the data is valid")).collect();
     assert!(pieces.len() > 3, "{} pieces", pieces.len());
-    let received = receive(peer.as_ref(), &pieces).expect("whole");
-    let (state, meta) = received.install().expect("current");
+    let received = receive(peer.as_ref(), &pieces).expect("the data is valid");
+    let (state, meta) = received.install().expect("the checkpoint is installed");
     assert_eq!((state.digest(), &meta), (expected.0.digest, &expected.0));
     assert!(state.all_records().eq(expected.1.iter().cloned()));
     assert!(stored(peer.as_ref()) == expected.1);
-    // A checkpoint that was being written meanwhile is of the state that is gone.
+    // A checkpoint begun before the installation belongs to the replaced state, so it cannot commit.
     assert!(matches!(peer.commit(ticket, &other.meta()), Err(CheckpointError::Superseded)));
     drop(peer);
     let peer = SledCheckpoints::open(theirs.path()).expect("opened");
-    assert_eq!(peer.meta().expect("known"), Some(expected.0));
+    assert_eq!(peer.meta().expect("the read succeeds"), Some(expected.0));
     assert!(stored(&peer) == expected.1);
-    assert!(!theirs.path().join("checkpoint-0000000001").exists(), "the old one is gone");
+    assert!(!theirs.path().join("checkpoint-0000000001").exists(), "the old checkpoint is removed");
 }
 
 #[test]
 fn a_newer_snapshot_file_replaces_the_older_and_leftovers_go() {
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let world = Arc::new(World::new());
     world.change(100);
     let store = sled_with(&world, directory.path());
     let files = snapshots(directory.path());
     let first = files.build(store.as_ref()).expect("built");
     world.change(100);
-    checkpoint(store.clone(), &world).expect("durable");
+    checkpoint(store.clone(), &world).expect("the write succeeds");
     let second = files.build(store.as_ref()).expect("built");
     assert!(!first.path.exists() && second.path.exists());
 
@@ -214,11 +219,11 @@ fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
     let (files, store) = (MemoryFiles::new(), MemoryCheckpoints::new());
     let world = Arc::new(World::new());
     world.change(100);
-    checkpoint(Arc::new(store.clone()), &world).expect("durable");
+    checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
     let first = snapshots.build(&store).expect("built");
     world.change(100);
-    checkpoint(Arc::new(store.clone()), &world).expect("durable");
+    checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
     for fault in [Fault::WriteFails, Fault::SyncFails] {
         files.inject(fault);
         assert!(snapshots.build(&store).is_err(), "{fault:?}");
@@ -229,17 +234,16 @@ fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
     let second = snapshots.build(&store).expect("built");
     files.crash(|| false);
     let again = SnapshotStore::open(Arc::new(files), "/snapshots").expect("opened");
-    assert_eq!(again.newest().expect("readable"), Some(second), "what was built is durable");
+    assert_eq!(again.newest().expect("readable"), Some(second), "the new snapshot survives a crash");
 }
 
-/// A small snapshot file, damaged: the reader refuses it with name and offset, a peer takes
-/// nothing from it.
+/// Corrupts a small snapshot file in every way. The reader must reject it with the file name and offset.
 #[test]
 fn every_truncation_and_flipped_bit_of_a_snapshot_is_refused() {
     let (files, store) = (MemoryFiles::new(), MemoryCheckpoints::new());
     let world = Arc::new(World::new());
     world.grow(10, 20);
-    checkpoint(Arc::new(store.clone()), &world).expect("durable");
+    checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
     let path = snapshots.build(&store).expect("built").path;
     let good = files.contents(&path).expect("a file");
@@ -256,10 +260,10 @@ fn every_truncation_and_flipped_bit_of_a_snapshot_is_refused() {
             text.contains("offset") || matches!(error, CheckpointError::UnknownFormat { .. }),
             "{what}: {text}"
         );
-        assert_eq!(snapshots.newest().expect("passed over"), None, "{what}");
+        assert_eq!(snapshots.newest().expect("corrupt files are skipped"), None, "{what}");
     };
     for length in 0..good.len() {
-        read(good[..length].to_vec(), &format!("cut to {length}"));
+        read(good[..length].to_vec(), &format!("truncated to {length}"));
     }
     for bit in 0..good.len() * 8 {
         let mut bad = good.clone();
@@ -268,7 +272,7 @@ fn every_truncation_and_flipped_bit_of_a_snapshot_is_refused() {
     }
     let mut longer = good.clone();
     longer.push(0);
-    read(longer, "a byte more");
+    read(longer, "one trailing byte");
 }
 
 #[test]
@@ -277,7 +281,7 @@ fn a_peer_takes_a_snapshot_whole_or_not_at_all() {
     world.change(2000);
     world.grow(3, 900_000);
     let pieces = pieces_of(&world);
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let own = Arc::new(World::new());
     own.change(50);
     let expected = (own.meta(), own.records());
@@ -298,63 +302,66 @@ fn a_peer_takes_a_snapshot_whole_or_not_at_all() {
         }
         assert!(receive(store.as_ref(), &bad).is_err(), "round {round}");
     }
-    assert_eq!(store.meta().expect("known"), Some(expected.0));
+    assert_eq!(store.meta().expect("the read succeeds"), Some(expected.0));
     assert!(stored(store.as_ref()) == expected.1);
     drop(store);
     let left: Vec<_> = std::fs::read_dir(directory.path()).expect("a directory").collect();
-    assert_eq!(left.len(), 2, "no trace of them: {left:?}");
+    assert_eq!(left.len(), 2, "rejected snapshots leave no files: {left:?}");
 }
 
-/// Raft may have no use for a snapshot by the time that it has arrived: a leader of the past sent it,
-/// and this member is far ahead of it.
+/// Raft may discard a received snapshot, for example if a former leader sent it and this member is already
+/// further ahead.
 #[test]
 fn a_snapshot_that_is_not_installed_leaves_the_checkpoint_as_it_was() {
     let (past, world) = (Arc::new(World::new()), Arc::new(World::new()));
     past.change(300);
     let late = pieces_of(&past);
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     world.change(800);
     let store = sled_with(&world, directory.path());
-    let before = (store.meta().expect("known"), stored(store.as_ref()));
-    let received = receive(store.as_ref(), &late).expect("whole");
-    assert!((store.meta().expect("known"), stored(store.as_ref())) == before, "it is not current yet");
-    // Life goes on meanwhile, and the next checkpoint holds only what has changed since the last.
+    let before = (store.meta().expect("the read succeeds"), stored(store.as_ref()));
+    let received = receive(store.as_ref(), &late).expect("the data is valid");
+    assert!(
+        (store.meta().expect("the read succeeds"), stored(store.as_ref())) == before,
+        "the snapshot is not installed yet"
+    );
+    // Writes continue, and the next checkpoint contains only the changes since the previous one.
     world.change(10);
     let done = checkpoint(store.clone(), &world).expect("not superseded");
     let expected = done.meta.clone();
     drop(received);
     drop(store);
     let store = SledCheckpoints::open(directory.path()).expect("opened");
-    let (_, meta) = load_state(&store, place(), 0).expect("whole").expect("there");
+    let (_, meta) = load_state(&store, place(), 0).expect("the data is valid").expect("it exists");
     assert_eq!(meta, expected);
     let left = std::fs::read_dir(directory.path()).expect("a directory").count();
-    assert_eq!(left, 2, "a checkpoint, CURRENT, and nothing of the other");
+    assert_eq!(left, 2, "only the checkpoint and CURRENT remain");
 }
 
-/// Two leaders may send at once; the one that is installed last stands, whichever was begun first.
+/// Two leaders may send snapshots concurrently. The one installed last wins, regardless of which began first.
 #[test]
 fn two_snapshots_on_their_way_do_not_meet() {
     let (past, world) = (Arc::new(World::new()), Arc::new(World::new()));
     past.change(100);
     world.change(200);
     let (older, newer) = (pieces_of(&past), pieces_of(&world));
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let store = sled_with(&Arc::new(World::new()), directory.path());
-    let last = receive(store.as_ref(), &newer).expect("whole");
-    receive(store.as_ref(), &older).and_then(Received::install).expect("current");
-    let (_, meta) = last.install().expect("current");
+    let last = receive(store.as_ref(), &newer).expect("the data is valid");
+    receive(store.as_ref(), &older).and_then(Received::install).expect("the checkpoint is installed");
+    let (_, meta) = last.install().expect("the checkpoint is installed");
     drop(store);
     let store = SledCheckpoints::open(directory.path()).expect("opened");
-    assert_eq!(store.meta().expect("known"), Some(meta));
-    load_state(&store, place(), 0).expect("whole").expect("there");
+    assert_eq!(store.meta().expect("the read succeeds"), Some(meta));
+    load_state(&store, place(), 0).expect("the data is valid").expect("it exists");
 }
 
-/// sled writes a small file beside its log at every open; a crash, or a full disk, leaves it half.
+/// sled writes a small snapshot file on every open. A crash or a full disk can leave it incomplete.
 #[test]
 fn a_half_written_file_of_sleds_own_is_no_damage() {
     let world = Arc::new(World::new());
     world.change(300);
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let expected = (world.meta(), world.records());
     drop(sled_with(&world, directory.path()));
     for half in [&b""[..], &[7; 100]] {
@@ -362,13 +369,13 @@ fn a_half_written_file_of_sleds_own_is_no_damage() {
         std::fs::write(&leftover, half).expect("written");
         let store = SledCheckpoints::open(directory.path()).expect("opened");
         assert!(!leftover.exists());
-        assert_eq!(store.meta().expect("known"), Some(expected.0.clone()));
+        assert_eq!(store.meta().expect("the read succeeds"), Some(expected.0.clone()));
         assert!(stored(&store) == expected.1);
     }
 }
 
 fn copy_tree(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).expect("made");
+    std::fs::create_dir_all(to).expect("the directory is created");
     for entry in std::fs::read_dir(from).expect("a directory") {
         let path = entry.expect("readable").path();
         let target = to.join(path.file_name().expect("a name"));
@@ -380,14 +387,14 @@ fn copy_tree(from: &Path, to: &Path) {
     }
 }
 
-/// A crash at each step of an installation, played by copying the directory as it is then.
+/// Simulates a crash at each step of a snapshot installation by copying the directory at that step.
 #[test]
 fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
     let (old_world, new_world) = (Arc::new(World::new()), Arc::new(World::new()));
     old_world.change(300);
     new_world.change(900);
     let pieces = pieces_of(&new_world);
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
     let old = (Some(old_world.meta()), old_world.records());
     let store = sled_with(&old_world, &home);
@@ -396,15 +403,16 @@ fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
         copy_tree(&home, &copy);
         copy
     };
-    let mut receiver = SnapshotReceiver::begin(store.as_ref(), &pieces[0], place(), 0).expect("begun");
+    let mut receiver =
+        SnapshotReceiver::begin(store.as_ref(), &pieces[0], place(), 0).expect("the checkpoint begins");
     let begun = image("begun");
     for piece in &pieces[1..] {
-        receiver.piece(piece.clone()).expect("whole");
+        receiver.piece(piece.clone()).expect("the data is valid");
     }
     let filled = image("filled");
-    let received = receiver.finish().expect("whole");
+    let received = receiver.finish().expect("the data is valid");
     let sealed = image("sealed");
-    let (state, meta) = received.install().expect("current");
+    let (state, meta) = received.install().expect("the checkpoint is installed");
     let new = (Some(meta), state.all_records().collect::<Vec<_>>());
     let finished = image("finished");
     drop(store);
@@ -413,7 +421,7 @@ fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
     let named = image("named");
     copy_tree(&sealed, &named);
     std::fs::rename(finished.join("CURRENT"), named.join("CURRENT.tmp")).expect("renamed");
-    // CURRENT names the new one, and the old one was not removed yet.
+    // CURRENT names the new checkpoint, but the old one has not been removed yet.
     let switched = directory.path().join("switched");
     copy_tree(&sealed, &switched);
     copy_tree(&home, &switched);
@@ -421,15 +429,15 @@ fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
 
     let found = |path: &PathBuf| {
         let store = SledCheckpoints::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        (store.meta().expect("known"), stored(&store))
+        (store.meta().expect("the read succeeds"), stored(&store))
     };
     for path in [&begun, &filled, &sealed, &named] {
-        assert!(found(path) == old, "{} holds the old one", path.display());
-        assert!(!path.join("checkpoint-0000000002").exists(), "the unfinished one is removed");
+        assert!(found(path) == old, "{} holds the old checkpoint", path.display());
+        assert!(!path.join("checkpoint-0000000002").exists(), "the incomplete checkpoint is removed");
     }
     for path in [&switched, &finished, &home] {
-        assert!(found(path) == new, "{} holds the new one", path.display());
-        assert!(!path.join("checkpoint-0000000001").exists(), "the old one is removed");
+        assert!(found(path) == new, "{} holds the new checkpoint", path.display());
+        assert!(!path.join("checkpoint-0000000001").exists(), "the old checkpoint is removed");
     }
 }
 
@@ -437,7 +445,7 @@ fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
 fn a_lost_or_damaged_store_is_refused_never_taken_for_an_empty_one() {
     let world = Arc::new(World::new());
     world.change(400);
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
     drop(sled_with(&world, &home));
     let refused = |name: &str, damage: &dyn Fn(&Path)| {
@@ -445,7 +453,7 @@ fn a_lost_or_damaged_store_is_refused_never_taken_for_an_empty_one() {
         copy_tree(&home, &copy);
         damage(&copy);
         let opened = SledCheckpoints::open(&copy).and_then(|store| load_state(&store, &copy, 0));
-        let Err(error) = opened else { panic!("{name}: it was opened") };
+        let Err(error) = opened else { panic!("{name}: the damaged store was opened") };
         assert!(error.to_string().contains(name), "{error}");
     };
     let database = "checkpoint-0000000001/db";
@@ -459,21 +467,21 @@ fn a_lost_or_damaged_store_is_refused_never_taken_for_an_empty_one() {
         std::fs::remove_dir_all(at.join("checkpoint-0000000001")).expect("removed")
     });
 
-    // Set aside on the operator's word, the directory begins anew and the old one is kept.
+    // After `set_aside`, the store is empty and the old files are preserved.
     let copy = directory.path().join("aside");
     copy_tree(&home, &copy);
     let kept = SledCheckpoints::set_aside(&copy).expect("moved");
-    assert_eq!(SledCheckpoints::open(&copy).expect("fresh").meta().expect("known"), None);
+    assert_eq!(SledCheckpoints::open(&copy).expect("fresh").meta().expect("the read succeeds"), None);
     assert!(kept.join("checkpoint-0000000001/db").exists() && kept.join("CURRENT").exists());
 }
 
-/// A damaged checkpoint beside a snapshot file and a log: rebuilt if that gives the whole state.
+/// A corrupt checkpoint is rebuilt only if the snapshot and the log together cover the whole state.
 #[test]
 fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     let world = Arc::new(World::new());
     world.change(300);
     let expected = (world.meta(), world.records());
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
     let store = sled_with(&world, &home);
     let purged = Some(expected.0.applied);
@@ -484,37 +492,40 @@ fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     let none = snapshots(&directory.path().join("none"));
     let on_disk = Disk::machine().checkpoints;
 
-    let opened = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("whole");
+    let opened = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("the data is valid");
     assert_eq!(opened.loaded.map(|(_, meta)| meta), Some(expected.0.clone()));
     drop(opened.store);
-    assert!(open_or_rebuild(&on_disk, &home, &files, beyond, 0).is_err(), "nothing reaches that far");
+    assert!(
+        open_or_rebuild(&on_disk, &home, &files, beyond, 0).is_err(),
+        "the log was purged beyond the checkpoint and the snapshot"
+    );
 
     let damage = || std::fs::write(home.join("checkpoint-0000000001/db"), "").expect("written");
     damage();
     let error = open_or_rebuild(&on_disk, &home, &none, purged, 0)
         .err()
-        .expect("nothing makes up for it")
+        .expect("there is no snapshot to rebuild from")
         .to_string();
     assert!(error.contains("home") && error.contains("quorate cluster replace"), "{error}");
 
     let opened = open_or_rebuild(&on_disk, &home, &files, purged, 0).expect("rebuilt from the file");
     assert!(opened.loaded.expect("a state").0.all_records().eq(expected.1.iter().cloned()));
     drop(opened.store);
-    let again = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("durable");
+    let again = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("the write succeeds");
     assert_eq!(again.loaded.map(|(_, meta)| meta), Some(expected.0));
     drop(again.store);
 
     std::fs::remove_file(home.join("CURRENT")).expect("removed");
-    let opened = open_or_rebuild(&on_disk, &home, &none, None, 0).expect("the whole log is there");
+    let opened = open_or_rebuild(&on_disk, &home, &none, None, 0).expect("the log was never purged");
     assert!(opened.loaded.is_none());
 }
 
-/// Flips bits of sled's file: the state comes back whole, or it is refused; never another state.
+/// Flips bits in sled's file. Loading must either return the original state or fail.
 #[test]
 fn flipped_bits_of_the_store_never_give_another_state() {
     let world = Arc::new(World::new());
     world.change(300);
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
     let expected = (world.meta(), world.records());
     drop(sled_with(&world, &home));
@@ -536,10 +547,10 @@ fn flipped_bits_of_the_store_never_give_another_state() {
                 assert!(state.all_records().eq(expected.1.iter().cloned()), "bit {bit}");
                 whole += 1;
             }
-            // sled may have cut its own tail off: then there is no checkpoint, which the log, being
-            // purged, does not continue.
+            // sled may have truncated its own log, leaving no checkpoint. Startup then fails because the Raft
+            // log was purged.
             Ok(None) => {
-                check_reaches(None, Some(id(1, 1)), &copy).expect_err("refused");
+                check_reaches(None, Some(id(1, 1)), &copy).expect_err("the log was purged");
                 refused += 1;
             }
             Err(error) => {
@@ -549,13 +560,13 @@ fn flipped_bits_of_the_store_never_give_another_state() {
         }
         std::fs::remove_dir_all(copy).expect("removed");
     }
-    println!("{whole} whole, {refused} refused");
+    println!("{whole} intact, {refused} rejected");
     assert!(refused > 0);
 }
 
 #[test]
 fn with_a_thread_of_its_own_the_work_is_the_same() {
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let world = Arc::new(World::new());
     world.change(500);
     let store = Arc::new(SledCheckpoints::open(directory.path()).expect("opened"));
@@ -564,11 +575,12 @@ fn with_a_thread_of_its_own_the_work_is_the_same() {
     let expected = world.records();
     let files = snapshots(directory.path());
     runtime.block_on(async {
-        let done = checkpointer.checkpoint(world.clone()).await.expect("durable").expect("something");
+        let done =
+            checkpointer.checkpoint(world.clone()).await.expect("the write succeeds").expect("something");
         let file = checkpointer.run(move |store| files.build(store)).await.expect("done").expect("built");
         assert_eq!(file.meta, done.meta);
     });
     drop(checkpointer);
-    let store = SledCheckpoints::open(directory.path()).expect("the thread has let go of it");
+    let store = SledCheckpoints::open(directory.path()).expect("the thread has closed the store");
     assert!(stored(&store) == expected);
 }

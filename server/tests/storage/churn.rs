@@ -1,5 +1,5 @@
-//! Checkpoints that replace each other entirely come to an end on a busy machine. sled frees and cuts its
-//! file after such changes, and could wait for itself. The test keeps all processors busy.
+//! Tests that checkpoints which replace all records finish while all CPUs are busy. Such changes make sled
+//! free and truncate its file, which can deadlock its thread pool.
 
 use std::hint::spin_loop;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoin
 use quorate_storage::types::StoredMembership;
 
 const CHECKPOINTS: u32 = 15;
-/// Records of a checkpoint, and the bytes of each: blocks of a change log under a high load.
+/// Records per checkpoint and bytes per record. They model change log blocks under heavy load.
 const RECORDS: u32 = 2000;
 const RECORD: usize = 16_000;
-/// A checkpoint takes a second at most; this is a stand-still.
+/// A checkpoint takes at most a second, so exceeding this timeout indicates a deadlock.
 const STUCK: Duration = Duration::from_secs(60);
 
 #[test]
@@ -40,23 +40,23 @@ fn checkpoints_that_leave_nothing_of_the_one_before_come_to_an_end() {
         for round in 1..=CHECKPOINTS {
             checkpoint(&store, round);
             store.rest();
-            done.send(()).expect("somebody counts");
+            done.send(()).expect("the test is still receiving");
         }
     });
     for round in 1..=CHECKPOINTS {
         let ended = ends.recv_timeout(STUCK);
-        assert!(ended.is_ok(), "checkpoint {round} did not end");
+        assert!(ended.is_ok(), "checkpoint {round} did not finish");
     }
     is_over.store(true, Ordering::Relaxed);
 }
 
-/// Every record of the round before is removed, as many new ones take their place.
+/// Writes a checkpoint that deletes all records of the previous round and adds as many new ones.
 fn checkpoint(store: &SledCheckpoints, round: u32) {
     let record = |round: u32, number: u32, value: Option<Vec<u8>>| RecordWrite {
         key: [&[1][..], &round.to_be_bytes(), &number.to_be_bytes()].concat().into(),
         value: value.map(Into::into),
     };
-    let ticket = store.begin().expect("begun");
+    let ticket = store.begin().expect("the checkpoint begins");
     let gone = (0..RECORDS).map(|number| record(round - 1, number, None));
     let new = (0..RECORDS).map(|number| record(round, number, Some(vec![round as u8; RECORD])));
     store.stage(ticket, gone.chain(new).collect()).expect("staged");
@@ -67,5 +67,5 @@ fn checkpoint(store: &SledCheckpoints, round: u32) {
         digest: Digest(round.into()),
         rules: quorate_core::rules::Rules::FIRST,
     };
-    store.commit(ticket, &meta).expect("durable");
+    store.commit(ticket, &meta).expect("the write succeeds");
 }

@@ -1,4 +1,4 @@
-//! The log on a file system that takes its time to free a deleted file, as real ones do when it is closed.
+//! Tests the log on a file system where closing a deleted file is slow, as it is on real ones.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use quorate_testing::MemoryFiles;
 
 use crate::support::{appended, entry, id};
 
-/// Only a test that fails waits so long.
+/// Only a failing test waits this long.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 #[tokio::test]
@@ -23,29 +23,29 @@ async fn appends_go_on_while_a_purged_segment_is_freed() {
     let options = LogOptions { files: Arc::new(files), segment_bytes: 1000, ..LogOptions::new("/log") };
     let (mut log, _) = LogStore::open(options, Begin::New).expect("a new log");
     for index in 0..3 {
-        appended(&mut log, [entry(1, index, 1000)]).await.expect("durable");
+        appended(&mut log, [entry(1, index, 1000)]).await.expect("the write succeeds");
     }
     log.purge(id(1, 0)).await.expect("purged");
-    // The first may share a batch with the purge.
+    // Append twice, because the first append may share a batch with the purge.
     for index in 3..5 {
-        appended(&mut log, [entry(1, index, 10)]).await.expect("durable");
+        appended(&mut log, [entry(1, index, 10)]).await.expect("the write succeeds");
     }
-    release.send(()).expect("the log has its files");
-    assert_eq!(all_freed.recv_timeout(PATIENCE), Ok(true), "it is freed, and no append waited for it");
+    release.send(()).expect("the log still holds the file system");
+    assert_eq!(all_freed.recv_timeout(PATIENCE), Ok(true), "the segment is closed without blocking appends");
 }
 
-/// Closes a deleted file only when it is released.
+/// A file system that blocks the closing of a deleted file until the test releases it.
 #[derive(Clone)]
 struct Slow {
     files: MemoryFiles,
     released: Arc<Mutex<mpsc::Receiver<()>>>,
-    /// For each deleted file that is closed: whether it was released in time.
+    /// Reports, for each deleted file that is closed, whether the test released it before the timeout.
     freed: mpsc::Sender<bool>,
 }
 
 struct SlowFile {
     file: Arc<dyn File>,
-    /// Its name once it is published.
+    /// The file's final name, without the temporary suffix.
     path: PathBuf,
     slow: Slow,
 }

@@ -1,9 +1,9 @@
-//! kill -9 in the middle of appends and checkpoints: everything acknowledged is there afterwards, and nothing
-//! is there in part.
+//! Tests `kill -9` during appends and checkpoints. All acknowledged writes must survive, and no write may
+//! survive partially.
 //!
-//! The test runs itself as a child, which prints what is durable. The parent kills it at a random moment,
-//! opens what it left, and continues from there. Fifty times by default; `QUORATE_KILL_CYCLES` sets another
-//! number.
+//! The test binary runs itself as a child that prints each durable write. The parent kills the child at a
+//! random time, verifies its files, and restarts it. This repeats 50 times, or `QUORATE_KILL_CYCLES` times if
+//! set.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -24,7 +24,8 @@ use quorate_storage::types::{StoredMembership, TypeConfig, Vote};
 
 const DIRECTORY: &str = "QUORATE_KILL_DIRECTORY";
 
-/// A killed process leaves the page cache as it was, so memory serves as well as a disk, and faster.
+/// Creates a temporary directory, in memory if possible. A kill does not affect the page cache, so no disk is
+/// needed.
 fn scratch() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.expect("a directory")
@@ -34,7 +35,8 @@ fn cycles() -> u64 {
     std::env::var("QUORATE_KILL_CYCLES").ok().and_then(|count| count.parse().ok()).unwrap_or(50)
 }
 
-/// Runs a child, kills it after it has reported `reports` lines and a little more, and gives them.
+/// Runs a child, waits for `reports` lines plus the delay `then`, kills it, and returns all lines it
+/// reported.
 fn run_and_kill(child: &str, directory: &Path, reports: u64, then: Duration) -> Vec<String> {
     let mut process = Command::new(std::env::current_exe().expect("this test"))
         .args(["--exact", &format!("kill::{child}"), "--ignored", "--nocapture", "--quiet"])
@@ -46,7 +48,7 @@ fn run_and_kill(child: &str, directory: &Path, reports: u64, then: Duration) -> 
     let output = process.stdout.take().expect("piped");
     let mut lines = BufReader::new(output).lines().map_while(Result::ok).filter(|line| line.contains('@'));
     let mut reported: Vec<String> = lines.by_ref().take(reports as usize).collect();
-    assert_eq!(reported.len() as u64, reports, "the child ended by itself");
+    assert_eq!(reported.len() as u64, reports, "the child exited before it was killed");
     std::thread::sleep(then);
     process.kill().expect("SIGKILL");
     process.wait().expect("dead");
@@ -59,7 +61,7 @@ fn directory() -> PathBuf {
 }
 
 fn report(line: String) {
-    // One write, so that a kill leaves a whole line or none.
+    // Use a single write, so that a kill never leaves a partial line.
     let mut output = std::io::stdout().lock();
     output
         .write_all(format!("@{line}\n").as_bytes())
@@ -87,7 +89,12 @@ fn child_appends() {
         let directory = directory();
         let begin = if directory.join("log").exists() { Begin::Existing } else { Begin::New };
         let (mut log, _) = LogStore::open(log_options(&directory), begin).expect("opened");
-        let mut next = log.get_log_state().await.expect("known").last_log_id.map_or(1, |last| last.index + 1);
+        let mut next = log
+            .get_log_state()
+            .await
+            .expect("the read succeeds")
+            .last_log_id
+            .map_or(1, |last| last.index + 1);
         let mut dice = Dice(next);
         loop {
             let mut waiting = Vec::new();
@@ -100,11 +107,11 @@ fn child_appends() {
                 waiting.push((answer, next - 1));
             }
             for (answer, last) in waiting {
-                answer.await.expect("told").expect("durable");
+                answer.await.expect("the callback is called").expect("the write succeeds");
                 report(format!("entry {last}"));
             }
             if dice.below(10) == 0 {
-                log.save_vote(&Vote::new(next, 1)).await.expect("durable");
+                log.save_vote(&Vote::new(next, 1)).await.expect("the write succeeds");
                 report(format!("vote {next}"));
             }
             if next > 400 {
@@ -129,25 +136,30 @@ fn killed_appends_keep_what_was_acknowledged() {
             .unwrap_or_else(|error| panic!("cycle {cycle}: {error}"));
         torn += u32::from(opened.cut.is_some());
         runtime.block_on(async {
-            let state = log.get_log_state().await.expect("known");
+            let state = log.get_log_state().await.expect("the read succeeds");
             let last = state.last_log_id.expect("entries").index;
             assert!(
                 last >= acknowledged,
-                "cycle {cycle}: {last} is the last, {acknowledged} was acknowledged"
+                "cycle {cycle}: the log ends at {last}, but {acknowledged} was acknowledged"
             );
             let first = state.last_purged_log_id.map_or(1, |purged| purged.index + 1);
             let found = log.reader().try_get_log_entries(..).await.expect("readable");
             let expected: Vec<_> = (first..=last).map(|i| entry(1, i, (i % 700) as usize)).collect();
-            assert!(found == expected, "cycle {cycle}: the entries are not those appended");
-            let vote = log.reader().read_vote().await.expect("known").map_or(0, |vote| vote.leader_id().term);
-            assert!(vote >= voted, "cycle {cycle}: vote {vote} after {voted}");
+            assert!(found == expected, "cycle {cycle}: the entries differ from the appended ones");
+            let vote = log
+                .reader()
+                .read_vote()
+                .await
+                .expect("the read succeeds")
+                .map_or(0, |vote| vote.leader_id().term);
+            assert!(vote >= voted, "cycle {cycle}: the vote's term went back from {voted} to {vote}");
             assert!(log.reader().figures().segments < 20, "purged segments are deleted");
         });
     }
-    println!("{} lives, {torn} torn ends", cycles());
+    println!("{} cycles, {torn} torn tails", cycles());
 }
 
-/// What checkpoint `number` changes: half the time a few records, half the time many.
+/// Returns the changes of checkpoint `number`: a few records if it is even, many if it is odd.
 fn changes(number: u64) -> Vec<RecordWrite> {
     let mut dice = Dice(number);
     let count = if number.is_multiple_of(2) { 20 } else { 2000 };
@@ -181,7 +193,7 @@ fn meta(number: u64) -> CheckpointMeta {
 }
 
 fn open_checkpoints(directory: &Path) -> SledCheckpoints {
-    // So small that the large ones go by way of runs.
+    // Use small limits, so that the large checkpoints are written as runs.
     SledCheckpoints::open_sized(&directory.join("state"), 128 << 10, 256 << 10).expect("opened")
 }
 
@@ -189,26 +201,26 @@ fn open_checkpoints(directory: &Path) -> SledCheckpoints {
 #[ignore = "a child of `killed_checkpoints_are_whole`"]
 fn child_checkpoints() {
     let store = open_checkpoints(&directory());
-    let mut number = store.meta().expect("known").map_or(0, |meta| meta.applied.index);
+    let mut number = store.meta().expect("the read succeeds").map_or(0, |meta| meta.applied.index);
     report("open 0".into());
     loop {
         number += 1;
-        let ticket = store.begin().expect("begun");
+        let ticket = store.begin().expect("the checkpoint begins");
         for part in changes(number).chunks(100) {
             store.stage(ticket, part.to_vec()).expect("staged");
         }
-        store.commit(ticket, &meta(number)).expect("durable");
+        store.commit(ticket, &meta(number)).expect("the write succeeds");
         report(format!("checkpoint {number}"));
         if number.is_multiple_of(16) {
-            let mut replacement = store.begin_replacement().expect("begun");
+            let mut replacement = store.begin_replacement().expect("the checkpoint begins");
             let mut records = BTreeMap::new();
             (1..=number + 1).for_each(|number| apply(&mut records, number));
             for (key, value) in &records {
                 replacement.add(key, value).expect("added");
             }
             number += 1;
-            replacement.seal(&meta(number)).expect("durable");
-            replacement.finish().expect("current");
+            replacement.seal(&meta(number)).expect("the write succeeds");
+            replacement.finish().expect("the checkpoint is installed");
             report(format!("checkpoint {number}"));
         }
     }
@@ -224,8 +236,8 @@ fn killed_checkpoints_are_whole() {
         let reported = run_and_kill("child_checkpoints", scratch.path(), 1 + dice.below(4), wait);
         durable = numbers(&reported, "checkpoint").into_iter().max().unwrap_or(durable);
         let store = open_checkpoints(scratch.path());
-        let found = store.meta().expect("known").map_or(0, |meta| meta.applied.index);
-        assert!(found >= durable, "cycle {cycle}: at {found}, but {durable} was durable");
+        let found = store.meta().expect("the read succeeds").map_or(0, |meta| meta.applied.index);
+        assert!(found >= durable, "cycle {cycle}: recovered checkpoint {found}, but {durable} was durable");
         while modelled < found {
             modelled += 1;
             apply(&mut model, modelled);
@@ -239,5 +251,5 @@ fn killed_checkpoints_are_whole() {
             .expect("readable");
         assert!(records == model, "cycle {cycle}: the records are not those of checkpoint {found}");
     }
-    println!("{} lives, {modelled} checkpoints", cycles());
+    println!("{} cycles, {modelled} checkpoints", cycles());
 }

@@ -1,5 +1,5 @@
-//! The log on a damaged, torn, full or crashing disk: it returns the right entries, or a refusal that names
-//! file and offset.
+//! Tests the log with corruption, torn writes, full disks and crashes. It must return the correct entries, or
+//! an error that names the file and offset.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -37,52 +37,55 @@ fn segment(number: u64) -> PathBuf {
     Path::new(LOG).join(format!("log-{number:016}.seg"))
 }
 
-/// Every entry, vote, purge and truncation of a log's life, and what it must amount to.
+/// Entries, votes, truncations and purges all survive a restart.
 #[test]
 fn what_was_acknowledged_is_there_after_a_restart() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 2000);
     block_on(log.save_vote(&Vote::new(1, 1))).expect("saved");
     for index in 0..50 {
-        append(&mut log, [entry(1, index, 100)]).expect("durable");
+        append(&mut log, [entry(1, index, 100)]).expect("the write succeeds");
     }
     block_on(log.truncate_after(Some(id(1, 39)))).expect("truncated");
-    append(&mut log, (40..60).map(|index| entry(2, index, 80))).expect("durable");
+    append(&mut log, (40..60).map(|index| entry(2, index, 80))).expect("the write succeeds");
     block_on(log.save_vote(&Vote::new_committed(2, 3))).expect("saved");
-    block_on(log.save_committed(Some(id(2, 45)))).expect("noted");
+    block_on(log.save_committed(Some(id(2, 45)))).expect("the commit index is saved");
     block_on(log.purge(id(1, 20))).expect("purged");
-    append(&mut log, [entry(2, 60, 10)]).expect("durable");
+    append(&mut log, [entry(2, 60, 10)]).expect("the write succeeds");
     let expected = read_all(&mut log);
     assert_eq!(expected.len(), 40);
     drop(log);
     files.crash(|| false);
 
-    let mut log = reopen(&files, 2000).expect("whole");
+    let mut log = reopen(&files, 2000).expect("the data is valid");
     assert_eq!(read_all(&mut log), expected);
-    let state = block_on(log.get_log_state()).expect("known");
+    let state = block_on(log.get_log_state()).expect("the read succeeds");
     assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(id(1, 20)), Some(id(2, 60))));
-    assert_eq!(block_on(log.reader().read_vote()).expect("known"), Some(Vote::new_committed(2, 3)));
-    assert_eq!(block_on(log.read_committed()).expect("known"), Some(id(2, 45)));
+    assert_eq!(
+        block_on(log.reader().read_vote()).expect("the read succeeds"),
+        Some(Vote::new_committed(2, 3))
+    );
+    assert_eq!(block_on(log.read_committed()).expect("the read succeeds"), Some(id(2, 45)));
 }
 
 #[test]
 fn a_commit_index_beyond_what_became_durable_is_forgotten() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
-    append(&mut log, [entry(1, 1, 10)]).expect("durable");
-    block_on(log.save_committed(Some(id(1, 1)))).expect("noted");
+    append(&mut log, [entry(1, 1, 10)]).expect("the write succeeds");
+    block_on(log.save_committed(Some(id(1, 1)))).expect("the commit index is saved");
     block_on(log.flush()).expect("flushed");
-    block_on(log.save_committed(Some(id(1, 9)))).expect("noted");
-    append(&mut log, [entry(1, 2, 10)]).expect("durable");
+    block_on(log.save_committed(Some(id(1, 9)))).expect("the commit index is saved");
+    append(&mut log, [entry(1, 2, 10)]).expect("the write succeeds");
     drop(log);
-    let mut log = reopen(&files, 1 << 20).expect("whole");
-    assert_eq!(block_on(log.read_committed()).expect("known"), Some(id(1, 1)));
+    let mut log = reopen(&files, 1 << 20).expect("the data is valid");
+    assert_eq!(block_on(log.read_committed()).expect("the read succeeds"), Some(id(1, 1)));
 }
 
 #[test]
 fn an_append_that_leaves_a_hole_or_overwrites_is_refused_and_changes_nothing() {
     let mut log = create(&MemoryFiles::new(), 1 << 20);
-    append(&mut log, [entry(1, 1, 10), entry(1, 2, 10)]).expect("durable");
+    append(&mut log, [entry(1, 1, 10), entry(1, 2, 10)]).expect("the write succeeds");
     for bad in [2, 3, 5] {
         assert!(append(&mut log, [entry(1, 3, 1), entry(1, bad, 10)]).is_err(), "index {bad}");
     }
@@ -94,36 +97,36 @@ fn an_append_that_leaves_a_hole_or_overwrites_is_refused_and_changes_nothing() {
 fn a_tail_that_contradicts_an_installed_snapshot_is_removed() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
-    append(&mut log, (1..20).map(|index| entry(1, index, 10))).expect("durable");
+    append(&mut log, (1..20).map(|index| entry(1, index, 10))).expect("the write succeeds");
     for untouched in [id(1, 15), id(2, 20), id(1, 25)] {
-        block_on(log.settle_behind(untouched)).expect("settled");
+        block_on(log.settle_behind(untouched)).expect("the log is reconciled");
         assert_eq!(read_all(&mut log).len(), 19, "{untouched}");
     }
-    // Another leader's entry was committed there.
-    block_on(log.settle_behind(id(3, 12))).expect("settled");
+    // The checkpoint has a different leader's entry at index 12.
+    block_on(log.settle_behind(id(3, 12))).expect("the log is reconciled");
     assert_eq!(read_all(&mut log).last().map(|entry| entry.log_id), Some(id(1, 11)));
     block_on(log.purge(id(3, 12))).expect("purged");
     append(&mut log, [entry(3, 13, 10)]).expect("follows the snapshot");
     drop(log);
-    let mut log = reopen(&files, 1 << 20).expect("whole");
+    let mut log = reopen(&files, 1 << 20).expect("the data is valid");
     assert_eq!(read_all(&mut log), [entry(3, 13, 10)]);
 }
 
-/// The snapshot ends behind the log, or in the midst of what was never committed. Raft compares terms
-/// first, so it takes such a log for the longer one either way.
+/// The snapshot ends after the log, or within its uncommitted entries. Raft compares terms first, so in both
+/// cases it would consider the log more up to date than the snapshot.
 #[test]
 fn a_log_of_a_later_term_that_an_installed_snapshot_contradicts_is_removed_whole() {
     for end in [10, 8] {
         let files = MemoryFiles::new();
         let mut log = create(&files, 1 << 20);
-        append(&mut log, (1..6).map(|index| entry(1, index, 10))).expect("durable");
-        append(&mut log, (6..10).map(|index| entry(3, index, 10))).expect("durable");
+        append(&mut log, (1..6).map(|index| entry(1, index, 10))).expect("the write succeeds");
+        append(&mut log, (6..10).map(|index| entry(3, index, 10))).expect("the write succeeds");
         let applied = id(2, end);
-        block_on(log.settle_behind(applied)).expect("settled");
+        block_on(log.settle_behind(applied)).expect("the log is reconciled");
         drop(log);
         files.crash(|| false);
-        let mut log = reopen(&files, 1 << 20).expect("whole");
-        let state = block_on(log.get_log_state()).expect("known");
+        let mut log = reopen(&files, 1 << 20).expect("the data is valid");
+        let state = block_on(log.get_log_state()).expect("the read succeeds");
         assert_eq!((state.last_purged_log_id, state.last_log_id), (Some(applied), Some(applied)));
         append(&mut log, [entry(4, end + 1, 10)]).expect("follows the snapshot");
         assert_eq!(read_all(&mut log), [entry(4, end + 1, 10)]);
@@ -136,28 +139,28 @@ fn purged_segments_are_deleted_and_the_vote_in_them_survives() {
     let mut log = create(&files, 4096);
     block_on(log.save_vote(&Vote::new(7, 2))).expect("saved");
     for index in 0..200 {
-        append(&mut log, [entry(7, index, 200)]).expect("durable");
+        append(&mut log, [entry(7, index, 200)]).expect("the write succeeds");
     }
     let before = log.reader().figures();
     block_on(log.purge(id(7, 190))).expect("purged");
-    append(&mut log, [entry(7, 200, 200)]).expect("durable");
+    append(&mut log, [entry(7, 200, 200)]).expect("the write succeeds");
     let after = log.reader().figures();
     assert!(before.segments > 5 && after.segments <= 2, "{before:?} {after:?}");
     assert!(files.contents(&segment(1)).is_none());
     drop(log);
     files.crash(|| false);
-    let mut log = reopen(&files, 4096).expect("whole");
-    assert_eq!(block_on(log.reader().read_vote()).expect("known"), Some(Vote::new(7, 2)));
+    let mut log = reopen(&files, 4096).expect("the data is valid");
+    assert_eq!(block_on(log.reader().read_vote()).expect("the read succeeds"), Some(Vote::new(7, 2)));
     assert_eq!(read_all(&mut log).first().map(|entry| entry.log_id), Some(id(7, 191)));
 }
 
-/// Group commit: what is accepted while nothing is written becomes one batch, one sync.
+/// Group commit: entries that are submitted together are written as one batch with one sync.
 #[test]
 fn one_append_of_many_entries_is_one_sync() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
     let before = files.syncs();
-    append(&mut log, (0..500).map(|index| entry(1, index, 50))).expect("durable");
+    append(&mut log, (0..500).map(|index| entry(1, index, 50))).expect("the write succeeds");
     assert_eq!(files.syncs() - before, 1);
 }
 
@@ -166,11 +169,11 @@ fn after_a_failed_write_or_sync_every_later_write_fails() {
     for fault in [Fault::SyncFails, Fault::WriteFails] {
         let files = MemoryFiles::new();
         let mut log = create(&files, 1 << 20);
-        append(&mut log, [entry(1, 1, 10)]).expect("durable");
+        append(&mut log, [entry(1, 1, 10)]).expect("the write succeeds");
         files.inject(fault);
         let error = append(&mut log, [entry(1, 2, 10)]).expect_err("the fault fails the append").to_string();
         assert!(error.contains("log-0000000000000001.seg"), "{fault:?}: {error}");
-        // The disk works again, but what it holds is unknown.
+        // The disk works again, but its contents are unknown, so writes must keep failing.
         let syncs = files.syncs();
         assert!(append(&mut log, [entry(1, 3, 10)]).is_err());
         assert!(block_on(log.save_vote(&Vote::new(9, 9))).is_err());
@@ -178,19 +181,19 @@ fn after_a_failed_write_or_sync_every_later_write_fails() {
         assert_eq!(files.syncs(), syncs);
         drop(log);
         files.crash(|| false);
-        let mut log = reopen(&files, 1 << 20).expect("whole");
+        let mut log = reopen(&files, 1 << 20).expect("the data is valid");
         assert_eq!(read_all(&mut log), [entry(1, 1, 10)], "{fault:?}");
     }
 }
 
-/// Power goes at every point of a log's life, and each unsynced sector survives or not as the dice
-/// fall: whatever was acknowledged is there, and nothing else but what was being written.
+/// Simulates a power loss at random points, with a random subset of unsynced sectors surviving. The log must
+/// contain all acknowledged entries, plus at most the batch that was in flight.
 #[test]
 fn power_loss_at_any_point_keeps_what_was_acknowledged() {
     let mut dice = Dice(1);
     for round in 0..400 {
         let files = MemoryFiles::new();
-        // Small segments, so that the power also goes while one is begun.
+        // Use small segments, so that power losses also occur during rotation.
         let mut log = create(&files, 700);
         let mut acknowledged: Vec<Entry> = Vec::new();
         let steps = dice.below(40);
@@ -198,10 +201,10 @@ fn power_loss_at_any_point_keeps_what_was_acknowledged() {
             let next = acknowledged.len() as u64;
             let batch: Vec<Entry> =
                 (next..next + 1 + dice.below(3)).map(|i| entry(1, i, dice.below(700) as usize)).collect();
-            append(&mut log, batch.clone()).expect("durable");
+            append(&mut log, batch.clone()).expect("the write succeeds");
             acknowledged.extend(batch);
         }
-        // The last one is caught by the power loss: its sync never returns.
+        // The power loss interrupts the last batch before its sync completes.
         let next = acknowledged.len() as u64;
         let caught: Vec<Entry> =
             (next..next + 1 + dice.below(4)).map(|i| entry(1, i, dice.below(2000) as usize)).collect();
@@ -214,18 +217,18 @@ fn power_loss_at_any_point_keeps_what_was_acknowledged() {
         let found = read_all(&mut log);
         assert_eq!(found[..acknowledged.len()], acknowledged, "round {round}");
         let rest = &found[acknowledged.len()..];
-        assert!(rest.is_empty() || rest == caught, "round {round}: one batch is there whole or not at all");
-        // And it goes on.
-        append(&mut log, [entry(2, found.len() as u64, 10)]).expect("durable");
+        assert!(rest.is_empty() || rest == caught, "round {round}: a batch must be atomic");
+        // The recovered log accepts new appends.
+        append(&mut log, [entry(2, found.len() as u64, 10)]).expect("the write succeeds");
         drop(log);
-        let mut log = reopen(&files, 700).expect("whole");
+        let mut log = reopen(&files, 700).expect("the data is valid");
         assert_eq!(read_all(&mut log).len(), found.len() + 1);
     }
 }
 
-/// A member is killed before a sync, or a sync fails; the next start finds what the kernel remembers
-/// and Raft relies on it. Then the power goes: nothing that a start has found may be gone. The sync
-/// is one of a batch's, of a new segment's or of a seal's; some starts fail at one of theirs.
+/// A member is killed before a sync, or a sync fails. The next startup reads the unsynced data from the page
+/// cache, and Raft relies on it, so it must survive a later power loss. The faults hit the syncs of batches,
+/// new segments, seals and recovery itself.
 #[test]
 fn what_a_start_has_found_outlasts_a_power_loss() {
     let mut dice = Dice(2);
@@ -253,18 +256,18 @@ fn what_a_start_has_found_outlasts_a_power_loss() {
                 1 + dice.below(2),
                 [Fault::KilledBeforeSync, Fault::SyncFails][dice.below(2) as usize],
             );
-            assert!(reopen(&files, 700).is_err(), "round {round}: a start syncs");
+            assert!(reopen(&files, 700).is_err(), "round {round}: recovery must sync");
         }
 
         let mut log = reopen(&files, 700).unwrap_or_else(|error| panic!("round {round}: {error}"));
         let found = read_all(&mut log);
         assert_eq!(found[..expected.len()], expected, "round {round}");
         let rest = &found[expected.len()..];
-        assert!(rest.is_empty() || rest == caught, "round {round}: one batch is there whole or not at all");
+        assert!(rest.is_empty() || rest == caught, "round {round}: a batch must be atomic");
         expected = found;
         for _ in 0..dice.below(3) {
             let next = entry(2, expected.len() as u64, dice.below(300) as usize);
-            append(&mut log, [next.clone()]).expect("durable");
+            append(&mut log, [next.clone()]).expect("the write succeeds");
             expected.push(next);
         }
         drop(log);
@@ -274,14 +277,14 @@ fn what_a_start_has_found_outlasts_a_power_loss() {
     }
 }
 
-/// A small log of three segments, the entries in it, and how many bytes of each file matter.
+/// Creates a small log of three segments and returns its files and entries.
 fn small_log() -> (MemoryFiles, Vec<Entry>) {
     let files = MemoryFiles::new();
     let mut log = create(&files, 400);
     block_on(log.save_vote(&Vote::new(1, 1))).expect("saved");
     let entries: Vec<Entry> = (0..12).map(|index| entry(1, index, 60)).collect();
     for entry in &entries {
-        append(&mut log, [entry.clone()]).expect("durable");
+        append(&mut log, [entry.clone()]).expect("the write succeeds");
     }
     (files, entries)
 }
@@ -290,7 +293,7 @@ fn segments_of(files: &MemoryFiles) -> Vec<PathBuf> {
     files.list(Path::new(LOG)).expect("a directory").iter().map(|name| Path::new(LOG).join(name)).collect()
 }
 
-/// How many bytes of a segment are not just zeros behind its last batch.
+/// Returns a segment's length without the trailing zeros.
 fn used(segment: &[u8]) -> usize {
     segment.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
@@ -301,8 +304,8 @@ enum Verdict {
     Refused,
 }
 
-/// The entries found are exactly those written, but for the last few that may be missing; or the
-/// refusal names the file and an offset.
+/// Reopens a corrupted log. Asserts that it returns the written entries, missing at most the last `may_miss`,
+/// or fails with an error that names the file and an offset.
 fn judge(files: &MemoryFiles, entries: &[Entry], damaged: &Path, may_miss: usize, what: &str) -> Verdict {
     match reopen(files, 400) {
         Ok(mut log) => {
@@ -311,7 +314,7 @@ fn judge(files: &MemoryFiles, entries: &[Entry], damaged: &Path, may_miss: usize
             assert_eq!(
                 found[..],
                 entries[..entries.len() - missing],
-                "{what}: entries are not those written"
+                "{what}: entries differ from the written ones"
             );
             assert!(missing <= may_miss, "{what}: {missing} entries are missing");
             Verdict::Opened
@@ -335,7 +338,7 @@ fn every_flipped_bit_is_refused_or_harmless() {
     for (position, path) in paths.iter().enumerate() {
         let good = pristine.contents(path).expect("a segment");
         let used = used(&good).next_multiple_of(8);
-        // Behind what is used are zeros, hundreds of sectors alike: the first and the last of them.
+        // The rest of the segment is hundreds of zeroed sectors, so test only its start and end.
         let zeros = [used * 8..(used + 64) * 8, (good.len() - 8) * 8..good.len() * 8];
         for bit in (0..used * 8).chain(zeros.into_iter().flatten()) {
             let files = copy(&pristine, &paths);
@@ -343,9 +346,9 @@ fn every_flipped_bit_is_refused_or_harmless() {
             bad[bit / 8] ^= 1 << (bit % 8);
             files.overwrite(path, bad);
             let what = format!("segment {position} bit {bit} of {}", used * 8);
-            // No single flipped bit looks like a write that was cut short: nothing may be missing.
+            // A single flipped bit never looks like a torn write, so no entry may be missing.
             let verdict = judge(&files, &entries, path, 0, &what);
-            // Behind the last batch, and behind a seal, there is nothing to damage.
+            // Only a flip after the last batch or the seal is harmless.
             assert_eq!(verdict == Verdict::Opened, bit >= used * 8, "{what}");
         }
     }
@@ -360,9 +363,9 @@ fn every_truncation_is_refused_or_harmless() {
         for length in 0..good.len() {
             let files = copy(&pristine, &paths);
             files.overwrite(path, good[..length].to_vec());
-            let what = format!("segment {position} cut to {length}");
+            let what = format!("segment {position} truncated to {length}");
             let verdict = judge(&files, &entries, path, 0, &what);
-            // Whole pages of the zeros behind the last batch are no loss; no other length is a segment's.
+            // Losing whole pages of trailing zeros is harmless. Any other truncation must be rejected.
             let is_harmless = length >= used(&good) && length % 4096 == 0;
             assert_eq!(verdict == Verdict::Opened, is_harmless, "{what}");
         }
@@ -379,7 +382,7 @@ fn a_torn_end_is_cut_at_every_length_and_only_there() {
     let last = paths.last().expect("segments");
     let good = pristine.contents(last).expect("a segment");
     let used = used(&good);
-    // Where the last batch starts: its magic's last occurrence.
+    // Find the start of the last batch by its magic number.
     let start = good.windows(4).rposition(|window| window == b"QBAT").expect("a batch");
     for written in start..used {
         let files = copy(&pristine, &paths);
@@ -388,14 +391,14 @@ fn a_torn_end_is_cut_at_every_length_and_only_there() {
         files.overwrite(last, torn);
         let mut log = reopen(&files, 400).unwrap_or_else(|error| panic!("{written}: {error}"));
         assert_eq!(read_all(&mut log), entries[..entries.len() - 1], "written up to {written}");
-        append(&mut log, [entry(5, 11, 300)]).expect("durable");
+        append(&mut log, [entry(5, 11, 300)]).expect("the write succeeds");
         drop(log);
-        let mut log = reopen(&files, 400).expect("whole");
+        let mut log = reopen(&files, 400).expect("the data is valid");
         assert_eq!(read_all(&mut log).len(), entries.len());
     }
 }
 
-/// A batch as the log writes them, as whoever knows segment and sequence number can make one.
+/// Forges a batch in the log's format, as any client that knows the segment and sequence number could.
 fn forged_batch(segment: u64, sequence: u64, body: &[u8], is_whole: bool) -> Vec<u8> {
     let crc = |parts: &[&[u8]]| crc32fast::hash(&parts.concat()).to_le_bytes();
     let mut bytes = b"QBAT".to_vec();
@@ -410,27 +413,27 @@ fn forged_batch(segment: u64, sequence: u64, body: &[u8], is_whole: bool) -> Vec
     bytes
 }
 
-/// A log of three entries, and one more whose value is full of `forged`, in every alignment.
+/// Creates a log with three entries, plus a fourth whose payload repeats `forged` at every alignment.
 fn log_with_forged_value(forged: &[u8]) -> (MemoryFiles, Vec<Entry>) {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
     let mut entries: Vec<Entry> = (0..3).map(|index| entry(1, index, 60)).collect();
     for entry in &entries {
-        append(&mut log, [entry.clone()]).expect("durable");
+        append(&mut log, [entry.clone()]).expect("the write succeeds");
     }
     let one_alignment = [&forged.repeat(2000 / forged.len())[..], &[0x55]].concat();
     let value = one_alignment.repeat(8);
     let payload = EntryPayload::Normal(Payload(value.into()));
     entries.push(Entry { log_id: id(1, 3), payload });
-    append(&mut log, [entries[3].clone()]).expect("durable");
+    append(&mut log, [entries[3].clone()]).expect("the write succeeds");
     (files, entries)
 }
 
-/// What stands in a client's value is no evidence of anything: not while the torn batch's header
-/// says that it is a value, and without the header only if number and checksum are right.
+/// Client data that looks like a batch must not turn a torn write into corruption. It is ignored if the torn
+/// batch's header survives, and otherwise unless both its sequence number and its checksum are valid.
 #[test]
 fn a_torn_batch_is_cut_whatever_looks_like_a_batch_in_its_value() {
-    // The torn batch is the fifth: the log's state and three entries are before it.
+    // The torn batch is the fifth, after the state record and three entries.
     let whole = forged_batch(1, 6, b"body", true);
     let far = forged_batch(1, 1 << 40, b"body", true);
     let past = forged_batch(1, 5, b"body", true);
@@ -441,7 +444,7 @@ fn a_torn_batch_is_cut_whatever_looks_like_a_batch_in_its_value() {
         let used = used(&good);
         let batch = forged_batch(1, 5, &[], true)[..4].to_vec();
         let starts: Vec<usize> = (64..used).step_by(8).filter(|at| good[*at..].starts_with(&batch)).collect();
-        // State, three entries, and then the one that is torn.
+        // Skip the batches of the state record and of the three entries.
         let start = starts[4];
         let torn = |range: std::ops::Range<usize>| {
             let files = copy(&pristine, &[segment(1)]);
@@ -461,13 +464,13 @@ fn a_torn_batch_is_cut_whatever_looks_like_a_batch_in_its_value() {
     }
 }
 
-/// Damage in the middle stays damage, however a sector or a length was lost.
+/// A zeroed sector before the last batch is corruption, not a torn write.
 #[test]
 fn a_lost_sector_before_the_last_batch_is_refused() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
     for index in 0..60 {
-        append(&mut log, [entry(1, index, 10 + (index as usize * 37) % 300)]).expect("durable");
+        append(&mut log, [entry(1, index, 10 + (index as usize * 37) % 300)]).expect("the write succeeds");
     }
     let good = files.contents(&segment(1)).expect("a segment");
     let last = good.windows(4).rposition(|window| window == b"QBAT").expect("a batch");
@@ -512,7 +515,7 @@ fn entries_are_read_back_from_disk_and_memory_alike_in_every_range() {
     let mut log = create(&files, 3000);
     let entries: Vec<Entry> = (5..105).map(|index| entry(1, index, (index as usize * 37) % 400)).collect();
     for chunk in entries.chunks(7) {
-        append(&mut log, chunk.to_vec()).expect("durable");
+        append(&mut log, chunk.to_vec()).expect("the write succeeds");
     }
     let mut reader = log.reader();
     for start in (0..110).step_by(3) {
@@ -523,7 +526,7 @@ fn entries_are_read_back_from_disk_and_memory_alike_in_every_range() {
             assert_eq!(found, expected, "{start}..{end}");
         }
     }
-    // Damage after the open is noticed when the entry is read.
+    // Corruption of an entry on disk is detected when the log is reopened.
     let path = segment(1);
     let mut bytes = files.contents(&path).expect("a segment");
     let at = bytes.len() / 2;

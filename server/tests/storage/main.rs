@@ -1,7 +1,7 @@
-//! What a member stores: its log, checkpoints and snapshots, on disks that fail and in processes that are killed; and the
-//! bytes that released builds left.
+//! Tests of the log, checkpoints and snapshots under disk faults and process kills, and of compatibility with
+//! data written by released builds.
 //!
-//! One program for all these tests: each further one would link the server's generic code again.
+//! The tests share one binary, because each additional binary would link the server's generic code again.
 
 mod checkpoint;
 mod churn;

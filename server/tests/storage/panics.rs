@@ -1,5 +1,6 @@
-//! A panic ends the process, although release builds unwind. If sled panics because of damage, the checkpoint
-//! is rebuilt instead. Each case runs in a process of its own, because a process has one panic hook.
+//! Tests that a panic aborts the process although release builds unwind, and that a sled panic caused by
+//! corruption rebuilds the checkpoint instead. Each case runs in a child process, because the panic hook is
+//! global.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use quorate_storage::snapshot_store::{SnapshotStore, open_or_rebuild};
 
 const DIRECTORY: &str = "QUORATE_PANIC_DIRECTORY";
 const ABORTED: i32 = 6;
-/// sled's, as a checkpoint has them.
+/// The sled segment size that checkpoints use, in bytes.
 const SEGMENT: usize = 4 << 20;
 
 fn run(child: &str, directory: &Path) -> ExitStatus {
@@ -34,7 +35,7 @@ fn directory() -> PathBuf {
 #[ignore = "a child of `a_panic_ends_the_process_even_if_it_would_be_caught`"]
 fn child_panics() {
     abort_on_panic();
-    let thread = std::thread::spawn(|| panic!("as it should"));
+    let thread = std::thread::spawn(|| panic!("deliberate panic"));
     assert!(thread.join().is_err());
 }
 
@@ -50,22 +51,22 @@ fn child_rebuilds() {
     let home = directory().join("home");
     let error = SledCheckpoints::open(&home).and_then(|store| load_state(&store, &home, 0).map(drop));
     let error = error.expect_err("damaged").to_string();
-    assert!(error.contains("gave up on it") && error.contains("quorate cluster replace"), "{error}");
+    assert!(error.contains("sled panicked") && error.contains("quorate cluster replace"), "{error}");
     let none = SnapshotStore::open(Arc::new(DiskFiles), directory().join("snapshots")).expect("opened");
     let opened = open_or_rebuild(&Disk::machine().checkpoints, &home, &none, None, 0).expect("rebuilt");
-    assert!(opened.loaded.is_none(), "from the whole log");
+    assert!(opened.loaded.is_none(), "the state must be rebuilt from the full log");
 }
 
-/// Every segment of sled's log is there twice, which it asserts is never so.
+/// Duplicates every segment of sled's log, which violates an assertion in sled.
 #[test]
 fn a_checkpoint_that_makes_sled_panic_is_rebuilt() {
-    let directory = tempfile::tempdir().expect("made");
+    let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
     let world = Arc::new(World::new());
     world.grow(12, 900_000);
     let store = Arc::new(SledCheckpoints::open(&home).expect("opened"));
     let checkpointer = Checkpointer::start(store, WorkMode::Inline).expect("no thread to start");
-    block_on(checkpointer.checkpoint(world)).expect("durable").expect("something to write");
+    block_on(checkpointer.checkpoint(world)).expect("the write succeeds").expect("something to write");
     drop(checkpointer);
     let current = std::fs::read_to_string(home.join("CURRENT")).expect("readable");
     let log = home.join(current.split(' ').next().expect("a name")).join("db");
@@ -73,5 +74,5 @@ fn a_checkpoint_that_makes_sled_panic_is_rebuilt() {
     segments.resize(segments.len().next_multiple_of(SEGMENT), 0);
     std::fs::write(&log, [&segments[..], &segments].concat()).expect("written");
     assert!(run("child_rebuilds", directory.path()).success());
-    assert!(home.join("damaged-1").exists(), "it was set aside");
+    assert!(home.join("damaged-1").exists(), "the damaged checkpoint was moved aside");
 }

@@ -1,5 +1,5 @@
-//! Starting a member: an interrupted first start can be repeated, and a directory that has lost its contents
-//! is never taken for a new one.
+//! Tests member startup. An interrupted first startup can be retried, and a directory that has lost its
+//! contents is never mistaken for a new one.
 
 use std::io;
 use std::path::Path;
@@ -37,7 +37,7 @@ fn disk(files: impl Files) -> Disk {
         checkpoints: Arc::new(|_| Ok(Arc::new(MemoryCheckpoints::new()))),
         writer: WriterMode::Inline,
         work: WorkMode::Inline,
-        // More than is written at once.
+        // Make the preallocation large enough to take several writes.
         segments: Some(SegmentSizes { segment_bytes: 1 << 20, growth_bytes: 128 << 10 }),
     }
 }
@@ -46,12 +46,12 @@ fn start(disk: &Disk, directory: &Path, is_new: bool) -> Result<Opened, StorageE
     startup::open(&config(directory), disk, is_new, &Metrics::new(), 0)
 }
 
-/// A disk whose process dies before one of its operations.
+/// A file system that simulates a process kill after a set number of operations.
 #[derive(Clone)]
 struct Mortal {
     files: MemoryFiles,
     left: Arc<AtomicU64>,
-    /// Names are durable at once, before what is written to their files.
+    /// Whether directory entries become durable immediately, before the files' contents.
     are_names_first: bool,
 }
 
@@ -156,13 +156,13 @@ fn a_first_start_that_was_cut_short_anywhere_is_made_again() {
             if end != End::Killed {
                 files.crash(|| dice.below(2) == 0);
             }
-            // The founding may be noted, or not yet.
+            // The bootstrap may or may not have been recorded before the crash.
             for is_new in [true, true, false] {
                 start(&disk(files.clone()), directory, is_new)
                     .unwrap_or_else(|error| panic!("{end:?} after {operations} operations: {error}"));
             }
             if is_whole {
-                assert!(operations > 8, "{operations} operations make no log");
+                assert!(operations > 8, "creating a log must take more than {operations} operations");
                 break;
             }
         }
@@ -175,7 +175,7 @@ fn a_first_segment_that_has_lost_its_bytes_is_refused_by_a_first_start_too() {
     let files = MemoryFiles::new();
     start(&disk(files.clone()), directory, true).map(drop).expect("fresh");
     let segment = directory.join("log/log-0000000000000001.seg");
-    let length = files.contents(&segment).expect("it has its name").len();
+    let length = files.contents(&segment).expect("the segment exists").len();
     for bytes in [Vec::new(), vec![0; 64], vec![0; length]] {
         files.overwrite(&segment, bytes);
         assert!(start(&disk(files.clone()), directory, true).is_err());
@@ -184,18 +184,18 @@ fn a_first_segment_that_has_lost_its_bytes_is_refused_by_a_first_start_too() {
 
 #[test]
 fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
-    let scratch = tempfile::tempdir().expect("made");
+    let scratch = tempfile::tempdir().expect("the directory is created");
     let world = Arc::new(World::new());
     world.change(300);
     let store = MemoryCheckpoints::new();
     let checkpointer = Checkpointer::start(Arc::new(store.clone()), WorkMode::Inline).expect("no thread");
-    block_on(checkpointer.checkpoint(world.clone())).expect("durable");
+    block_on(checkpointer.checkpoint(world.clone())).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(DiskFiles), scratch.path().join("snapshots")).expect("opened");
     let snapshot = files.build(&store).expect("built").path;
 
     let home = scratch.path().join("home");
-    let restored = restore(&config(&home), &snapshot, &Environment::system()).expect("whole");
-    let opened = start(&Disk::machine(), &home, false).expect("whole");
+    let restored = restore(&config(&home), &snapshot, &Environment::system()).expect("the data is valid");
+    let opened = start(&Disk::machine(), &home, false).expect("the data is valid");
     assert_eq!((opened.state.counts().znodes, opened.applied_index), (restored.znodes, 1));
     drop(opened);
 
@@ -204,6 +204,8 @@ fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
     let databases: Vec<_> = databases.filter(|path| path.exists()).collect();
     assert_eq!(databases.len(), 1, "{databases:?}");
     std::fs::write(&databases[0], "").expect("written");
-    let Err(error) = start(&Disk::machine(), &home, false) else { panic!("it starts with an empty state") };
+    let Err(error) = start(&Disk::machine(), &home, false) else {
+        panic!("the member started with an empty state")
+    };
     assert!(error.to_string().contains("home"), "{error}");
 }

@@ -1,4 +1,4 @@
-//! openraft's own conformance suite on our log, with a small state machine.
+//! Runs openraft's conformance suite against the log store, with a minimal state machine.
 
 use std::io;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Remembers {
     }
 }
 
-/// A builder that leaves its snapshot with the state machine, as the suite expects.
+/// A snapshot builder that stores its snapshot in the state machine, as the suite expects.
 struct Builder(std::sync::Arc<std::sync::Mutex<Remembers>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -98,7 +98,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, tempfile::TempDir> for OnDisk {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let mut options = LogOptions::new(directory.path().join("log"));
         options.writer = self.0.clone();
-        // So small that rotation and reads from the disk take part.
+        // Use tiny limits to exercise segment rotation and reads from disk.
         options.segment_bytes = 512;
         options.cache_bytes = 256;
         let (log, _) = LogStore::open(options, Begin::New).expect("a new log");

@@ -1,4 +1,4 @@
-//! What the storage tests share: entries, random numbers, and running a future that never waits.
+//! Helpers for the storage tests: log entries, random numbers, and a minimal executor.
 
 use std::future::Future;
 use std::io;
@@ -15,14 +15,14 @@ pub fn id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new_committed(term, 1), index)
 }
 
-/// An entry whose payload can be told from any other's.
+/// Creates an entry whose payload is derived from its term and index.
 pub fn entry(term: u64, index: u64, length: usize) -> Entry {
     let byte = |position: usize| (index as usize * 31 + term as usize * 7 + position) as u8 | 1;
     let payload: Vec<u8> = (0..length).map(byte).collect();
     Entry { log_id: id(term, index), payload: EntryPayload::Normal(Payload(Bytes::from(payload))) }
 }
 
-/// Runs a future that is ready at once, as everything is with an inline writer.
+/// Polls a future once and returns its result. With an inline writer, all futures are immediately ready.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = std::pin::pin!(future);
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -31,24 +31,24 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Does [`appended`] for an inline writer.
+/// Like [`appended`], but synchronous. Requires an inline writer.
 pub fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
     block_on(appended(log, entries))
 }
 
-/// Appends, and waits until that is durable.
+/// Appends entries and waits until they are durable.
 pub async fn appended(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
     let entries: Vec<Entry> = entries.into_iter().collect();
     let (sender, answer) = TypeConfig::oneshot();
     log.append(entries, IOFlushed::signal(sender)).await?;
-    answer.await.expect("the callback is told")
+    answer.await.expect("the callback is called")
 }
 
 pub fn read_all(log: &mut LogStore) -> Vec<Entry> {
     block_on(log.reader().try_get_log_entries(..)).expect("readable")
 }
 
-/// Numbers that look random and are the same every time.
+/// A deterministic pseudo-random number generator.
 pub struct Dice(pub u64);
 
 impl Dice {

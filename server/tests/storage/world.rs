@@ -1,4 +1,4 @@
-//! A small tree that changes, can be frozen, and knows its expected contents.
+//! A test tree that changes randomly, can be frozen for checkpoints, and reports its expected contents.
 
 use std::ops::ControlFlow;
 use std::sync::Mutex;
@@ -29,7 +29,7 @@ impl World {
         World(Mutex::new(Inner { state: State::new(), applied: 0, nodes: 0, dice: Dice(5) }))
     }
 
-    /// Applies so many commands: creations, changes (some large), deletions.
+    /// Applies `commands` random commands: creates, updates (some large) and deletes.
     pub fn change(&self, commands: u64) {
         let mut inner = self.0.lock().expect("not poisoned");
         for _ in 0..commands {
@@ -37,7 +37,7 @@ impl World {
         }
     }
 
-    /// Creates so many nodes with so much data.
+    /// Creates `nodes` znodes with `bytes` of data each.
     pub fn grow(&self, nodes: u64, bytes: usize) {
         let mut inner = self.0.lock().expect("not poisoned");
         for _ in 0..nodes {
@@ -45,7 +45,7 @@ impl World {
         }
     }
 
-    /// What a whole checkpoint of the state as it is now holds.
+    /// Returns the records that a full checkpoint of the current state must contain.
     pub fn records(&self) -> Vec<Record> {
         self.0.lock().expect("not poisoned").state.all_records().collect()
     }
@@ -85,7 +85,7 @@ impl Inner {
         let time = Timestamp(1_700_000_000_000 + self.applied as i64);
         let stamp = Stamp { time, entropy: [self.applied as u8; 16] };
         let origin = Origin::Call { member: MemberId(1), ticket: self.applied, request: None };
-        // Refusals (a node that is gone) change the state as well.
+        // Failed commands, such as one for a deleted node, also change the state.
         self.state.apply(&stamp, &Command { origin, identities: vec![], operation });
     }
 
@@ -110,7 +110,7 @@ impl FrozenSource for World {
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
         let mut inner = self.0.lock().expect("not poisoned");
         let chunk = inner.state.frozen_chunk(bytes_max);
-        // Life goes on while a checkpoint is written.
+        // Keep applying writes while the checkpoint is being written.
         if !chunk.is_empty() && inner.applied > 0 {
             inner.step();
         }
@@ -122,7 +122,7 @@ impl FrozenSource for World {
     }
 }
 
-/// Everything a store holds.
+/// Returns all records in a store.
 pub fn stored(store: &dyn CheckpointStore) -> Vec<Record> {
     let mut records = Vec::new();
     store

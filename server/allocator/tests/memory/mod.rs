@@ -1,14 +1,14 @@
-//! Takes memory and frees nearly all of it, for tests.
+//! Test helpers that allocate memory and free nearly all of it.
 
 #[global_allocator]
 static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
 pub const MIB: usize = 1 << 20;
-/// What a test takes.
+/// Bytes that a test allocates.
 pub const TAKEN: usize = 128 * MIB;
 
 pub fn resident() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux tells");
+    let statm = std::fs::read_to_string("/proc/self/statm").expect("procfs is mounted");
     let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok());
     pages.expect("the second number is the resident pages") * 4096
 }
@@ -17,7 +17,7 @@ pub fn many_small_blocks() -> Vec<Box<[u8]>> {
     (0..TAKEN / 256).map(|number| vec![number as u8; 256].into()).collect()
 }
 
-/// One of each megabyte survives, so that hardly any of mimalloc's segments becomes empty.
+/// Frees all but one block per megabyte, so that almost no mimalloc segment becomes empty.
 pub fn free_nearly_all(blocks: &mut Vec<Box<[u8]>>) {
     let mut number = 0;
     blocks.retain(|_| {

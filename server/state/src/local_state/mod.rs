@@ -1,17 +1,17 @@
-//! This member's copy of the state, its watches, and the clients that wait for answers.
+//! This member's copy of the replicated state, its watches, and the clients that wait for responses.
 //!
-//! One lock guards all of it. Under the lock, an apply changes the state, fires the watches and then answers
-//! the writer, all into outboxes. So on every connection events and replies are in zxid order, and no reply
-//! overtakes an event for the change that it shows. A read registers its watch under the same lock. Nothing
-//! here waits for a client.
+//! One lock guards all of them. While holding it, apply changes the state, fires the watches and then
+//! responds to the writer, queueing all messages in outboxes. Events and replies on a connection are
+//! therefore in zxid order, and a reply never overtakes the event for a change that it reflects. A read
+//! registers its watch under the same lock. Nothing here waits for a client.
 //!
 //! Invariants:
 //! - the state changes only in [`LocalState::apply`], only by committed commands, in log order;
-//! - a session is attached here only between the apply of its Attach and its end or its next Attach;
+//! - a session is attached to this member from when its Attach applies until it ends or attaches again;
 //! - the lock is never held across an await: every method is synchronous.
 //!
-//! [`subscribers`] knows the waiting clients, and [`watches`] reads and fires watches. replica/ replicates the
-//! commands, and coordinator/ makes them from requests.
+//! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
+//! `quorate_consensus` replicates the commands, which `quorate_coordination` builds from requests.
 
 mod subscribers;
 mod watches;
@@ -39,23 +39,23 @@ pub use self::subscribers::{Attaching, CallResult};
 use self::watches::Watcher;
 use crate::sessions::outbox::Outbox;
 
-/// How far this member has applied.
+/// This member's applied position in the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
     /// The last applied log index.
     pub index: u64,
-    /// The last transaction.
+    /// The zxid of the last applied transaction.
     pub zxid: Zxid,
 }
 
-/// Told of every apply, under the lock, before anybody else is: the simulator's invariants. It sees
-/// everything and must change nothing.
+/// A hook for the simulator's invariant checks. It is called for every apply, under the lock and before any
+/// client is notified. It must not change anything.
 pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
-    /// A command of the entry at `index` was applied.
+    /// Called after a command of the entry at `index` has been applied.
     fn command(&self, member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied);
-    /// A log entry was applied to its end, or a snapshot that stands at it was installed.
+    /// Called after the entry at `index` has been fully applied, or a snapshot at `index` has been installed.
     fn entry(&self, member: MemberId, state: &State, index: u64);
-    /// A client has read something, or was refused.
+    /// Called after a client's read, whether it succeeded or failed.
     fn read(
         &self,
         _session: Option<SessionId>,
@@ -66,7 +66,7 @@ pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// A member's copy of everything replicated, and its local audience.
+/// A member's copy of the replicated state, with the sessions and watchers connected to this member.
 #[derive(Debug)]
 pub struct LocalState {
     member: MemberId,
@@ -86,32 +86,32 @@ struct Inner {
     watcher_last: u64,
     calls: FxHashMap<u64, PendingCall>,
     applied_index: u64,
-    /// When the state's time was last what it is.
+    /// When the state's logical clock last advanced.
     timed: Instant,
     gap_seen: bool,
     /// Applied commands that were submitted at this member.
     completed_writes: u64,
-    /// The digest at each of the last marks.
+    /// Ticket and state digest of the most recent `DigestMark` commands.
     marks: VecDeque<(u64, u128)>,
-    /// Outboxes with an event whose readers must still be woken; see [`LocalState::run_wakes`].
+    /// Outboxes that hold an event but whose readers have not been woken yet. See [`LocalState::run_wakes`].
     sleepers: VecDeque<Outbox>,
 }
 
-/// Marks whose digest is remembered.
+/// Number of `DigestMark` digests to keep.
 const MARKS: usize = 64;
 
-/// Sizes, for gauges.
+/// Current sizes, reported as gauges.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Sizes {
-    /// Of the replicated state.
+    /// Sizes of the replicated state.
     pub state: quorate_core::state::Counts,
-    /// Of the local watches.
+    /// Counts of the watches on this member.
     pub watches: quorate_core::watches::WatchCounts,
-    /// Sessions attached here.
+    /// Sessions attached to this member.
     pub attached: usize,
-    /// Their writes not applied yet.
+    /// Writes of attached sessions that have not been applied yet.
     pub in_flight: usize,
-    /// Unary calls waiting.
+    /// Unary calls waiting for their result.
     pub calls: usize,
     /// Writes and calls submitted at this member that have been applied since it started.
     pub completed_writes: u64,
@@ -120,7 +120,7 @@ pub struct Sizes {
 }
 
 impl LocalState {
-    /// A member's local state around what was loaded from disk.
+    /// Wraps a state that was loaded from disk at `applied_index`.
     pub fn new(member: MemberId, state: State, applied_index: u64) -> LocalState {
         let progress = Progress { index: applied_index, zxid: state.zxid() };
         let tenants = state.tenants().clone();
@@ -149,23 +149,23 @@ impl LocalState {
         }
     }
 
-    /// The same, observed.
+    /// Sets the observer that is called for every apply and read.
     pub fn observed_by(mut self, observer: Option<Arc<dyn ApplyObserver>>) -> LocalState {
         self.observer = observer;
         self
     }
 
-    /// Follows the progress of applies.
+    /// Subscribes to changes of the applied index and zxid.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.progress.subscribe()
     }
 
-    /// Follows which paths have quotas.
+    /// Subscribes to changes of the tenants, which are the paths that have quotas.
     pub fn tenants(&self) -> watch::Receiver<Arc<Tenants>> {
         self.tenants.subscribe()
     }
 
-    /// What is used of the quotas, on this member where each counts for itself.
+    /// Returns the usage of each quota. Watch quotas are per member, so their usage is this member's.
     pub fn quotas(&self) -> Vec<QuotaUse> {
         let inner = self.lock();
         let mut quotas = inner.state.quotas();
@@ -175,7 +175,7 @@ impl LocalState {
         quotas
     }
 
-    /// Goes by the quotas as they are now.
+    /// Updates the watch limits and notifies subscribers if the tenants have changed.
     fn follow_tenants(&self, inner: &mut Inner) {
         if !Arc::ptr_eq(inner.state.tenants(), &self.tenants.borrow()) {
             let tenants = inner.state.tenants().clone();
@@ -184,13 +184,13 @@ impl LocalState {
         }
     }
 
-    /// Waits until the log entry at `index` has applied here.
+    /// Waits until this member has applied the log entry at `index`.
     ///
     /// # Errors
     /// `Unavailable`: this member is stopping.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn wait_applied(&self, index: u64) -> Result<(), Error> {
         match self.progress().wait_for(|progress| progress.index >= index).await {
             Ok(_) => Ok(()),
@@ -198,28 +198,30 @@ impl LocalState {
         }
     }
 
-    /// The last applied index and transaction.
+    /// Returns the last applied log index and zxid.
     pub fn progress_now(&self) -> Progress {
         *self.progress.borrow()
     }
 
-    /// Runs `look` on the state. Keep it short: applies wait for it.
+    /// Runs `look` on the state. It blocks apply, so keep it short.
     pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         look(&self.lock().state)
     }
 
-    /// The digest of content that this member had at a mark (the call's ticket), if it has applied it.
+    /// Returns the state digest at the `DigestMark` command with ticket `mark`, if this member applied it
+    /// recently.
     pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
         self.lock().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
     }
 
-    /// Runs `look` on the state and the log index it stands at.
+    /// Runs `look` on the last applied log index and the state at that index.
     pub fn with_applied_state<T>(&self, look: impl FnOnce(u64, &State) -> T) -> T {
         let inner = self.lock();
         look(inner.applied_index, &inner.state)
     }
 
-    /// Runs `change` on the state's storage side (freezing, draining a frozen view).
+    /// Runs `change` on the state. Use this only for checkpointing: to freeze the state or drain a frozen
+    /// view.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.lock().state)
     }
@@ -257,7 +259,7 @@ impl LocalState {
         self.progress.send_replace(progress);
     }
 
-    /// Moves past an entry that carries no commands.
+    /// Advances the applied index past an entry that has no commands.
     pub fn apply_nothing(&self, index: u64) {
         let mut inner = self.lock();
         inner.applied_index = index;
@@ -266,7 +268,8 @@ impl LocalState {
         self.progress.send_modify(|progress| progress.index = index);
     }
 
-    /// Replaces the state by an installed snapshot. Every connection ends first, retryably.
+    /// Replaces the state with that of an installed snapshot. First closes all connections with a retryable
+    /// error.
     pub fn install(&self, state: State, applied_index: u64) {
         let mut inner = self.lock();
         inner.end_everything(&Error::new(
@@ -283,18 +286,18 @@ impl LocalState {
         self.progress.send_replace(progress);
     }
 
-    /// Ends every connection and pending call with this reason (a member that stops).
+    /// Closes all connections and fails all pending calls with `reason`. Used at shutdown.
     pub fn end_everything(&self, reason: &Error) {
         self.lock().end_everything(reason);
     }
 
-    /// The state's time, and when it came to be that.
+    /// Returns the state's logical time and the instant at which it last advanced.
     pub fn time(&self) -> (Timestamp, Instant) {
         let inner = self.lock();
         (inner.state.time(), inner.timed)
     }
 
-    /// Sizes, for gauges.
+    /// Returns the current sizes, for gauges.
     pub fn sizes(&self) -> Sizes {
         let inner = self.lock();
         Sizes {
@@ -320,8 +323,8 @@ impl LocalState {
 }
 
 impl Inner {
-    /// Fires watches, then answers the client that waits for this command here. Returns a session whose reads are due
-    /// now.
+    /// Fires watches, then responds to the local client that waits for this command, if any. Returns the
+    /// session if it has deferred reads that can now run.
     fn publish(&mut self, member: MemberId, command: &Command, mut applied: Applied) -> Option<SessionId> {
         let changes = std::mem::take(&mut applied.changes);
         if is_broken(Break::WatchesAfterReplies) {

@@ -1,7 +1,7 @@
-//! The sessions attached here with their writes under way, and the calls that wait for an answer.
+//! Tracks the sessions attached to this member, their in-flight writes, and pending unary calls.
 //!
-//! A request is registered here before it is proposed, and answered when it applies. If the connection to the
-//! leader breaks, it is found here and proposed again.
+//! A request is registered here before it is proposed, and completed when it is applied. If the connection to
+//! the leader is lost, the registered requests are proposed again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -23,19 +23,19 @@ use super::{Inner, LocalState, MARKS};
 use crate::sessions::in_flight::InFlight;
 use crate::sessions::outbox::{Outbox, Outgoing};
 
-/// A unary call's answer, or a connection's attachment.
+/// The result of a unary call, or of attaching a session.
 pub type CallResult = Result<WriteReply, Error>;
 
-/// What a connection needs to be attached when its Attach or OpenSession applies.
+/// The parameters for attaching a connection once its Attach or OpenSession command is applied.
 #[derive(Debug)]
 pub struct Attaching {
-    /// Where replies and events go.
+    /// The queue for the connection's replies and events.
     pub outbox: Outbox,
-    /// Proved so far.
+    /// The identities that the connection has authenticated so far.
     pub identities: Vec<Identity>,
-    /// The client holds all replies up to here.
+    /// The client has received the replies to all writes up to this number.
     pub acknowledged: WriteNumber,
-    /// Told whenever one of the session's writes has applied, or the session has ended here.
+    /// Notified when one of the session's writes is applied, or the session is detached from this member.
     pub progress: Arc<Notify>,
     /// Receives the sending time of each heartbeat that the leader has confirmed.
     pub confirmed_at: watch::Sender<Instant>,
@@ -48,13 +48,13 @@ pub(super) struct Attached {
     pub(super) watcher: WatcherId,
     pub(super) outbox: Outbox,
     pub(super) in_flight: InFlight,
-    /// In order.
+    /// Reads deferred until earlier writes are applied, in request order.
     pub(super) reads: VecDeque<WaitingRead>,
     pub(super) progress: Arc<Notify>,
     pub(super) confirmed_at: watch::Sender<Instant>,
 }
 
-/// A read that is done as soon as the write before it has applied, before anything else applies.
+/// A deferred read. It runs right after the session's preceding write is applied, before any other command.
 #[derive(Debug)]
 pub(super) struct WaitingRead {
     pub(super) behind: WriteNumber,
@@ -62,22 +62,24 @@ pub(super) struct WaitingRead {
     pub(super) request: ReadRequest,
 }
 
-/// A call that waits for its answer.
+/// A unary call that waits for its result.
 #[derive(Debug)]
 pub(super) struct PendingCall {
     pub(super) answer: oneshot::Sender<CallResult>,
     pub(super) attaching: Option<Attaching>,
-    /// Kept while the call may be proposed again: only calls that carry a request id.
+    /// The encoded command, kept for proposing again. Only set for calls with a request id.
     pub(super) command: Option<Bytes>,
     /// Whether more than one copy of the command may reach the log.
     pub(super) was_resent: bool,
 }
 
-/// A resuming client is told for this many writes, the newest ones, that their answers are no longer kept.
+/// Maximum number of writes, newest first, for which a resuming client is notified that the reply was
+/// evicted.
 const FORGOTTEN_TOLD: u64 = 64 << 10;
 
 impl LocalState {
-    /// Registers a call before it is proposed; its answer arrives when it applies here.
+    /// Registers a call before it is proposed. The receiver yields the result once this member applies the
+    /// call.
     pub fn expect_call(
         &self,
         ticket: u64,
@@ -91,21 +93,22 @@ impl LocalState {
         receiver
     }
 
-    /// Forgets a call whose caller no longer waits.
+    /// Unregisters a call whose caller has stopped waiting.
     pub fn forget_call(&self, ticket: u64) {
         self.lock().calls.remove(&ticket);
     }
 
-    /// Notes a session's next write before it is proposed; false if the connection has lost the session, or does so
-    /// now.
+    /// Registers a session's next write before it is proposed. Returns false if the connection no longer owns
+    /// the session, or is closed now because the session's reply cache is full.
     pub fn expect_write(&self, write: &Command, encoded: Bytes) -> bool {
         let Origin::Session { session, epoch, number, acknowledged } = write.origin else { return false };
         let inner = &mut *self.lock();
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return false };
         if inner.state.is_crowded(session, acknowledged) {
-            // Its acknowledgement may stand behind this write. A client that connects again brings it first.
-            let detail = format!("acknowledged: too many answers behind write {} are kept", acknowledged.0);
+            // The acknowledgement may be queued after this write. A reconnecting client sends it first.
+            let detail =
+                format!("acknowledged: too many unacknowledged replies after write {}", acknowledged.0);
             attached.outbox.close(Error::new(ErrorKind::Overloaded, detail));
             return false;
         }
@@ -117,14 +120,16 @@ impl LocalState {
         true
     }
 
-    /// A session's writes that have not applied here: count and weight. `None` once it is not attached.
+    /// Returns the count and estimated bytes of a session's unapplied writes, or `None` if it is not
+    /// attached.
     pub fn in_flight(&self, session: SessionId, epoch: AttachEpoch) -> Option<(usize, usize)> {
         let inner = self.lock();
         let attached = inner.attached.get(&session).filter(|attached| attached.epoch == epoch)?;
         Some((attached.in_flight.len(), attached.in_flight.weight()))
     }
 
-    /// All that may have been lost on its way to a leader, each session's in order.
+    /// Returns all commands that must be proposed again if they were lost. Each session's writes are in
+    /// order.
     pub fn unapplied(&self) -> Vec<Bytes> {
         let mut inner = self.lock();
         inner.gap_seen = false;
@@ -137,12 +142,13 @@ impl LocalState {
         writes.chain(calls).collect()
     }
 
-    /// Whether an apply refused a gap of a session attached here since [`LocalState::unapplied`] was last asked.
+    /// Returns whether apply found a gap in an attached session's write numbers since the last
+    /// [`LocalState::unapplied`].
     pub fn gap_seen(&self) -> bool {
         self.lock().gap_seen
     }
 
-    /// Fails the connects that were waiting before this ticket: their clients simply connect again.
+    /// Fails the pending connection attempts with a ticket below `ticket`. Their clients reconnect.
     pub fn fail_connects_before(&self, ticket: u64) {
         let error = Error::new(ErrorKind::Unavailable, "lost the connection to the leader; reconnect");
         self.lock().fail_calls(&error, |number, call| {
@@ -150,11 +156,11 @@ impl LocalState {
         });
     }
 
-    /// Fails the calls (without a request id) that were waiting before this ticket: their outcome is unknown.
+    /// Fails the pending calls that have no request id and a ticket below `ticket` with `OutcomeUnknown`.
     pub fn fail_calls_before(&self, ticket: u64) {
         let error = Error::new(
             ErrorKind::OutcomeUnknown,
-            "lost the connection to the leader while the write was under way; with a request_id a retry is safe",
+            "lost the connection to the leader while the write was in flight; with a request_id a retry is safe",
         );
         self.lock().fail_calls(&error, |number, call| number < ticket && call.command.is_none());
     }
@@ -183,7 +189,7 @@ impl LocalState {
         inner.fail_all_calls(reason);
     }
 
-    /// Answers a heartbeat after every event queued so far.
+    /// Queues a heartbeat response after all events queued so far.
     pub fn answer_heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
         let inner = self.lock();
         if let Some(attached) = inner.attached.get(&session).filter(|attached| attached.epoch == epoch) {
@@ -193,7 +199,7 @@ impl LocalState {
         }
     }
 
-    /// Detaches a connection: its watches go, its session stays to be resumed.
+    /// Detaches a connection and removes its watches. The session can still be resumed.
     pub fn detach(&self, session: SessionId, epoch: AttachEpoch) {
         let mut inner = self.lock();
         if inner.attached.get(&session).is_some_and(|attached| attached.epoch == epoch) {
@@ -203,7 +209,8 @@ impl LocalState {
 }
 
 impl Inner {
-    /// Returns a session whose reads are due now.
+    /// Delivers a command's outcome to its local client. Returns the session if its deferred reads can now
+    /// run.
     pub(super) fn answer(
         &mut self,
         member: MemberId,
@@ -236,7 +243,7 @@ impl Inner {
         reader
     }
 
-    /// Returns whether a read has waited for this write.
+    /// Delivers the outcome of a session's write. Returns whether a deferred read was waiting for this write.
     fn answer_session(
         &mut self,
         session: SessionId,
@@ -280,7 +287,7 @@ impl Inner {
             )),
             Answer::Stale(error) => Err(error),
             Answer::Forgotten | Answer::Gap { .. } => {
-                Err(Error::new(ErrorKind::OutcomeUnknown, "the write's first answer is no longer kept"))
+                Err(Error::new(ErrorKind::OutcomeUnknown, "the write's original reply is no longer cached"))
             }
         };
         if let (Some(attaching), Ok(WriteReply { result: Ok(done), .. })) = (call.attaching, &result)
@@ -289,7 +296,7 @@ impl Inner {
             let attachment = *attachment;
             self.attach(&attachment, attaching);
             if call.answer.send(result).is_err() {
-                // The caller has gone meanwhile, so nothing else would detach the session.
+                // The caller was cancelled, so nothing else would detach the session.
                 self.detach(attachment.session, None);
             }
             return;
@@ -302,11 +309,11 @@ impl Inner {
         self.detach(attachment.session, Some(moved()));
         let watcher = self.add_watcher(outbox.clone(), identities);
         let mut replies = self.state.replies_after(attachment.session, acknowledged);
-        // A client that acknowledges late learns which answers are no longer kept.
+        // Notify the client of unacknowledged writes whose replies were evicted from the cache.
         let kept_from = replies.first().map_or(attachment.last_applied.0 + 1, |(number, _)| number.0);
         let forgotten_from = acknowledged.0.saturating_add(1).max(kept_from.saturating_sub(FORGOTTEN_TOLD));
         for number in (forgotten_from..kept_from).map(WriteNumber) {
-            let detail = "the write has taken effect; its answer is no longer kept";
+            let detail = "the write has taken effect; its reply is no longer cached";
             let result = Err(Error::new(ErrorKind::OutcomeUnknown, detail));
             outbox.push(Outgoing::Write { number, reply: WriteReply { zxid: self.state.zxid(), result } });
         }
@@ -324,8 +331,8 @@ impl Inner {
         self.attached.insert(attachment.session, attached);
     }
 
-    /// Ends this member's connection of a session that has attached again, on another member or here. The
-    /// leader counts only the new attachment, so heartbeats of the old one must not be answered.
+    /// Closes a session's old connection to this member when the session attaches again, on any member. The
+    /// leader tracks only the new attachment, so heartbeats on the old connection must not be acknowledged.
     fn follow_attachment(&mut self, answer: &Answer) {
         if let Answer::Reply(WriteReply { result: Ok(WriteResult::Attached(attachment)), .. }) = answer
             && self.attached.get(&attachment.session).is_some_and(|here| here.epoch < attachment.epoch)
@@ -358,7 +365,7 @@ impl Inner {
     }
 
     fn fail_all_calls(&mut self, reason: &Error) {
-        // Connecting again is harmless, whatever became of the first attempt.
+        // Reconnecting is safe regardless of the outcome of the first attempt.
         self.fail_calls(reason, |_, call| call.attaching.is_some());
         let detail = format!("{}; retry with the same request_id", reason.detail);
         self.fail_calls(&Error::new(ErrorKind::OutcomeUnknown, detail), |_, _| true);

@@ -1,4 +1,4 @@
-//! Reads, and delivers events. A read registers its watch in the same step.
+//! Serves reads and delivers watch events. A read and the registration of its watch are atomic.
 //!
 //! A watch belongs to a connection, with or without a session. The connection gets only events that its
 //! identities may read.
@@ -23,14 +23,14 @@ use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 /// The id of watches that [`LocalState::rearm_for_session`] registers again. ZooKeeper's protocol has no
 /// ids for watches.
 const REARMED: WatchId = WatchId(0);
-/// ZooKeeper's −1.
+/// The zxid −1, which ZooKeeper uses for events that belong to no transaction.
 const NO_TRANSACTION: Zxid = Zxid(u64::MAX);
 
-/// How many connections are woken for an event at once. The others follow, so that each one's memory is
-/// still in the cache, and the first frames leave while the last are encoded.
+/// Number of connections to wake at a time for an event. Waking in small batches keeps each connection's
+/// memory in the CPU cache, and lets the first frames be sent while later ones are still being encoded.
 const WOKEN_AT_ONCE: usize = 16;
 
-/// A connection that may have watches; it need not own a session (unary watches do not).
+/// A connection that can have watches. Unary watches have no session.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) outbox: Outbox,
@@ -38,7 +38,7 @@ pub(super) struct Watcher {
 }
 
 impl LocalState {
-    /// Reads without a session and without leaving watches.
+    /// Serves a read that has no session and registers no watch.
     pub fn read(&self, identities: &[Identity], request: &ReadRequest) -> ReadReply {
         let inner = self.lock();
         let caller = Caller { identities, session: None };
@@ -61,10 +61,11 @@ impl LocalState {
         }
     }
 
-    /// Reads for a session's connection, leaving the watch asked for in the same step, and queues the answer. While
-    /// writes of the session are under way, that is done as soon as the last of them has applied, and nothing later.
+    /// Serves a session's read, atomically registers any requested watch, and queues the reply. If the
+    /// session has writes in flight, the read is deferred until immediately after the last of them is
+    /// applied.
     ///
-    /// Returns whether the read was taken: at most `waiting_max` wait.
+    /// Returns false, without accepting the read, if `waiting_max` reads are already deferred.
     pub fn read_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -85,7 +86,7 @@ impl LocalState {
         true
     }
 
-    /// Does what [`LocalState::read_for_session`] has put off until now.
+    /// Runs the reads deferred by [`LocalState::read_for_session`] whose preceding writes have been applied.
     pub(super) fn read_behind_writes(&self, inner: &mut Inner, session: SessionId) {
         let Some(attached) = inner.attached.get_mut(&session) else { return };
         let due = match attached.in_flight.ends() {
@@ -116,8 +117,8 @@ impl LocalState {
         }
     }
 
-    /// Leaves a session's watches of an earlier connection again; those that missed something fire
-    /// at once, marked by a transaction that never was.
+    /// Registers the watches of a session's previous connection again. A watch that missed a change after
+    /// `since` fires immediately, with the zxid [`NO_TRANSACTION`].
     pub fn rearm_for_session(
         &self,
         session: SessionId,
@@ -141,7 +142,7 @@ impl LocalState {
                 Ok(ReadResult::Exists(stat)) => Ok(Some(stat)),
                 // A caller that may not read the node gets no watch.
                 Err(error) if error.kind == ErrorKind::NoAuth => Err(()),
-                // A path that cannot be is a node that is not there.
+                // Treat an invalid path as a missing node.
                 Ok(_) | Err(_) => Ok(None),
             };
             let missed =
@@ -165,7 +166,8 @@ impl LocalState {
         }
     }
 
-    /// Notes the identities of a session's connection, which decide which events its watches get.
+    /// Sets the identities of a session's connection, which determine the events that its watches may
+    /// receive.
     pub fn identify(&self, session: SessionId, epoch: AttachEpoch, identities: &[Identity]) {
         let mut inner = self.lock();
         let attached = inner.attached.get(&session).filter(|attached| attached.epoch == epoch);
@@ -176,7 +178,8 @@ impl LocalState {
         }
     }
 
-    /// What the clients of these sessions have proved, in the same order; nothing for those that are not attached here.
+    /// Returns the authenticated identities of each session, in order. Sessions not attached to this member
+    /// have none.
     pub fn identities_of(&self, sessions: &[SessionId]) -> Vec<Vec<Identity>> {
         let inner = self.lock();
         let watcher = |session| inner.watchers.get(&inner.attached.get(session)?.watcher);
@@ -184,12 +187,13 @@ impl LocalState {
         sessions.iter().map(|session| identities(session).unwrap_or_default()).collect()
     }
 
-    /// A watcher without a session (a unary watch). End it with [`LocalState::remove_watcher`].
+    /// Adds a watcher without a session, for a unary watch. Remove it with [`LocalState::remove_watcher`].
     pub fn add_watcher(&self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
         self.lock().add_watcher(outbox, identities)
     }
 
-    /// Leaves a watch for a watcher without a session, replaying from `since` first.
+    /// Registers a watch for a watcher without a session, first replaying the events after the request's
+    /// `since`.
     pub fn watch(&self, watcher: WatcherId, request: &ReadRequest) -> Result<Zxid, Error> {
         let mut inner = self.lock();
         let Some(known) = inner.watchers.get(&watcher) else {
@@ -204,21 +208,22 @@ impl LocalState {
         reply.result.map(|_| reply.zxid)
     }
 
-    /// Up to where a watcher without a session has been given everything; `None` while events wait.
+    /// Returns the position up to which a sessionless watcher has received all events, or `None` if some are
+    /// queued.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
         let inner = self.lock();
         let hearer = inner.watchers.get(&watcher)?;
         (hearer.outbox.depth() == 0).then(|| Position::after(inner.state.zxid()))
     }
 
-    /// Ends a watcher and its watches.
+    /// Removes a watcher and its watches.
     pub fn remove_watcher(&self, watcher: WatcherId) {
         let mut inner = self.lock();
         inner.watches.remove_watcher(watcher);
         inner.watchers.remove(&watcher);
     }
 
-    /// The paths that each session attached here watches.
+    /// Returns the watched paths of each session attached to this member.
     pub fn watches_by_session(&self) -> Vec<(SessionId, Vec<Arc<str>>)> {
         let inner = self.lock();
         let sessions: HashMap<WatcherId, SessionId> =
@@ -230,7 +235,8 @@ impl LocalState {
         found
     }
 
-    /// Who hears of a node's changes here: sessions, and `None` for each connection without one.
+    /// Returns the sessions on this member that watch `path`, with `None` for each watcher that has no
+    /// session.
     pub fn watchers_of(&self, path: &str) -> Vec<Option<SessionId>> {
         let inner = self.lock();
         let watchers = inner.watches.watchers_of(path);
@@ -241,8 +247,7 @@ impl LocalState {
         watchers.into_iter().map(|watcher| sessions.get(&watcher).copied()).collect()
     }
 
-    /// Tells connections of the events that wait for them, some at a time, for as long as the member
-    /// lives.
+    /// Wakes connections that have queued events, a few at a time. Runs until the member stops.
     pub async fn run_wakes(self: Arc<Self>) {
         loop {
             let woken: Vec<Outbox> = {
@@ -255,7 +260,7 @@ impl LocalState {
                 continue;
             }
             woken.iter().for_each(Outbox::wake);
-            // What they have to do comes first.
+            // Let the woken tasks run before waking more.
             tokio::task::yield_now().await;
         }
     }
@@ -289,7 +294,7 @@ impl Inner {
         watcher
     }
 
-    /// Reads, and changes this connection's watches where the request says so.
+    /// Serves a read, and adds or removes the connection's watches as requested.
     fn read(
         &mut self,
         watcher: WatcherId,
@@ -331,7 +336,8 @@ impl Inner {
         }
     }
 
-    /// Refuses a watch beyond the limit. A watch that is already registered does not count again.
+    /// Rejects a watch that would exceed a limit or quota. A watch that is already registered is not counted
+    /// again.
     fn check_room(&self, watcher: WatcherId, path: &str, kind: WatchKind) -> Result<(), Error> {
         match self.watches.contains(watcher, path, Some(kind)) {
             true => Ok(()),
@@ -340,8 +346,9 @@ impl Inner {
     }
 
     /// Queues the events that a resumed watch has missed. Returns true if it was a one-shot watch and has
-    /// fired. If it missed more than the queue should hold, it gets a gap, and its client reads again.
-    #[allow(clippy::too_many_arguments)] // the fields of one AddWatch, already taken apart
+    /// fired. Fails with `WatchGap` if the events would fill half of the outbox; the client must then read
+    /// again.
+    #[allow(clippy::too_many_arguments)] // the destructured fields of an AddWatch request
     fn replay(
         &self,
         outbox: &Outbox,
@@ -373,8 +380,8 @@ impl Inner {
     }
 }
 
-/// What roles let a caller see of an event: nothing if they close its path. That children have changed may be known
-/// where the child's own metadata may not.
+/// Filters an event by the caller's roles. Returns `None` if they deny reading the event's path. For a change
+/// to an unreadable child, returns the event without the child's stat and value.
 fn left_by_roles(
     state: &State,
     change: &Change,

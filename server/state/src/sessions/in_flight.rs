@@ -1,29 +1,29 @@
 //! A session's numbered writes, from submission until they have applied on this member.
 //!
-//! They are kept encoded and in the order of their numbers, to propose them again after a leader change or a
-//! broken connection between members. Apply recognises repeated numbers and refuses gaps, so sending a write
-//! too often is harmless, and a missing one is noticed.
+//! The writes are kept encoded and in order, so that they can be proposed again after a leader change or a
+//! lost peer connection. Apply deduplicates write numbers and rejects gaps, so a duplicate is harmless and a
+//! lost write is detected.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_core::id::WriteNumber;
 
-/// The writes of one attached session that have not applied here yet.
+/// The writes of one attached session that this member has not applied yet.
 #[derive(Debug, Default)]
 pub struct InFlight {
     writes: VecDeque<Write>,
     weight: usize,
 }
 
-/// A write, and the weight of it and its answer.
+/// A write's number, its encoded command, and the estimated bytes of command and reply.
 type Write = (WriteNumber, Bytes, usize);
 
-/// What an operation's answer weighs, at most, beside what the operation itself brought.
+/// Maximum bytes that a reply adds per operation, beyond the data in the request.
 const ANSWER_BYTES: usize = 256;
 
 impl InFlight {
-    /// Adds the next write, of so many operations. Numbers grow by one.
+    /// Adds the next write, which contains `operations` operations. Write numbers must be consecutive.
     pub fn push(&mut self, number: WriteNumber, command: Bytes, operations: usize) {
         debug_assert!(self.writes.back().is_none_or(|(last, _, _)| last.next() == number));
         let weight = command.len() + ANSWER_BYTES * operations;
@@ -31,7 +31,7 @@ impl InFlight {
         self.writes.push_back((number, command, weight));
     }
 
-    /// Forgets all writes up to `number`; whether `number` itself was among them.
+    /// Removes all writes up to and including `number`. Returns whether `number` itself was in flight.
     pub fn applied(&mut self, number: WriteNumber) -> bool {
         let mut found = false;
         while let Some((first, _, weight)) = self.writes.front() {
@@ -45,27 +45,27 @@ impl InFlight {
         found
     }
 
-    /// The first and the last of them.
+    /// Returns the numbers of the oldest and the newest write in flight.
     pub fn ends(&self) -> Option<(WriteNumber, WriteNumber)> {
         Some((self.writes.front()?.0, self.writes.back()?.0))
     }
 
-    /// All of them, in order, for proposing again.
+    /// Returns the encoded commands in order, so that they can be proposed again.
     pub fn commands(&self) -> impl Iterator<Item = Bytes> + '_ {
         self.writes.iter().map(|(_, command, _)| command.clone())
     }
 
-    /// How many there are.
+    /// Returns the number of writes in flight.
     pub fn len(&self) -> usize {
         self.writes.len()
     }
 
-    /// Whether there are none.
+    /// Returns whether no write is in flight.
     pub fn is_empty(&self) -> bool {
         self.writes.is_empty()
     }
 
-    /// What they and their answers take.
+    /// Returns the estimated bytes of the writes and their replies.
     pub fn weight(&self) -> usize {
         self.weight
     }
@@ -83,6 +83,6 @@ mod tests {
         }
         assert!(in_flight.applied(WriteNumber(2)));
         assert_eq!((in_flight.len(), in_flight.weight()), (2, 4));
-        assert!(!in_flight.applied(WriteNumber(1)), "a repeat finds nothing to forget");
+        assert!(!in_flight.applied(WriteNumber(1)), "the write was already removed");
     }
 }

@@ -1,7 +1,7 @@
-//! A session's requests in the order sent, between a frontend and the coordinator.
+//! The queue that carries a session's requests, in order, from a frontend to the coordinator.
 //!
 //! The queue is limited by count and by bytes. When it is full, the frontend stops reading from its socket,
-//! which slows the client down without refusing anything.
+//! which applies backpressure to the client without rejecting requests.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use quorate_core::id::{WriteNumber, Zxid};
 use quorate_core::request::{Consistency, ReadRequest, WatchKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-/// Most requests that may wait. Then the frontend stops reading.
+/// Maximum number of queued requests. At this limit the frontend stops reading.
 const REQUESTS_MAX: usize = 4096;
-/// Most bytes of large requests that may wait. Then the frontend stops reading.
+/// Maximum total bytes of queued large requests. At this limit the frontend stops reading.
 const BYTES_MAX: u32 = 8 << 20;
-/// Smaller requests are not counted by bytes, because all that may wait need little memory.
+/// Requests below this many bytes do not count towards [`BYTES_MAX`]. [`REQUESTS_MAX`] bounds their memory.
 const LARGE: usize = 2 << 10;
 
 /// One request of a connected session.
@@ -25,59 +25,60 @@ const LARGE: usize = 2 << 10;
 pub enum Incoming {
     /// A numbered write.
     Write {
-        /// Numbers grow by 1 within a session. If the protocol has none, the frontend counts.
+        /// Consecutive within a session. The frontend assigns it if the protocol has no write numbers.
         number: WriteNumber,
-        /// The client holds all replies up to here.
+        /// The client has received the replies to all writes up to this number.
         acknowledged: WriteNumber,
-        /// What to do.
+        /// The operation to apply.
         operation: Operation,
     },
     /// A read, or a change of this connection's watches.
     Read {
-        /// Comes back with the reply.
+        /// The request id, echoed in the reply.
         xid: u64,
-        /// What to read.
+        /// The read to perform.
         request: ReadRequest,
-        /// How fresh.
+        /// The required consistency level.
         consistency: Consistency,
     },
-    /// Watches of an earlier connection, which had delivered everything up to `since` (ZooKeeper's
-    /// setWatches). Each fires at once, or is registered again.
+    /// Restores the watches of a previous connection (ZooKeeper's setWatches). Each watch fires immediately
+    /// if it missed a change after `since`, and is otherwise registered again.
     Rearm {
-        /// Comes back with the answer.
+        /// The request id, echoed in the reply.
         xid: u64,
-        /// What the client has seen.
+        /// The last zxid that the client has seen.
         since: Zxid,
-        /// Kinds and paths.
+        /// The kind and path of each watch.
         watches: Vec<(WatchKind, String)>,
     },
-    /// The client is alive and wants to know that the leader knows it.
+    /// A client heartbeat. The response confirms that the leader has received it.
     Heartbeat {
-        /// Comes back with the answer.
+        /// The heartbeat's sequence number, echoed in the response.
         sequence: u64,
     },
-    /// The connection proved further identities; later requests carry them.
+    /// The connection has authenticated additional identities, which apply to later requests.
     Identified {
-        /// Comes back with the answer.
+        /// The request id, echoed in the reply.
         xid: u64,
-        /// Who.
+        /// The authenticated identities.
         identities: Vec<Identity>,
     },
-    /// A request that the frontend could not decode, answered in its turn.
+    /// A request that the frontend could not decode. It is queued so that the error is returned in request
+    /// order.
     Refused {
-        /// Comes back with the answer.
+        /// The request id, echoed in the reply.
         xid: u64,
-        /// Why.
+        /// The error to return to the client.
         error: Error,
     },
 }
 
-/// A waiting request, with the room that it takes until it is dropped.
+/// A queued request. It holds its share of the byte limit until it is dropped.
 #[derive(Debug)]
 pub struct Waiting {
     /// The request.
     pub incoming: Incoming,
-    /// Of a large one.
+    /// The permit for the request's bytes. Only large requests have one.
     _room: Option<OwnedSemaphorePermit>,
 }
 
@@ -88,33 +89,33 @@ pub struct InboxSender {
     room: Arc<Semaphore>,
 }
 
-/// The coordinator's end.
+/// The coordinator's end of the queue.
 pub type InboxReceiver = mpsc::Receiver<Waiting>;
 
-/// The session no longer takes requests. The outbox has the reason.
+/// The session no longer accepts requests. The outbox carries the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gone;
 
-/// Makes a connection's inbox.
+/// Creates a connection's inbox.
 pub fn inbox() -> (InboxSender, InboxReceiver) {
     let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
     (InboxSender { requests, room: Arc::new(Semaphore::new(BYTES_MAX as usize)) }, receiver)
 }
 
 impl InboxSender {
-    /// Queues a request once there is room.
+    /// Queues a request, waiting for capacity if necessary.
     ///
     /// # Errors
     /// [`Gone`] once the session's task has ended.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the request was not put there.
+    /// If the future is dropped, the request is not queued.
     pub async fn send(&self, incoming: Incoming) -> Result<(), Gone> {
         let bytes = weight(&incoming);
         let room = if bytes < LARGE {
             None
         } else {
-            // A request that is larger than all the room takes all of it.
+            // A request larger than the byte limit takes the whole limit.
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_MAX);
             tokio::select! {
                 room = self.room.clone().acquire_many_owned(bytes) => Some(room.map_err(|_| Gone)?),
@@ -125,7 +126,7 @@ impl InboxSender {
     }
 }
 
-/// What a request holds in memory, roughly: enough to bound it.
+/// Estimates a request's memory use in bytes.
 fn weight(incoming: &Incoming) -> usize {
     match incoming {
         Incoming::Write { operation, .. } => weight_of_operation(operation),
@@ -139,7 +140,7 @@ fn weight(incoming: &Incoming) -> usize {
     }
 }
 
-/// One of many parts of a request, beside what it holds.
+/// Estimated overhead in bytes for each element of a request, such as an ACL entry or a multi operation.
 const PART: usize = 128;
 
 fn weight_of_operation(operation: &Operation) -> usize {
@@ -150,7 +151,7 @@ fn weight_of_operation(operation: &Operation) -> usize {
         Operation::Delete { path, .. } | Operation::DeleteRecursive { path, .. } => path.len(),
         Operation::Multi(operations) => operations.iter().map(|part| PART + weight_of_part(part)).sum(),
         Operation::Refused(error) => error.detail.len(),
-        // Of a few bytes, or the cluster's own.
+        // These operations are small or internal to the cluster.
         Operation::OpenSession { .. }
         | Operation::Attach { .. }
         | Operation::CloseSession { .. }
@@ -222,19 +223,22 @@ mod tests {
     async fn large_requests_wait_for_room_and_the_room_comes_back() {
         let (sender, mut receiver) = inbox();
         for _ in 0..7 {
-            sender.send(write(1 << 20)).await.expect("there is room");
+            sender.send(write(1 << 20)).await.expect("the queue has capacity");
         }
         let patience = std::time::Duration::from_secs(60);
         let mut next = std::pin::pin!(sender.send(write(1 << 20)));
-        assert!(tokio::time::timeout(patience, &mut next).await.is_err(), "the eighth is over 8 MiB");
+        assert!(
+            tokio::time::timeout(patience, &mut next).await.is_err(),
+            "the eighth request exceeds the 8 MiB limit"
+        );
         drop(receiver.recv().await);
-        next.await.expect("room again");
+        next.await.expect("capacity was released");
     }
 
     #[tokio::test(start_paused = true)]
     async fn whoever_waits_for_room_hears_of_the_end() {
         let (sender, receiver) = inbox();
-        sender.send(write(100 << 20)).await.expect("one of any size");
+        sender.send(write(100 << 20)).await.expect("an empty queue accepts a request of any size");
         let waits = sender.send(write(1 << 20));
         let ends = async { drop(receiver) };
         assert_eq!(tokio::join!(waits, ends).0, Err(Gone));

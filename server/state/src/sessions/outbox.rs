@@ -1,9 +1,9 @@
-//! A limited queue for a connection's replies and events, in the order in which they happened.
+//! A bounded FIFO queue for a connection's replies and events.
 //!
-//! local_state pushes under its lock and never waits. The frontend's writing half takes batches. If a client
-//! does not read fast enough, its queue overflows and closes with `Overloaded`, the frontend ends the
-//! connection, and the client can resume its session. A frontend that is blocked writing to such a client
-//! learns of it from [`OutboxSignal::closed`].
+//! [`crate::local_state`] pushes under its lock and never waits. The frontend's writer takes messages in
+//! batches. If a client reads too slowly, its queue overflows and closes with `Overloaded`. The frontend then
+//! closes the connection, and the client can resume its session. A frontend that is blocked writing to such a
+//! client detects the overflow with [`OutboxSignal::closed`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -15,78 +15,78 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 use quorate_core::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult};
 use tokio::sync::Notify;
 
-/// Most messages in the queue. Beyond this, the connection is closed.
+/// Maximum number of queued messages. Beyond this, the connection is closed.
 const MESSAGES_MAX: usize = 256 * 1024;
-/// Most bytes of values in the queue. Beyond this, the connection is closed.
+/// Maximum estimated bytes of queued messages. Beyond this, the connection is closed.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Reads are answered only while the queue is below this many bytes. Events and answers to writes are
-/// always queued.
+/// Reads are served only while the queue holds fewer bytes than this. Events and replies to writes are always
+/// queued.
 const ROOM_BYTES: usize = 8 << 20;
-/// The same limit for messages.
+/// Reads are served only while the queue holds fewer messages than this.
 const ROOM_MESSAGES: usize = 32 * 1024;
 
-/// What answers may hold together that are promised while there is room, and given when they are due. With what waits
-/// by then they stay below the most that may wait.
+/// Maximum total bytes of replies to requests that were admitted but have not completed yet. Together with
+/// [`ROOM_BYTES`], this stays below [`BYTES_MAX`].
 pub const PROMISED_BYTES: usize = 48 << 20;
 
-/// A batch is closed once it holds this much.
+/// The reader stops adding messages to a batch once it holds this many bytes.
 const TAKE_BYTES: usize = 1 << 20;
 
-/// A message on its way to a client.
+/// A message queued for a client.
 #[derive(Debug)]
 pub enum Outgoing {
-    /// The answer to a numbered write.
+    /// The reply to a numbered write.
     Write {
-        /// Which write.
+        /// The number of the write.
         number: WriteNumber,
-        /// Its answer.
+        /// The write's result.
         reply: WriteReply,
     },
-    /// The answer to a read.
+    /// The reply to a read.
     Read {
-        /// The client's own number for the request.
+        /// The request id chosen by the client.
         xid: u64,
-        /// Its answer.
+        /// The read's result.
         reply: ReadReply,
     },
     /// A watch fired.
     Event(WatchEvent),
-    /// A heartbeat reached a leader that still had a quorum afterwards.
+    /// A heartbeat response: the heartbeat reached a leader that then confirmed its quorum.
     Heartbeat {
-        /// The client's own number for the heartbeat.
+        /// The sequence number chosen by the client.
         sequence: u64,
-        /// The last transaction applied here.
+        /// The last zxid applied on this member.
         zxid: Zxid,
-        /// Every event up to here was queued before this message.
+        /// All events up to this position were queued before this message.
         delivered_through: Position,
     },
 }
 
-/// What became of a message.
+/// The result of pushing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pushed {
     /// The queue was empty, so its reader may be asleep.
     First,
-    /// Others wait before it, or a wake is due already.
+    /// Other messages are queued before this one, or a wake-up is already pending.
     Behind,
     /// The queue is closed.
     Closed,
 }
 
-/// The pushing end; cheap to clone.
+/// The sending end of the queue. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Outbox {
     shared: Arc<Shared>,
 }
 
-/// The reading end, owned by the frontend's writing half. Dropping it closes the queue.
+/// The receiving end, owned by the frontend's writer. Dropping it closes the queue.
 #[derive(Debug)]
 pub struct OutboxReader {
     shared: Arc<Shared>,
 }
 
-/// Tells when an outbox has something; holds nothing of it.
+/// Waits for an outbox to become readable or closed, without consuming messages.
 #[derive(Clone, Debug)]
 pub struct OutboxSignal {
     shared: Arc<Shared>,
@@ -95,12 +95,12 @@ pub struct OutboxSignal {
 #[derive(Debug)]
 struct Shared {
     queue: Mutex<Queue>,
-    /// Counts those that overflow.
+    /// The metric that counts outbox overflows.
     cut_off: Option<IntCounter>,
     ready: Notify,
-    /// Told once, at the close.
+    /// Notified when the queue is closed.
     closed: Notify,
-    /// Told whenever the client has taken something.
+    /// Notified whenever the reader takes messages.
     taken: Notify,
 }
 
@@ -108,21 +108,21 @@ struct Shared {
 struct Queue {
     messages: VecDeque<Outgoing>,
     bytes: usize,
-    /// A caller will wake the reader.
+    /// A caller of [`Outbox::push_quietly`] still has to wake the reader.
     wake_is_due: bool,
     closed: Option<End>,
 }
 
-/// How a connection ends once what is queued has been taken.
+/// How a connection ends after its queued messages have been taken.
 #[derive(Clone, Debug)]
 enum End {
-    /// The client said goodbye.
+    /// The client closed the connection gracefully.
     Finished,
-    /// It is cut.
+    /// The server closes the connection with this error.
     Because(Error),
 }
 
-/// Makes a connection's outbox. `cut_off` counts those that overflow.
+/// Creates a connection's outbox. `cut_off` is incremented if it overflows.
 pub fn outbox(cut_off: Option<&IntCounter>) -> (Outbox, OutboxReader) {
     let shared = Arc::new(Shared {
         cut_off: cut_off.cloned(),
@@ -135,7 +135,7 @@ pub fn outbox(cut_off: Option<&IntCounter>) -> (Outbox, OutboxReader) {
 }
 
 impl Outbox {
-    /// Queues a message; false if the queue is closed, also when this message overflowed it.
+    /// Queues a message. Returns false if the queue is closed, including when this message overflows it.
     pub fn push(&self, message: Outgoing) -> bool {
         let pushed = self.enqueue(message, false);
         if pushed == Pushed::First {
@@ -162,7 +162,9 @@ impl Outbox {
             queue.messages.clear();
             queue.closed = Some(End::Because(Error::new(
                 ErrorKind::Overloaded,
-                format!("client reads too slowly: over {MESSAGES_MAX} messages or {BYTES_MAX} bytes waited"),
+                format!(
+                    "client reads too slowly: over {MESSAGES_MAX} messages or {BYTES_MAX} bytes are queued"
+                ),
             )));
             drop(queue);
             self.shared.cut_off.iter().for_each(IntCounter::inc);
@@ -185,58 +187,59 @@ impl Outbox {
         self.shared.taken.notify_one();
     }
 
-    /// Ends the connection with this reason once what is queued has been taken.
+    /// Closes the queue. The reader receives the queued messages and then `reason`.
     pub fn close(&self, reason: Error) {
         self.shared.lock().closed.get_or_insert(End::Because(reason));
         self.end();
     }
 
-    /// Ends the connection in good order once what is queued has been taken.
+    /// Closes the queue gracefully. The reader still receives the queued messages.
     pub fn finish(&self) {
         self.shared.lock().closed.get_or_insert(End::Finished);
         self.end();
     }
 
-    /// Whether the connection has ended or is about to.
+    /// Returns whether the queue is closed. It may still hold messages.
     pub fn is_closed(&self) -> bool {
         self.shared.lock().closed.is_some()
     }
 
-    /// Whether few enough messages wait that more may be answered. What is due (events, answers to writes)
-    /// is queued in any case.
+    /// Returns whether the queue is short enough to serve more reads. Events and replies to writes are queued
+    /// regardless.
     pub fn has_room(&self) -> bool {
         let queue = self.shared.lock();
         queue.closed.is_some() || (queue.bytes < ROOM_BYTES && queue.messages.len() < ROOM_MESSAGES)
     }
 
-    /// Whether the queue holds half of what would close it.
+    /// Returns whether the queue has exceeded half of its message or byte limit.
     pub fn is_half_full(&self) -> bool {
         let queue = self.shared.lock();
         queue.messages.len() > MESSAGES_MAX / 2 || queue.bytes > BYTES_MAX / 2
     }
 
-    /// Waits until the client has taken something since this was asked last, or the end. One task may wait.
+    /// Waits until the reader has taken messages since the last call, or the queue is closed. Only one task
+    /// may wait.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn taken(&self) {
         self.shared.taken.notified().await;
     }
 
-    /// Messages waiting, for gauges.
+    /// Returns the number of queued messages.
     pub fn depth(&self) -> usize {
         self.shared.lock().messages.len()
     }
 }
 
 impl OutboxReader {
-    /// Takes up to `max` waiting messages; none once the connection has ended in good order.
+    /// Waits for messages and returns up to `max` of them. Returns an empty batch after a graceful close.
     ///
     /// # Errors
-    /// Why the connection was cut.
+    /// Returns the error with which the queue was closed.
     ///
     /// # Cancel safety
-    /// Nothing is lost if the future is dropped.
+    /// This method is cancel safe.
     pub async fn take(&mut self, max: usize) -> Result<Vec<Outgoing>, Error> {
         loop {
             let ready = self.shared.ready.notified();
@@ -247,12 +250,12 @@ impl OutboxReader {
         }
     }
 
-    /// What [`OutboxReader::take`] would give at once; `None` if it would wait.
+    /// Like [`OutboxReader::take`], but returns `None` instead of waiting.
     pub fn try_take(&mut self, max: usize) -> Option<Result<Vec<Outgoing>, Error>> {
         self.shared.try_take(max)
     }
 
-    /// The client takes what was given to it, if slowly.
+    /// Signals that the client is still reading, however slowly. Wakes [`Outbox::taken`].
     pub fn note_progress(&self) {
         self.shared.taken.notify_one();
     }
@@ -264,10 +267,10 @@ impl OutboxReader {
 }
 
 impl OutboxSignal {
-    /// Waits until there is something to take, or the end.
+    /// Waits until a message is queued or the queue is closed.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn ready(&self) {
         loop {
             let ready = self.shared.ready.notified();
@@ -281,11 +284,10 @@ impl OutboxSignal {
         }
     }
 
-    /// Waits until the connection has ended or is about to: messages may still wait to be taken. One
-    /// task may wait.
+    /// Waits until the queue is closed. It may still hold messages. Only one task may wait.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// This method is cancel safe.
     pub async fn closed(&self) {
         loop {
             let closed = self.shared.closed.notified();
@@ -335,7 +337,7 @@ impl Shared {
     }
 }
 
-/// What a message holds in memory, roughly: enough to bound it.
+/// Estimates a message's memory use in bytes.
 fn weight(message: &Outgoing) -> usize {
     128 + match message {
         Outgoing::Read { reply, .. } => reply.result.as_ref().map_or_else(weight_of_error, weight_of_read),
@@ -351,7 +353,7 @@ fn weight(message: &Outgoing) -> usize {
     }
 }
 
-/// An error names the path that it is about.
+/// Estimates an error's size in bytes. Its detail can contain a long path.
 fn weight_of_error(error: &Error) -> usize {
     error.detail.len()
 }
@@ -364,7 +366,7 @@ fn weight_of_write(result: &WriteResult) -> usize {
     }
 }
 
-/// What an answer to a read holds in memory, roughly.
+/// Estimates a read result's memory use in bytes.
 fn weight_of_read(result: &ReadResult) -> usize {
     match result {
         ReadResult::Data { data, .. } => data.as_ref().map_or(0, |data| data.len()),

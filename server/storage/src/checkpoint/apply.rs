@@ -1,5 +1,5 @@
-//! How changes get into the stored blocks: few of them as one batch. Many are runs, which are read as an
-//! [`Overlay`] over the blocks, also when new blocks are made of both.
+//! Applies changed records to the stored blocks. A small set of changes becomes one sled batch. A large set
+//! is stored as sorted runs, which are read, and eventually compacted, as an [`Overlay`] on the blocks.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -12,18 +12,18 @@ use super::database::{Block, Database};
 use super::error::CheckpointError;
 use super::runs::Merge;
 
-/// What a gathered change costs besides its key and value.
+/// Estimated memory in bytes of a buffered change, excluding its key and value.
 const CHANGE_OVERHEAD: usize = 64;
 
-/// What sorted changes amount to.
+/// The block writes that apply a sorted set of changes.
 pub struct Plan {
     /// The blocks to write.
     pub writes: Vec<BlockWrite>,
-    /// How many bytes the blocks grow by.
+    /// The net change in the total size of the blocks, in bytes.
     pub growth: i64,
 }
 
-/// The plan for sorted changes; `None` if it has more than `bytes_max`.
+/// Computes the block writes for sorted `changes`. Returns `None` if they exceed `bytes_max`.
 pub fn plan(
     database: &Database,
     changes: &[RecordWrite],
@@ -69,10 +69,10 @@ fn update(
     blocks::update(key, value, changes).map_err(|error| database.block_error(error))
 }
 
-/// Sorts changes by key; of several to one key the last counts.
+/// Sorts changes by key and keeps only the last change to each key.
 pub fn sort(changes: &mut Vec<RecordWrite>) {
     changes.sort_by(|a, b| a.key.cmp(&b.key));
-    // `dedup_by` hands over the later one first and removes it, so it is swapped to the front.
+    // `dedup_by` removes its first argument, the later change, so swap the two to keep that one.
     changes.dedup_by(|later, earlier| {
         let same = later.key == earlier.key;
         if same {
@@ -82,21 +82,21 @@ pub fn sort(changes: &mut Vec<RecordWrite>) {
     });
 }
 
-/// What a gathered change holds in memory, roughly.
+/// Estimates a buffered change's memory use in bytes.
 pub fn cost(change: &RecordWrite) -> usize {
     change.key.len() + change.value.as_ref().map_or(0, |value| value.len()) + CHANGE_OVERHEAD
 }
 
-/// Runs that are not applied yet, over the records that they change.
+/// Merges the runs that have not been compacted yet into a scan of the stored records.
 pub struct Overlay(Option<Merge>);
 
 impl Overlay {
-    /// With these runs, or none.
+    /// Opens the given runs. The range may be empty.
     pub fn open(directory: &Path, runs: &Range<u32>) -> Result<Overlay, CheckpointError> {
         Ok(Overlay((!runs.is_empty()).then(|| Merge::open(directory, runs)).transpose()?))
     }
 
-    /// Visits the changed records up to a stored one, and that unless it has been changed.
+    /// Visits the changes up to the stored record `key`, then that record itself unless a change replaces it.
     pub fn visit(
         &mut self,
         key: &[u8],
@@ -118,7 +118,7 @@ impl Overlay {
         Ok(visitor(key, value))
     }
 
-    /// Visits the changed records behind the last stored one.
+    /// Visits the changes that sort after the last stored record.
     pub fn visit_rest(&mut self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
         let Some(merge) = &mut self.0 else { return Ok(()) };
         while let Some(change) = merge.next()? {
@@ -130,7 +130,7 @@ impl Overlay {
     }
 }
 
-/// A removed record is not visited.
+/// Visits a change, unless it is a deletion.
 fn visit_change(change: &RecordWrite, visitor: Visitor<'_>) -> ControlFlow<()> {
     change.value.as_ref().map_or(ControlFlow::Continue(()), |value| visitor(&change.key, value))
 }

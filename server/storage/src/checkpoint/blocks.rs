@@ -1,11 +1,11 @@
-//! Neighbouring records share a stored value: a *block*.
+//! Packs adjacent records into one sled value, called a *block*.
 //!
-//! sled keeps 16 values a page whatever their size, and costs some 10 µs for each: one value a
-//! record made a million records take seconds to load. A block of a few kilobytes has a dozen
-//! records; the pages are then what a page should be, and a load takes a tenth of the time.
-//! (Much larger blocks would be faster still, but sled's cache cannot let go of large pages.)
+//! sled stores 16 values per page regardless of their size, and takes about 10 µs per value. With one value
+//! per record, a million records take seconds to load. A block of a few kilobytes holds about a dozen
+//! records, which gives reasonably sized pages and loads ten times faster. Much larger blocks would be faster
+//! still, but sled's cache cannot evict large pages.
 //!
-//! - A block's key is at most its first record's key, and above every record of the block before.
+//! - A block's key is at most its first record's key, and greater than all keys in the previous block.
 //! - Records are sorted within a block; no block is empty.
 //! - Changing a record rewrites its block; a block that has grown too large is split.
 
@@ -13,9 +13,9 @@ use quorate_core::record::RecordWrite;
 
 use quorate_core::record_file::{self, PieceError};
 
-/// A block that is newly made is closed at this size.
+/// Target size of a new block, in bytes.
 const FILL: usize = 3 << 10;
-/// A block above this is split.
+/// Blocks larger than this many bytes are split.
 const SPLIT: usize = 4 << 10;
 
 /// One change to the stored blocks.
@@ -23,11 +23,11 @@ const SPLIT: usize = 4 << 10;
 pub struct BlockWrite {
     /// The block's key.
     pub key: Vec<u8>,
-    /// Its new bytes; `None`: the block is gone.
+    /// The block's new contents, or `None` to delete the block.
     pub value: Option<Vec<u8>>,
 }
 
-/// Makes blocks of records that arrive in order.
+/// Packs sorted records into blocks.
 pub struct BlockBuilder {
     target: usize,
     key: Vec<u8>,
@@ -41,25 +41,26 @@ impl Default for BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// Blocks are closed once they have `target` bytes, or before a record that would more than fill them.
+    /// Creates a builder that finishes a block at `target` bytes, or before a record that would exceed
+    /// [`SPLIT`].
     fn new(target: usize) -> BlockBuilder {
         BlockBuilder { target, key: Vec::new(), bytes: Vec::new() }
     }
 
-    /// Adds a record; gives the block before it if that is full.
+    /// Adds a record. Returns the previous block if the record starts a new one.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Option<BlockWrite> {
         let full = self.bytes.len() >= self.target || self.bytes.len() + value.len() > SPLIT;
         let complete = if full { self.finish() } else { None };
         if self.bytes.is_empty() {
             self.key = key.to_vec();
-            // Room for the checksum.
+            // Reserve space for the checksum.
             self.bytes.extend_from_slice(&[0; 4]);
         }
         record_file::put_record(&mut self.bytes, key, Some(value));
         complete
     }
 
-    /// The last block.
+    /// Finishes the current block. Returns `None` if it is empty.
     pub fn finish(&mut self) -> Option<BlockWrite> {
         if self.bytes.is_empty() {
             return None;
@@ -71,13 +72,13 @@ impl BlockBuilder {
     }
 }
 
-/// A record's key and value, or why the rest of its block cannot be read.
+/// A record's key and value, or the error that makes the rest of its block unreadable.
 pub type RecordResult<'a> = Result<(&'a [u8], &'a [u8]), PieceError>;
 
-/// The records of a stored block, verified.
+/// Verifies a stored block's checksum and returns its records.
 pub fn open<'a>(key: &[u8], block: &'a [u8]) -> Result<impl Iterator<Item = RecordResult<'a>>, PieceError> {
     let Some((crc, body)) = block.split_first_chunk::<4>() else {
-        return Err(PieceError::Damaged("a block is cut short".into()));
+        return Err(PieceError::Damaged("a block is truncated".into()));
     };
     if checksum(key, body).to_le_bytes() != *crc {
         return Err(PieceError::Damaged("a block's checksum does not match".into()));
@@ -86,12 +87,12 @@ pub fn open<'a>(key: &[u8], block: &'a [u8]) -> Result<impl Iterator<Item = Reco
         let (key, value) = record?;
         value
             .map(|value| (key, value))
-            .ok_or_else(|| PieceError::Damaged("a block has a deletion in it".into()))
+            .ok_or_else(|| PieceError::Damaged("a block contains a deletion record".into()))
     }))
 }
 
-/// Applies changes, sorted, to one block: what to store instead of it. `block` is `None` if the
-/// changes come before the first block; `key` is then the first change's own.
+/// Applies sorted changes to one block and returns the writes that replace it. If the changes sort before the
+/// first block, `block` is `None` and `key` is the key of the first change.
 pub fn update(
     key: &[u8],
     block: Option<&[u8]>,
@@ -117,7 +118,7 @@ pub fn update(
 
     let mut out = Vec::new();
     let total: usize = merged.iter().map(|(key, value)| key.len() + value.len() + 5).sum();
-    // Split evenly, so that no sliver is left over to live as a block of its own.
+    // Split evenly, to avoid a tiny last block.
     let target = if total <= SPLIT { usize::MAX } else { total / total.div_ceil(FILL) };
     let mut builder = BlockBuilder::new(target);
     for (key, value) in merged {
@@ -130,7 +131,7 @@ pub fn update(
     Ok(out)
 }
 
-/// The first block of an update keeps the key that the old one had; none left means that it goes.
+/// Stores the first new block under the old block's `key`, or deletes that key if no block remains.
 fn keep_key(key: &[u8], out: &mut Vec<BlockWrite>) {
     let Some(block) = out.first_mut() else {
         out.push(BlockWrite { key: key.to_vec(), value: None });
@@ -192,11 +193,11 @@ mod tests {
         let mut last = Vec::new();
         for (key, block) in stored {
             let mut count = 0;
-            for record in open(key, block).expect("whole") {
-                let (record_key, value) = record.expect("whole");
+            for record in open(key, block).expect("the data is valid") {
+                let (record_key, value) = record.expect("the data is valid");
                 assert!(
                     record_key >= &key[..] && record_key > &last[..],
-                    "sorted, and not below the block's key"
+                    "records are sorted and not below the block's key"
                 );
                 last = record_key.to_vec();
                 all.insert(record_key.to_vec(), value.to_vec());

@@ -1,6 +1,5 @@
-//! The one hand that works on checkpoints: writing them, making snapshot files of them, replacing
-//! them. A thread of its own, because each of these takes from milliseconds to seconds and none
-//! may happen while another does.
+//! The worker that writes checkpoints, builds snapshots from them and replaces them. It has a dedicated
+//! thread, because these jobs take from milliseconds to seconds and must not run concurrently.
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -10,49 +9,48 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{CheckpointError, CheckpointMeta, CheckpointStore};
 
-/// How much the state is asked for at a time. It is locked meanwhile, so this bounds how long
-/// apply waits: a few hundred records, well below a millisecond.
+/// Bytes to read from the frozen state at a time. The state is locked during each read, so this bounds how
+/// long apply is blocked: a few hundred records, well below a millisecond.
 const CHUNK: usize = 64 << 10;
-/// Work that can wait for the thread; beyond that, callers wait.
+/// Capacity of the job queue. When it is full, callers wait.
 const QUEUE: usize = 16;
 
-/// A frozen view of the state, given in parts.
+/// A frozen view of the state that is read in chunks.
 pub trait FrozenSource: Send + Sync + 'static {
-    /// Freezes the state, or names the view that was frozen for this checkpoint already: exactly
-    /// the state after `applied`. `None` if there is nothing to write.
+    /// Freezes the state, unless it is already frozen for this checkpoint, and returns the view's metadata.
+    /// The view is exactly the state after `applied`. Returns `None` if there is nothing to write.
     fn begin(&self) -> Option<CheckpointMeta>;
 
-    /// The next changed records of the view; empty when all were given.
+    /// Returns the view's next changed records, or an empty list when all have been returned.
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite>;
 
-    /// The checkpoint will not become durable: a view not read to its end is not needed any more.
-    /// The member stops, or its state was replaced.
+    /// Discards a partly read view. Called when the checkpoint fails because the member is stopping or its
+    /// state was replaced.
     fn abandon(&self);
 }
 
-/// A checkpoint that is durable now.
+/// The result of a successful checkpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointDone {
-    /// What it stands for.
+    /// The metadata of the new checkpoint.
     pub meta: CheckpointMeta,
-    /// The one before. The log may be purged up to its `applied`, and no further: should this one
-    /// turn out to be unreadable, a snapshot file and the log still make up the state.
+    /// The metadata of the previous checkpoint. The log may be purged only up to its `applied`, so that a
+    /// snapshot and the log can still rebuild the state if the new checkpoint is unreadable.
     pub previous: Option<CheckpointMeta>,
 }
 
-/// Who works.
+/// Where checkpoint jobs run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkMode {
-    /// A thread of its own.
+    /// On a dedicated thread.
     Thread,
-    /// The caller, before its call is done: the simulator's way.
+    /// Synchronously in the caller. Used by the simulator.
     Inline,
 }
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Does the work on checkpoints, one piece after the other. Clones share the thread, which ends
-/// with the last of them.
+/// Runs checkpoint jobs one at a time. Clones share the thread, which exits when the last clone is dropped.
 #[derive(Clone)]
 pub struct Checkpointer {
     store: Arc<dyn CheckpointStore>,
@@ -65,7 +63,7 @@ enum Hand {
 }
 
 impl Checkpointer {
-    /// Starts the thread, if one is wanted.
+    /// Creates the checkpointer and, with [`WorkMode::Thread`], starts its thread.
     pub fn start(store: Arc<dyn CheckpointStore>, mode: WorkMode) -> std::io::Result<Checkpointer> {
         let hand = match mode {
             WorkMode::Inline => Hand::Inline,
@@ -74,10 +72,11 @@ impl Checkpointer {
                 let own = store.clone();
                 let thread =
                     std::thread::Builder::new().name("quorate-checkpoint".into()).spawn(move || {
-                        // The start has just loaded from it.
+                        // Startup has just loaded the checkpoint, so the store still holds its buffers.
                         own.rest();
                         while let Some(work) = receiver.blocking_recv() {
-                            // In a thread of its own: what it leaves to the allocator goes when it ends.
+                            // Run each job on a new thread, so that the allocator releases its memory at
+                            // thread exit.
                             std::thread::scope(|scope| {
                                 scope.spawn(|| {
                                     work();
@@ -94,14 +93,14 @@ impl Checkpointer {
         Ok(Checkpointer { store, hand: Arc::new(hand) })
     }
 
-    /// Writes a checkpoint of what `source` freezes; `None` if there is nothing to write. When this
-    /// returns it is durable.
+    /// Writes a durable checkpoint of the view that `source` freezes. Returns `None` if there is nothing to
+    /// write.
     ///
     /// # Errors
     ///
-    /// After `Io` or `Damaged` the member must stop: what the disk holds is unknown, and the state
-    /// takes the records of a view read to its end for written. `Superseded` is harmless: a snapshot
-    /// was installed meanwhile, and the state with it.
+    /// After `Io` or `Damaged` the member must stop: the contents of the disk are unknown, and the state
+    /// considers the records of a fully read view to be written. `Superseded` is harmless: a snapshot has
+    /// replaced both the checkpoint and the state.
     ///
     /// # Cancel safety
     ///
@@ -113,7 +112,7 @@ impl Checkpointer {
         self.run(move |store| write_checkpoint(store, source.as_ref())).await?
     }
 
-    /// Does a piece of work in the thread, after what was asked for before.
+    /// Runs `work` on the checkpoint thread, after all jobs submitted earlier.
     ///
     /// # Errors
     ///
@@ -128,7 +127,7 @@ impl Checkpointer {
             Hand::Thread { queue, .. } => {
                 let (done, answer) = oneshot::channel();
                 let work: Work = Box::new(move || {
-                    // Nobody waits any more if the caller was cancelled.
+                    // The receiver is gone if the caller was cancelled.
                     drop(done.send(work(store.as_ref())));
                 });
                 let queue = queue.as_ref().ok_or(CheckpointError::Stopped)?;
@@ -138,14 +137,14 @@ impl Checkpointer {
         }
     }
 
-    /// The store, for what needs no waiting: [`CheckpointStore::meta`].
+    /// Returns the store. Use it only for [`CheckpointStore::meta`], which does not block.
     pub fn store(&self) -> &dyn CheckpointStore {
         self.store.as_ref()
     }
 }
 
 impl Drop for Hand {
-    /// Waits for the work in hand, so that a directory is never opened twice.
+    /// Waits for the queued jobs to finish, so that the directory is never open twice.
     fn drop(&mut self) {
         let Hand::Thread { queue, thread } = self else { return };
         queue.take();

@@ -1,25 +1,29 @@
-//! One sled directory: blocks of records under one tree, and how they get onto the disk for sure.
+//! A sled database that stores blocks of records. This is the only module that calls sled.
 //!
 //! ```text
-//! key 0x00 'm'     the checkpoint's meta
+//! key 0x00 'm'     the checkpoint's metadata
 //! other keys       blocks (see blocks.rs); the core's record keys start at 0x01
 //! ```
 //!
-//! sled's flush does not reach the disk's platters on Linux (it stops at `sync_file_range`), so
-//! every commit ends with an fdatasync of its file by ourselves. Values are small and segments
-//! large, so that sled never moves a page out into a blob file, which it would not sync either;
-//! should there be one nonetheless, it is synced too.
+//! # Workarounds for sled 0.34
 //!
-//! sled writes over a segment of its file once what was in it has been written elsewhere, and takes its
-//! own flush for proof of that. So whatever must outlive a power loss is changed by one batch at a time,
-//! each synced before the next: until a batch is written whole, sled takes none of it for proof. Before
-//! an open the file is synced too, for sled then trusts what a killed process has left in the page cache.
+//! **Flush is not durable.** On Linux, sled's flush only calls `sync_file_range`, so every commit also calls
+//! fdatasync on sled's file. sled does not sync blob files either. Values are small and segments large so
+//! that sled never creates one, and any that exists is synced too.
 //!
-//! sled 0.34 can wait for itself. Its seven threads write buffers, and each of them then wants the
-//! lock on the list of segments; whoever holds that lock may be waiting for the file to be cut short,
-//! which is a task for the same threads. With seven buffers on their way nobody is left for it. So
-//! sled gets no flusher thread, which makes any number of them while it collects garbage (a page
-//! that is replaced collects some too), and who writes waits for sled after [`UNDRAINED_MAX`].
+//! **Segments are reused too early.** sled overwrites a segment once its contents have been rewritten and
+//! flushed, although that flush is not durable. Data that must survive a power loss is therefore changed one
+//! batch at a time, with a sync after each: sled does not rely on a batch until it is completely written. The
+//! file is also synced before opening, because sled trusts data that a killed process left in the page cache.
+//!
+//! **The thread pool can deadlock.** sled's seven threads write buffers and then take the segment list's
+//! lock. The lock's holder may be waiting for a file truncation, which needs a thread from the same pool, so
+//! seven buffers in flight cause a deadlock. The background flusher can produce any number of buffers during
+//! garbage collection (replacing a page also collects some), so it is disabled, and writers flush after
+//! [`UNDRAINED_MAX`] bytes.
+//!
+//! Smaller workarounds are explained where they are implemented: [`remove_half_written`], [`open_apart`],
+//! [`guarded`], [`collect_garbage`], [`sled_error`], [`Database::block_above`] and `Database::drop`.
 
 use std::fs::File;
 use std::io;
@@ -34,47 +38,49 @@ use super::panics;
 use crate::files::{DiskFiles, Files};
 use quorate_core::record_file::PieceError;
 
-/// sled's page cache: pages are only needed while a checkpoint is written or loaded.
+/// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
 const CACHE: u64 = 16 << 20;
-/// A page holds at most 17 blocks, for a moment, each with one record's part or change block of at
-/// most some 48 KiB and 4 KiB of others; a quarter of a segment must hold a page. sled has up to
+/// Size of a sled segment in bytes. A page must fit in a quarter of a segment. A page briefly holds up to 17
+/// blocks, each with one large record of up to about 48 KiB plus 4 KiB of other records. sled keeps up to
 /// three segments in memory.
 const SEGMENT: usize = 4 << 20;
 
-/// After so many bytes of blocks sled is waited for: they fill a segment or two, pages and garbage that
-/// are written again with them included. Each batch is waited for: it ends a buffer or two by itself.
+/// sled is flushed after this many bytes of blocks. Including rewritten pages and garbage, they fill one or
+/// two segments. Every batch is also flushed, because it completes one or two buffers by itself.
 const UNDRAINED_MAX: usize = 2 << 20;
 
-/// The threads of a sled that was closed a moment ago may hold its lock a little longer.
+/// Attempts to acquire sled's file lock. The threads of a recently closed instance may still hold it briefly.
 const LOCK_TRIES: u32 = 200;
 const LOCK_WAIT: Duration = Duration::from_millis(25);
 
-/// What the name of a file ends with that sled has not written whole.
+/// The suffix of a file that sled has not finished writing.
 const HALF_WRITTEN: &str = ".generating";
 
-/// How a system's error begins where sled repeats it.
+/// The prefix of an OS error that sled has converted to a string.
 const SYSTEMS_WORD: &str = "Os { code:";
 
 const META: &[u8] = &[0, b'm'];
-/// Everything above this key is a block.
+/// All keys above this one belong to blocks.
 const BELOW_BLOCKS: &[u8] = &[0, 0xff, 0xff];
 
-/// A sled directory, open.
+/// An open sled database.
 pub struct Database {
     path: PathBuf,
-    /// There until it is dropped.
+    /// Always `Some`, except during drop.
     tree: Option<sled::Db>,
-    /// Bytes written since sled was last waited for.
+    /// Bytes written since the last flush.
     undrained: AtomicUsize,
-    /// sled has panicked.
+    /// Whether sled has panicked.
     is_broken: AtomicBool,
 }
 
 impl Drop for Database {
-    /// sled syncs its file when it goes, and panics if that fails: a member that stops because its
-    /// disk failed would end by that instead of by its own message. Whoever cannot sync leaves it. If
-    /// sled itself could not write, it goes without a sync, and must go: an open file takes its room
-    /// on a full disk even when it has been removed. One that has panicked is not touched again.
+    /// Closes sled, or leaks it if closing could panic.
+    ///
+    /// sled syncs its file on drop and panics if that fails, which would hide the member's own report of a
+    /// disk failure. So sled is leaked if a trial sync fails, or if it has already panicked. If sled's own
+    /// write failed, it closes without syncing and must be dropped: an open file occupies disk space even
+    /// after it is removed.
     fn drop(&mut self) {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {
@@ -83,11 +89,11 @@ impl Drop for Database {
     }
 }
 
-/// A block and its key.
+/// A block's key and contents.
 pub type Block = (sled::IVec, sled::IVec);
 
 impl Database {
-    /// Opens a directory, or makes it.
+    /// Opens the database at `path`, creating it if necessary.
     pub fn open(path: &Path) -> Result<Database, CheckpointError> {
         remove_half_written(path)?;
         let is_new = !Database::exists(path);
@@ -100,7 +106,8 @@ impl Database {
             match open_apart(path, &config)? {
                 Ok(tree) => {
                     if is_new {
-                        // sled does not, and refuses a directory where it was lost.
+                        // sled does not sync its config file, and cannot open the database if that file is
+                        // lost.
                         sync_file(&path.join("conf"))?;
                     }
                     return Ok(Database {
@@ -114,22 +121,22 @@ impl Database {
                 Err(_) => std::thread::sleep(LOCK_WAIT),
             }
         }
-        let source = io::Error::new(io::ErrorKind::WouldBlock, "another process has it open");
+        let source = io::Error::new(io::ErrorKind::WouldBlock, "the database is locked by another process");
         Err(CheckpointError::io("open", path)(source))
     }
 
-    /// Whether a directory holds what sled left there. Opening one without would begin an empty one.
+    /// Returns whether `path` contains sled's files. Without them, opening would create an empty database.
     pub fn exists(path: &Path) -> bool {
         let length = |name| std::fs::metadata(path.join(name)).map_or(0, |metadata| metadata.len());
         length("db") > 0 && length("conf") > 0
     }
 
-    /// The checkpoint's meta.
+    /// Returns the checkpoint's metadata, or `None` if nothing has been committed.
     pub fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError> {
         self.get(META)?.map(|bytes| self.decode_meta(&bytes)).transpose()
     }
 
-    /// Makes blocks and meta visible in one step, durably.
+    /// Writes blocks and metadata atomically and durably.
     pub fn commit(&self, writes: Vec<BlockWrite>, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let mut batch = batch_of(writes);
         batch.insert(META, meta.encode());
@@ -137,7 +144,7 @@ impl Database {
         self.sync()
     }
 
-    /// Writes one block of a checkpoint that is not current yet; not durable.
+    /// Writes one block of a checkpoint that is not current yet. Does not sync.
     pub fn write(&self, write: BlockWrite) -> Result<(), CheckpointError> {
         let bytes = write.value.as_ref().map_or(0, Vec::len);
         self.run(|tree| match write.value {
@@ -150,7 +157,7 @@ impl Database {
         Ok(())
     }
 
-    /// The block that a record with this key is in, if there is one: the last at or below it.
+    /// Returns the block that would contain `key`: the last block whose key is at most `key`.
     pub fn block_for(&self, key: &[u8]) -> Result<Option<Block>, CheckpointError> {
         // The smallest key above `key`.
         let mut above = key.to_vec();
@@ -159,27 +166,27 @@ impl Database {
         Ok(found.filter(|(key, _)| &key[..] > BELOW_BLOCKS))
     }
 
-    /// The first block above a key.
+    /// Returns the first block whose key is greater than `key`.
     pub fn block_above(&self, key: &[u8]) -> Result<Option<Block>, CheckpointError> {
-        // One look-up a block rather than an iterator: sled's cache notices only look-ups, and
-        // lets go of pages only when it has noticed enough of them.
+        // Use one lookup per block instead of an iterator: sled's cache tracks only lookups, and evicts pages
+        // only after enough of them.
         self.run(|tree| tree.get_gt(key))
     }
 
-    /// The first block of all.
+    /// Returns the first block.
     pub fn first_block(&self) -> Result<Option<Block>, CheckpointError> {
         self.block_above(BELOW_BLOCKS)
     }
 
-    /// Says what is wrong with a block.
+    /// Converts a block decoding error into a corruption error for this database.
     pub fn block_error(&self, error: PieceError) -> CheckpointError {
         match error {
             PieceError::Damaged(what) => self.damaged(what),
-            PieceError::Version(version) => self.damaged(format!("a block of format {version}")),
+            PieceError::Version(version) => self.damaged(format!("a block has unknown format {version}")),
         }
     }
 
-    /// The records of a block, in order.
+    /// Verifies a block and returns its records in key order.
     pub fn open_block<'a>(
         &self,
         block: &'a Block,
@@ -187,18 +194,18 @@ impl Database {
         blocks::open(&block.0, &block.1).map_err(|error| self.block_error(error))
     }
 
-    /// An error that names this directory.
+    /// Returns a corruption error that names this database's directory.
     pub fn damaged(&self, what: impl Into<String>) -> CheckpointError {
         CheckpointError::damaged(&self.path, what)
     }
 
-    /// Waits until what was written has left sled's buffers.
+    /// Flushes sled's buffers to the operating system.
     fn drain(&self) -> Result<(), CheckpointError> {
         self.undrained.store(0, Ordering::Relaxed);
         self.run(|tree| tree.flush().map(drop))
     }
 
-    /// Makes everything written so far durable, the disk's own cache included.
+    /// Makes all previous writes durable, including flushing the disk's write cache.
     pub fn sync(&self) -> Result<(), CheckpointError> {
         self.drain()?;
         self.sync_files()
@@ -235,13 +242,13 @@ impl Database {
 
     fn decode_meta(&self, bytes: &[u8]) -> Result<CheckpointMeta, CheckpointError> {
         CheckpointMeta::decode(bytes).map_err(|error| match error {
-            MetaError::Damaged(what) => self.damaged(format!("its description is not whole: {what}")),
+            MetaError::Damaged(what) => self.damaged(format!("invalid metadata: {what}")),
             MetaError::Newer(reason) => CheckpointError::Newer { path: self.path.clone(), reason },
         })
     }
 
     fn run<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, CheckpointError> {
-        let tree = self.tree.as_ref().expect("only dropping takes it");
+        let tree = self.tree.as_ref().expect("the tree is only taken on drop");
         let done = guarded(&self.path, || work(tree));
         let done = done.inspect_err(|_| self.is_broken.store(true, Ordering::Relaxed))?;
         done.map_err(|error| sled_error(&self.path, error)).inspect_err(|error| {
@@ -274,9 +281,11 @@ fn batch_of(writes: Vec<BlockWrite>) -> sled::Batch {
     batch
 }
 
-/// sled writes a small file beside its log whenever it opens, under another name until it is whole.
-/// What a crash or a full disk left of one it would take for the newest, and refuse the directory;
-/// it reads its log from the one before, so nothing is lost with it.
+/// Removes incomplete sled snapshot files.
+///
+/// On every open, sled writes a small snapshot file under a temporary name. If a crash or a full disk leaves
+/// one incomplete, sled treats it as the newest and fails to open. Removing it loses nothing, because sled
+/// then replays its log from the previous snapshot.
 fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
     let names = match DiskFiles.list(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -289,10 +298,10 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
     Ok(())
 }
 
-/// Opens sled on a thread of its own.
+/// Opens sled on a new thread.
 ///
-/// At the first open sled makes histograms of 19 MB, which it never uses. They are zeros, so they take no memory where
-/// the allocator knows its memory to be new. A new thread gets such memory.
+/// On the first open, sled allocates 19 MB of zeroed histograms that it never uses. They stay non-resident
+/// only if the allocator knows that the memory is fresh, which is the case on a new thread.
 fn open_apart(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
@@ -303,25 +312,24 @@ fn open_apart(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::D
     })
 }
 
-/// sled asserts where it meets some kinds of damage; that becomes an error like any other.
+/// Runs a sled operation and converts a panic into an error, because sled panics on some kinds of corruption.
 fn guarded<T>(path: &Path, work: impl FnOnce() -> T) -> Result<T, CheckpointError> {
-    panics::catch(work)
-        .map_err(|text| CheckpointError::damaged(path, format!("the store gave up on it: {text}")))
+    panics::catch(work).map_err(|text| CheckpointError::damaged(path, format!("sled panicked: {text}")))
 }
 
-/// sled words this one itself.
+/// Returns whether opening failed on the file lock. sled has no error kind for this, so match its message.
 fn is_locked(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(source) if source.to_string().contains("could not acquire lock"))
 }
 
 fn sled_error(path: &Path, error: sled::Error) -> CheckpointError {
     match error {
-        // What sled finds malformed it reports as an I/O error without the system's code. What it was
-        // told before it repeats in words, which show the code.
+        // sled reports corruption as an I/O error without an OS error code. It reports an earlier OS error as
+        // a string that contains the code.
         sled::Error::Io(source)
             if source.raw_os_error().is_some() || source.to_string().starts_with(SYSTEMS_WORD) =>
         {
-            CheckpointError::io("use", path)(source)
+            CheckpointError::io("access", path)(source)
         }
         other => CheckpointError::damaged(path, other.to_string()),
     }
@@ -331,22 +339,23 @@ fn sync_file(path: &Path) -> Result<(), CheckpointError> {
     File::open(path).and_then(|file| file.sync_data()).map_err(CheckpointError::io("sync", path))
 }
 
-/// What could not be written to the disk the kernel keeps as if it had been. Lets go of it, so that the
-/// next start, and the digest that it checks, see what the disk has. As far as that can be had: the
-/// member stops anyway.
+/// Evicts the database's files from the page cache, on a best-effort basis.
+///
+/// After a failed write-back, the kernel keeps the pages and marks them clean. Evicting them ensures that the
+/// next startup verifies the digest against the data that is really on disk.
 fn distrust_cache(path: &Path) {
     let names = DiskFiles.list(path).unwrap_or_default();
     for file in names.iter().filter_map(|name| File::open(path.join(name)).ok()) {
         #[cfg(target_os = "linux")]
         if let Err(error) = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
-            tracing::warn!(path = %path.display(), %error, "the kernel keeps what it could not write");
+            tracing::warn!(path = %path.display(), %error, "failed to evict unwritten data from the page cache");
         }
         #[cfg(not(target_os = "linux"))]
         drop(file);
     }
 }
 
-/// Makes the names in a directory durable.
+/// Syncs a directory, making its entries durable.
 pub fn sync_directory(path: &Path) -> Result<(), CheckpointError> {
     File::open(path).and_then(|directory| directory.sync_all()).map_err(CheckpointError::io("sync", path))
 }
@@ -359,9 +368,10 @@ mod tests {
 
     use super::*;
 
-    /// Whether a file's first bytes can be had without the disk; `None` where the file system does not say.
+    /// Returns whether the start of a file is in the page cache, or `None` if the file system cannot report
+    /// that.
     fn is_cached(path: &Path) -> Option<bool> {
-        let (file, mut bytes) = (File::open(path).expect("there"), [0; 512]);
+        let (file, mut bytes) = (File::open(path).expect("it exists"), [0; 512]);
         match rustix::io::preadv2(&file, &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT) {
             Ok(_) => Some(true),
             Err(rustix::io::Errno::AGAIN) => Some(false),
@@ -375,19 +385,20 @@ mod tests {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("checkpoint");
         let database = Database::open(&path).expect("opens");
-        database.sync().expect("durable");
+        database.sync().expect("the write succeeds");
         let file = path.join("db");
-        // What is still to be written cannot leave the cache.
-        File::open(&file).and_then(|file| file.sync_all()).expect("durable");
+        // Dirty pages cannot be evicted, so sync first.
+        File::open(&file).and_then(|file| file.sync_all()).expect("the write succeeds");
         let kind = rustix::fs::statfs(&path).expect("a file system").f_type;
         if kind == TMPFS || is_cached(&file) != Some(true) {
             return;
         }
-        // A file that cannot be synced: it is not there.
+        // Make the sync fail by renaming the file.
         std::fs::rename(&file, path.join("elsewhere")).expect("renamed");
-        // The kernel keeps pages that somebody uses at this moment, as it does while other tests write.
+        // Retry, because the kernel does not evict pages that are in use, which happens while other tests
+        // write.
         let lets_go = (0..1000).any(|_| {
-            database.sync().expect_err("nothing to sync");
+            database.sync().expect_err("the file is missing");
             is_cached(&path.join("elsewhere")) == Some(false)
         });
         assert!(lets_go);

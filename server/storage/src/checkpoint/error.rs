@@ -1,72 +1,72 @@
-//! What can be wrong with a checkpoint or a snapshot file, said so that an operator knows what to do.
+//! Checkpoint and snapshot errors, with recovery advice for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use quorate_core::rules::StampError;
 
-/// What to do about a checkpoint that cannot be trusted, once nothing could make up for it.
-const ADVICE: &str = "The member stays down: its log does not reach back to the beginning or to a whole snapshot \
-    file, so the state cannot be rebuilt here. Keep the directory for examination, and bring the member back under a \
+/// Recovery advice for a corrupt checkpoint that cannot be rebuilt.
+const ADVICE: &str = "The member cannot start: it has neither the full log nor a valid snapshot that the log \
+    continues from, so it cannot rebuild its state. Keep the directory for diagnosis, and add the member again under a \
     new id with `quorate cluster replace` while the other members have a quorum";
 
-/// Why a checkpoint cannot be read or written. Local to this member: never a reply to a client.
+/// An error while reading or writing a checkpoint. It is local to this member and never sent to a client.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckpointError {
-    /// The operating system refused something.
+    /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was attempted.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The stored state is not what was written.
+    /// The checkpoint is corrupt.
     #[error("the checkpoint in {} is damaged: {what}. {ADVICE}", directory.display())]
     Damaged {
         /// The checkpoint's directory.
         directory: PathBuf,
-        /// What is wrong.
+        /// A description of the corruption.
         what: String,
     },
-    /// A file of records is not what was written.
-    #[error("{} is damaged at offset {offset}: {what}. Nothing was taken from it", path.display())]
+    /// A snapshot, run or other checkpoint file is corrupt.
+    #[error("{} is damaged at offset {offset}: {what}. The file was not loaded", path.display())]
     DamagedFile {
-        /// The file, or what stands for it while it arrives from a peer.
+        /// The file's path, or a label for a snapshot that is being received from a peer.
         path: PathBuf,
-        /// Where the first wrong part starts.
+        /// The byte offset of the first corrupt part.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: String,
     },
-    /// Written by a newer release.
+    /// The file was written by a newer release.
     #[error(
         "{} has format {version}, and this release reads format {known}: start the release that wrote it, or a newer one",
         path.display()
     )]
     UnknownFormat {
-        /// Where.
+        /// The path of the file.
         path: PathBuf,
-        /// The format found.
+        /// The file's format version.
         version: u32,
-        /// The format known.
+        /// The format version that this release reads.
         known: u32,
     },
-    /// Made by rules, or described in a form, that only a newer release knows.
+    /// The checkpoint's cluster version or metadata format requires a newer release.
     #[error("{}: {reason}", path.display())]
     Newer {
-        /// Where.
+        /// The file or directory.
         path: PathBuf,
-        /// What is unknown, and which release knows it.
+        /// The unsupported version.
         reason: StampError,
     },
-    /// A snapshot was installed meanwhile: what was being written or read is no longer of use.
-    #[error("a snapshot replaced the checkpoint meanwhile")]
+    /// A snapshot was installed while the checkpoint was being written or read.
+    #[error("the checkpoint was superseded by an installed snapshot")]
     Superseded,
     /// There is no checkpoint to make a snapshot from.
-    #[error("no checkpoint was made yet")]
+    #[error("no checkpoint has been written yet")]
     Empty,
     /// The checkpoint thread ended: the member is stopping.
     #[error("the member is stopping")]
@@ -79,7 +79,8 @@ impl CheckpointError {
         move |source| CheckpointError::Io { action, path, source }
     }
 
-    /// Whether there was no room for what was to be written: harmless where it need not be written.
+    /// Returns whether the write failed for lack of disk space. Optional work such as compaction tolerates
+    /// this.
     pub(super) fn is_lack_of_room(&self) -> bool {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let CheckpointError::Io { source, .. } = self else { return false };
@@ -95,7 +96,7 @@ impl CheckpointError {
     }
 }
 
-/// openraft's storage traits speak `io::Error`; ours keeps its sentence inside.
+/// Wraps the error in the `io::Error` that openraft's storage traits require, keeping its message.
 impl From<CheckpointError> for io::Error {
     fn from(error: CheckpointError) -> io::Error {
         let kind = match &error {

@@ -1,16 +1,16 @@
-//! From the stored checkpoint to a state in memory, verified; and a whole state back.
+//! Loads and verifies a checkpoint into an in-memory state, and stores a complete state as a checkpoint.
 
 use quorate_core::state::{State, StateLoader};
 
 use super::{CheckpointError, CheckpointMeta, CheckpointStore, try_visit};
 use crate::types::LogId;
 
-/// Loads the durable checkpoint; `None` if there was never one.
+/// Loads the durable checkpoint, or returns `None` if none exists. `place` names the store in error messages.
+/// For `index_seed`, see [`State::with_index_seed`].
 ///
 /// # Errors
 ///
-/// `Damaged` if the records are not a state's, or not the state that the checkpoint stands for.
-/// `place` names the store for people; for `index_seed` see [`State::with_index_seed`].
+/// `Damaged` if the records are invalid or do not match the checkpoint's zxid and digest.
 pub fn load_state(
     store: &dyn CheckpointStore,
     place: &std::path::Path,
@@ -26,10 +26,10 @@ pub fn load_state(
     Ok(Some((state, meta)))
 }
 
-/// Makes a whole state the durable checkpoint, in the place of the current one.
+/// Durably replaces the current checkpoint with the complete `state`.
 ///
 /// # Errors
-/// The store's own.
+/// Returns any error from the store.
 pub fn store_state(
     store: &dyn CheckpointStore,
     state: &State,
@@ -43,20 +43,24 @@ pub fn store_state(
     replacement.finish()
 }
 
-/// Whether a loaded state is the one that `meta` promises. The loader has summed the digest up
-/// from the records, so this compares what is stored with what was in memory when it was written.
+/// Checks a loaded state against `meta`. The loader recomputes the digest from the records, so this compares
+/// the stored data with the state that was in memory when the checkpoint was written.
 pub(crate) fn check_state(state: &State, meta: &CheckpointMeta) -> Result<(), String> {
     if state.zxid() != meta.zxid {
-        return Err(format!("its records end at zxid {}, not {}", state.zxid(), meta.zxid));
+        return Err(format!("the stored state has zxid {}, expected {}", state.zxid(), meta.zxid));
     }
     if state.digest() != meta.digest {
-        return Err(format!("its records have digest {:032x}, not {:032x}", state.digest().0, meta.digest.0));
+        return Err(format!(
+            "the stored state has digest {:032x}, expected {:032x}",
+            state.digest().0,
+            meta.digest.0
+        ));
     }
     Ok(())
 }
 
-/// Refuses a checkpoint that the log cannot continue: starting from it, or from nothing, would
-/// silently skip the entries in between.
+/// Fails if the log was purged beyond the checkpoint. Starting from that checkpoint, or from an empty state,
+/// would silently skip entries.
 pub fn check_reaches(
     meta: Option<&CheckpointMeta>,
     log_purged: Option<LogId>,
@@ -65,8 +69,9 @@ pub fn check_reaches(
     let applied = meta.map(|meta| meta.applied.index);
     match log_purged {
         Some(purged) if applied.is_none_or(|applied| applied < purged.index) => {
-            let stands =
-                applied.map_or("there is none".into(), |index| format!("it stands at entry {index}"));
+            let stands = applied.map_or("there is no checkpoint".into(), |index| {
+                format!("the checkpoint is at entry {index}")
+            });
             let what = format!("the log was purged up to entry {}, but {stands}", purged.index);
             Err(CheckpointError::damaged(place, what))
         }

@@ -1,7 +1,7 @@
-//! MANIFEST: the sorted runs that stand over a checkpoint's blocks, and what they lead to.
+//! The MANIFEST file, which lists the sorted runs that overlay a checkpoint's blocks.
 //!
-//! Replacing this file decides a large checkpoint. It names the directory of the blocks too: what a
-//! crash leaves behind when another one became current means nothing. Next room: [`super::runs`].
+//! Replacing this file commits a large checkpoint. It also records which block directory the runs belong to,
+//! so a stale manifest left by a crash is ignored. See [`super::runs`] for the runs themselves.
 
 use std::io;
 use std::ops::Range;
@@ -18,19 +18,19 @@ pub const NAME: &str = "MANIFEST";
 /// The format that this code reads and writes.
 const VERSION: u32 = 1;
 
-/// What the file says.
+/// The contents of the MANIFEST file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The number of the checkpoint whose blocks are below the runs.
+    /// The number of the checkpoint directory that holds the blocks.
     pub checkpoint: u64,
-    /// The numbers of the runs that stand over them.
+    /// The numbers of the runs that overlay the blocks.
     pub runs: Range<u32>,
-    /// What blocks and runs together stand for.
+    /// The metadata of the state that blocks and runs form together.
     pub meta: CheckpointMeta,
 }
 
 impl Manifest {
-    /// The directory's manifest, if it has one.
+    /// Reads the manifest in `directory`. Returns `None` if there is none.
     pub fn read(directory: &Path) -> Result<Option<Manifest>, CheckpointError> {
         let path = path_in(directory);
         match files::read_whole(&DiskFiles, &path) {
@@ -40,7 +40,7 @@ impl Manifest {
         }
     }
 
-    /// Replaces it, durably and at once.
+    /// Replaces the manifest atomically and durably.
     pub fn write(&self, directory: &Path) -> Result<(), CheckpointError> {
         let path = path_in(directory);
         let mut bytes = VERSION.to_le_bytes().to_vec();
@@ -53,7 +53,7 @@ impl Manifest {
         files::replace_whole(&DiskFiles, &path, &bytes).map_err(CheckpointError::io("write", &path))
     }
 
-    /// Removes it, durably.
+    /// Removes the manifest durably, if it exists.
     pub fn remove(directory: &Path) -> Result<(), CheckpointError> {
         let path = path_in(directory);
         match DiskFiles.remove(&path) {
@@ -63,15 +63,15 @@ impl Manifest {
         }
     }
 
-    /// Reads the file's bytes. Errors name `path`.
+    /// Decodes a manifest. `path` is only used in errors.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Manifest, CheckpointError> {
         let damaged = |what: &str| CheckpointError::damaged_file(path, 0, what);
-        let (content, crc) = bytes.split_last_chunk::<4>().ok_or_else(|| damaged("it is cut short"))?;
+        let (content, crc) = bytes.split_last_chunk::<4>().ok_or_else(|| damaged("the file is truncated"))?;
         if crc32fast::hash(content).to_le_bytes() != *crc {
-            return Err(damaged("its checksum does not match"));
+            return Err(damaged("checksum mismatch"));
         }
         let (version, content) =
-            content.split_first_chunk::<4>().ok_or_else(|| damaged("it is cut short"))?;
+            content.split_first_chunk::<4>().ok_or_else(|| damaged("the file is truncated"))?;
         match u32::from_le_bytes(*version) {
             VERSION => {}
             version => {
@@ -79,7 +79,8 @@ impl Manifest {
                 return Err(CheckpointError::UnknownFormat { path, version, known: VERSION });
             }
         }
-        let (numbers, meta) = content.split_first_chunk::<16>().ok_or_else(|| damaged("it is cut short"))?;
+        let (numbers, meta) =
+            content.split_first_chunk::<16>().ok_or_else(|| damaged("the file is truncated"))?;
         let number = |at: usize| u32::from_le_bytes(std::array::from_fn(|byte| numbers[at + byte]));
         let meta = CheckpointMeta::decode(meta).map_err(|error| match error {
             MetaError::Damaged(what) => damaged(what),
@@ -123,7 +124,7 @@ mod tests {
         assert_eq!(Manifest::read(directory.path()).expect("readable"), Some(manifest));
 
         let path = path_in(directory.path());
-        let whole = std::fs::read(&path).expect("there");
+        let whole = std::fs::read(&path).expect("it exists");
         for bit in 0..whole.len() * 8 {
             let mut bad = whole.clone();
             bad[bit / 8] ^= 1 << (bit % 8);

@@ -1,4 +1,4 @@
-//! What a checkpoint stands for, and how that is stored.
+//! Checkpoint metadata and its encoding.
 
 use quorate_core::id::Zxid;
 use quorate_core::rules::{self, Rules, StampError};
@@ -6,28 +6,29 @@ use quorate_core::state::Digest;
 
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
 
-/// What a checkpoint stands for: the state after applying the log up to `applied`.
+/// The metadata of a checkpoint, which holds the state after applying the log up to `applied`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CheckpointMeta {
-    /// The last log entry that is in it.
+    /// The last log entry included in the checkpoint.
     pub applied: LogId,
-    /// The membership in force there.
+    /// The membership in effect at `applied`.
     pub membership: StoredMembership,
-    /// The last transaction in it.
+    /// The zxid of the last included transaction.
     pub zxid: Zxid,
-    /// The digest of its content.
+    /// The digest of the state.
     pub digest: Digest,
-    /// The rules that made it.
+    /// The cluster version at `applied`.
     pub rules: Rules,
 }
 
 impl CheckpointMeta {
-    /// The same in openraft's words.
+    /// Converts this to openraft's snapshot metadata.
     pub fn snapshot_meta(&self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: Some(self.applied), last_membership: self.membership.clone() }
     }
 
-    /// The rules' stamp, content, checksum. The digest is last in the content, whatever the rules.
+    /// Encodes a version prefix, the fields and a checksum. The digest is the last field in every cluster
+    /// version.
     pub fn encode(&self) -> Vec<u8> {
         let fields = (&self.applied, &self.membership, self.zxid.0, self.digest.0.to_le_bytes());
         let content = postcard::to_allocvec(&fields).expect("plain data encodes");
@@ -39,32 +40,34 @@ impl CheckpointMeta {
         bytes
     }
 
-    /// Reads what [`CheckpointMeta::encode`] wrote.
+    /// Decodes the output of [`CheckpointMeta::encode`].
     pub fn decode(bytes: &[u8]) -> Result<CheckpointMeta, MetaError> {
-        let (content, crc) = bytes.split_last_chunk::<4>().ok_or(MetaError::Damaged("too short"))?;
+        let (content, crc) =
+            bytes.split_last_chunk::<4>().ok_or(MetaError::Damaged("the metadata is truncated"))?;
         if crc32fast::hash(content).to_le_bytes() != *crc {
-            return Err(MetaError::Damaged("its checksum does not match"));
+            return Err(MetaError::Damaged("metadata checksum mismatch"));
         }
         let (rules, content) = rules::decode_stamp(content).map_err(|error| match error {
-            StampError::Short => MetaError::Damaged("too short"),
+            StampError::Short => MetaError::Damaged("the metadata is truncated"),
             newer @ (StampError::Format(_) | StampError::Rules(_)) => MetaError::Newer(newer),
         })?;
         let ((applied, membership, zxid, digest), rest): ((LogId, StoredMembership, u64, [u8; 16]), _) =
-            postcard::take_from_bytes(content).map_err(|_| MetaError::Damaged("it does not decode"))?;
+            postcard::take_from_bytes(content)
+                .map_err(|_| MetaError::Damaged("the metadata cannot be decoded"))?;
         if !rest.is_empty() {
-            return Err(MetaError::Damaged("bytes follow it"));
+            return Err(MetaError::Damaged("trailing bytes after the metadata"));
         }
         let digest = Digest(u128::from_le_bytes(digest));
         Ok(CheckpointMeta { applied, membership, zxid: Zxid(zxid), digest, rules })
     }
 }
 
-/// Why a stored meta cannot be used; the caller adds where it was.
+/// An error while decoding checkpoint metadata. The caller adds the path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaError {
-    /// Not what was written.
+    /// The metadata is corrupt.
     Damaged(&'static str),
-    /// Written by a newer release.
+    /// The metadata was written by a newer release.
     Newer(StampError),
 }
 

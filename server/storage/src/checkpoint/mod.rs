@@ -1,17 +1,17 @@
-//! The durable checkpoint: the state after some log entry, on the disk, and what is made of it.
+//! Checkpoints: the state as of one log index, persisted on the member's disk.
 //!
-//! A member serves from memory. So that a restart need not replay the whole log, what changed is
-//! written here at intervals ([`checkpointer`]), and only then may the log below it be purged. The
-//! store is sled ([`SledCheckpoints`]) or, under the simulator, memory ([`MemoryCheckpoints`]).
-//! The next rooms: [`crate::snapshot_store`] streams a checkpoint to a lagging peer, and the log is
-//! in [`crate::log_store`]. What the records mean is the core's business.
+//! A member serves from memory. The [`checkpointer`] periodically persists the changed records, so that a
+//! restart need not replay the whole log. Only then may older log entries be purged. The store is sled
+//! ([`SledCheckpoints`]); the simulator uses `quorate_testing::MemoryCheckpoints`. Records are opaque here:
+//! `quorate_core` defines them. See [`crate::snapshot_store`] for sending a checkpoint to a lagging peer, and
+//! [`crate::log_store`] for the log.
 //!
 //! # Invariants
 //!
-//! - Readers, and a start after any crash, see one whole checkpoint: the last one whose
-//!   [`CheckpointStore::commit`] returned, or the one that was being committed. Never a mixture.
-//! - What `commit` and [`Replacement::finish`] reported is durable, the disk's cache included.
-//! - A checkpoint is loaded only if its records give the digest that was written with it.
+//! - Readers, and startup after a crash, see one complete checkpoint: either the last one for which
+//!   [`CheckpointStore::commit`] returned, or the one that was being committed.
+//! - Once `commit` or [`Replacement::finish`] returns, the checkpoint survives a power loss.
+//! - A checkpoint is loaded only if its records match the digest stored with it.
 
 mod apply;
 mod blocks;
@@ -39,17 +39,18 @@ pub use panics::abort_on_panic;
 pub(crate) use runs::piece_error;
 pub use sled_store::SledCheckpoints;
 
-/// Names the checkpoint being written; worthless once a snapshot was installed over it.
+/// Identifies the checkpoint being written. Installing a snapshot or beginning another checkpoint invalidates
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket(pub u64);
 
-/// Told each record in the order of the keys; says whether to go on.
+/// A callback that receives each record in key order and returns whether to continue.
 pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Visits the durable checkpoint's records until `take` refuses one.
+/// Calls `take` for each record of the durable checkpoint, stopping at the first error.
 ///
 /// # Errors
-/// What `take` refused it with, or the store's own.
+/// Returns the error from `take` or from the store.
 pub fn try_visit(
     store: &dyn CheckpointStore,
     mut take: impl FnMut(&[u8], &[u8]) -> Result<(), CheckpointError>,
@@ -65,44 +66,45 @@ pub fn try_visit(
     outcome
 }
 
-/// Where checkpoints are kept. One thread writes; `meta` may be asked from anywhere.
+/// Storage for checkpoints. Only one thread writes, but any thread may call `meta`.
 ///
-/// # The implementer's duty
+/// # Implementation requirements
 ///
-/// See the invariants of this module. An error from a write means that what the disk holds is
-/// unknown: the caller stops the member.
+/// Implementations must uphold this module's invariants. After a write error the contents of the disk are
+/// unknown, and the caller stops the member.
 pub trait CheckpointStore: Send + Sync + 'static {
-    /// What the durable checkpoint stands for; `None` before the first.
+    /// Returns the durable checkpoint's metadata, or `None` if there is no checkpoint yet.
     fn meta(&self) -> Result<Option<CheckpointMeta>, CheckpointError>;
 
-    /// Begins a checkpoint. One that was begun before is forgotten.
+    /// Begins a checkpoint, discarding any uncommitted one.
     fn begin(&self) -> Result<Ticket, CheckpointError>;
 
-    /// Adds changed records to it, in any order; nothing of it is visible yet.
+    /// Stages changed records, in any order. They are not visible until the commit.
     fn stage(&self, ticket: Ticket, writes: Vec<RecordWrite>) -> Result<(), CheckpointError>;
 
-    /// Makes it the checkpoint, durably and at once.
+    /// Commits the staged records atomically and durably.
     fn commit(&self, ticket: Ticket, meta: &CheckpointMeta) -> Result<(), CheckpointError>;
 
     /// Visits the durable checkpoint's records in the order of their keys.
     fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError>;
 
-    /// Lets go of what is only needed while there is work; the next call takes it up again.
+    /// Releases resources while the store is idle. They are reacquired on the next use.
     fn rest(&self) {}
 
-    /// Begins a whole new checkpoint beside the current one: for a snapshot from a peer.
+    /// Begins a complete new checkpoint next to the current one, for example to receive a snapshot from a
+    /// peer.
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError>;
 }
 
-/// A whole new checkpoint that is being filled. Dropped unfinished, it leaves no trace; until it is
-/// finished, the current one goes on as if it were not there.
+/// A complete new checkpoint under construction. The current checkpoint is unaffected until
+/// [`Replacement::finish`]. Dropping an unfinished replacement removes its data.
 pub trait Replacement: Send + Sync {
-    /// Adds a record; keys arrive in order.
+    /// Adds a record. Keys must be in ascending order.
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError>;
 
-    /// There are no more records. Makes them durable: what takes long of [`Replacement::finish`].
+    /// Makes all added records durable. This does the slow work, so that [`Replacement::finish`] is fast.
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError>;
 
-    /// Makes it the checkpoint, durably and at once; the old one is removed last. It was sealed.
+    /// Atomically and durably makes the sealed replacement the current checkpoint, then removes the old one.
     fn finish(self: Box<Self>) -> Result<(), CheckpointError>;
 }

@@ -1,24 +1,23 @@
-//! A panic ends the process, since nobody can trust what it has left half done. The one exception is
-//! sled, which panics where it meets some kinds of damage: there it becomes an error like any other, and
-//! the checkpoint is rebuilt.
+//! Panic handling. A panic aborts the process, because it may leave state inconsistent. The one exception is
+//! sled, which panics on some kinds of corruption. Those panics become errors, and the checkpoint is rebuilt.
 //!
-//! So release builds unwind, and [`abort_on_panic`] ends the process for every panic that is not caught
-//! here. sled's own threads are not: what they leave is not known.
+//! Release builds therefore unwind, and [`abort_on_panic`] aborts on every panic outside [`catch`]. That
+//! includes panics on sled's background threads, whose effects are unknown.
 
 use std::any::Any;
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 #[cfg(panic = "abort")]
-compile_error!("a damaged checkpoint can only be rebuilt where panics unwind");
+compile_error!("a damaged checkpoint can only be rebuilt with `panic = \"unwind\"`");
 
 thread_local! {
-    /// Whether a panic of this thread is caught here.
+    /// Whether this thread is running inside [`catch`].
     static IS_CAUGHT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Has every panic from now on end the process, once it has said why, but for those that
-/// [`catch`] makes errors of. For `main`.
+/// Installs a panic hook that prints the panic and aborts the process, except inside [`catch`]. Call this
+/// from `main`.
 pub fn abort_on_panic() {
     let say = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -29,7 +28,7 @@ pub fn abort_on_panic() {
     }));
 }
 
-/// Does the work; a panic in it is an error that says what the panic said.
+/// Runs `work` and converts a panic into an error that contains the panic message.
 pub(super) fn catch<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     let before = IS_CAUGHT.replace(true);
     let done = catch_unwind(AssertUnwindSafe(work));

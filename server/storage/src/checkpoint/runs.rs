@@ -1,11 +1,9 @@
-//! The changes of checkpoints too large to be one batch: sorted runs in files, merged as they are
-//! read or applied.
+//! Sorted run files, which hold the changes of checkpoints that are too large for one sled batch.
 //!
-//! The state gives its changed records in no particular order, and the stored blocks want them
-//! sorted, or each block would be rewritten again and again. So what gathers in memory is sorted
-//! and written to a run file at intervals. Runs with higher numbers are later. Which of them count
-//! is the manifest's word ([`super::manifest`]); a crash while they are applied only means to apply
-//! them again.
+//! The state yields changed records in arbitrary order. Applying them unsorted would rewrite each block many
+//! times, so they are buffered, sorted and spilled to run files, which are merged on read. Runs with higher
+//! numbers are newer. The [`super::manifest`] lists the live runs. If a crash interrupts their compaction
+//! into blocks, it is simply repeated.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -24,22 +22,22 @@ use quorate_core::record_file::{
     self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
 };
 
-/// A run's chunks are small, since a merge holds one of every run.
+/// Chunk size in bytes. It is small because a merge keeps one chunk of every run in memory.
 const CHUNK: usize = 64 << 10;
-/// A run is synced after so many bytes. The log's syncs share the disk, and wait for no more than this.
+/// A run is synced after this many bytes, which bounds the delay for log syncs on the same disk.
 const UNSYNCED_MAX: u64 = 1 << 20;
 
-/// The name of a run file.
+/// Returns the file name of run `number`.
 pub fn file_name(number: u32) -> String {
     format!("checkpoint-run-{number:04}.qrun")
 }
 
-/// Writes sorted changes, durably; the directory is synced by the caller, once for all runs.
+/// Writes sorted changes to a run file and syncs it. The caller syncs the directory once for all runs.
 pub fn write(directory: &Path, number: u32, changes: &[RecordWrite]) -> Result<(), CheckpointError> {
     write_run(directory, number, |run| changes.iter().try_for_each(|change| run.push(change)))
 }
 
-/// Makes one run of several, durably, directory included.
+/// Merges `runs` into the new run `number`, and syncs the file and the directory.
 pub fn merge(directory: &Path, runs: &Range<u32>, number: u32) -> Result<(), CheckpointError> {
     let mut merge = Merge::open(directory, runs)?;
     write_run(directory, number, |merged| {
@@ -51,7 +49,7 @@ pub fn merge(directory: &Path, runs: &Range<u32>, number: u32) -> Result<(), Che
     sync_directory(directory)
 }
 
-/// Writes what `fill` puts into a run, durably; one that fails gives back its room.
+/// Creates a run, fills it by calling `fill`, and syncs it. Removes the file on failure.
 fn write_run(
     directory: &Path,
     number: u32,
@@ -64,13 +62,13 @@ fn write_run(
     if written.is_err()
         && let Err(error) = DiskFiles.remove(&directory.join(file_name(number)))
     {
-        // It is removed at the next open at the latest.
-        tracing::warn!(number, %error, "an unfinished run could not be removed");
+        // The next open removes the file.
+        tracing::warn!(number, %error, "failed to remove an incomplete checkpoint run file");
     }
     written
 }
 
-/// A run being written.
+/// Writes one run file.
 struct RunWriter {
     path: PathBuf,
     file: Arc<dyn File>,
@@ -80,7 +78,7 @@ struct RunWriter {
 }
 
 impl RunWriter {
-    /// Begins a run, over whatever a crash may have left under its name.
+    /// Creates a run file, replacing any file of that name left by a crash.
     fn create(directory: &Path, number: u32) -> Result<RunWriter, CheckpointError> {
         let path = directory.join(file_name(number));
         match DiskFiles.remove(&path) {
@@ -106,7 +104,7 @@ impl RunWriter {
         self.file.sync().map_err(CheckpointError::io("sync", &self.path))
     }
 
-    /// Adds a change; keys arrive in order.
+    /// Adds a change. Keys must be in ascending order.
     fn push(&mut self, change: &RecordWrite) -> Result<(), CheckpointError> {
         match self.writer.push(&change.key, change.value.as_deref()) {
             Some(chunk) => self.put(&chunk),
@@ -122,7 +120,7 @@ impl RunWriter {
     }
 }
 
-/// The bytes of these runs.
+/// Returns the total size of the given runs in bytes.
 pub fn bytes(directory: &Path, runs: &Range<u32>) -> Result<u64, CheckpointError> {
     let length = |number| {
         let path = directory.join(file_name(number));
@@ -132,7 +130,7 @@ pub fn bytes(directory: &Path, runs: &Range<u32>) -> Result<u64, CheckpointError
     runs.clone().map(length).sum()
 }
 
-/// Removes whatever run files there are but these.
+/// Removes all run files except those in `kept`.
 pub fn remove_all_but(directory: &Path, kept: &Range<u32>) -> Result<(), CheckpointError> {
     let kept: Vec<String> = kept.clone().map(file_name).collect();
     let names = DiskFiles.list(directory).map_err(CheckpointError::io("list", directory))?;
@@ -143,7 +141,7 @@ pub fn remove_all_but(directory: &Path, kept: &Range<u32>) -> Result<(), Checkpo
     Ok(())
 }
 
-/// One run, read from front to back.
+/// A sequential reader of one run file.
 struct Run {
     path: PathBuf,
     file: Arc<dyn File>,
@@ -166,7 +164,11 @@ impl Run {
         let header = read(length)?;
         let meta = record_file::decode_header(&header, Kind::Run).map_err(damage)?;
         if meta != number.to_le_bytes() {
-            return Err(CheckpointError::damaged_file(&path, 0, "it is another run"));
+            return Err(CheckpointError::damaged_file(
+                &path,
+                0,
+                "the run number in the header does not match the file name",
+            ));
         }
         let mut run = Run {
             path,
@@ -181,7 +183,7 @@ impl Run {
         Ok(run)
     }
 
-    /// Moves `next` to the next change, `None` behind the last.
+    /// Reads the next change into `next`, or sets it to `None` at the end of the run.
     fn advance(&mut self) -> Result<(), CheckpointError> {
         while self.position >= self.chunk.len() {
             if self.reader.is_done() {
@@ -218,15 +220,15 @@ impl Run {
     }
 }
 
-/// All runs as one sorted sequence. Of several changes to a key the latest counts.
+/// Merges runs into one sorted sequence. If several runs change a key, the newest run wins.
 pub struct Merge {
     runs: Vec<Run>,
-    /// The next key of each run that is not at its end; of several runs with one key the latest first.
+    /// A min-heap of each unfinished run's next key. For equal keys, the newest run comes first.
     heads: BinaryHeap<Reverse<(Bytes, Reverse<usize>)>>,
 }
 
 impl Merge {
-    /// Opens these runs.
+    /// Opens the given runs for merging.
     pub fn open(directory: &Path, runs: &Range<u32>) -> Result<Merge, CheckpointError> {
         let runs: Vec<Run> =
             runs.clone().map(|number| Run::open(directory, number)).collect::<Result<_, _>>()?;
@@ -236,12 +238,12 @@ impl Merge {
         Ok(Merge { runs, heads })
     }
 
-    /// The next change's key.
+    /// Returns the key of the next change.
     pub fn peek(&self) -> Option<&Bytes> {
         self.heads.peek().map(|Reverse((key, _))| key)
     }
 
-    /// The next change.
+    /// Returns the next change, skipping older changes to the same key.
     pub fn next(&mut self) -> Result<Option<RecordWrite>, CheckpointError> {
         let Some(latest) = self.pop()? else { return Ok(None) };
         while self.peek() == Some(&latest.key) {
@@ -294,9 +296,9 @@ mod tests {
             write(directory.path(), number as u32, changes).expect("written");
         }
         let all = |runs: Range<u32>| {
-            let mut merge = Merge::open(directory.path(), &runs).expect("whole");
+            let mut merge = Merge::open(directory.path(), &runs).expect("the data is valid");
             let mut merged = Vec::new();
-            while let Some(change) = merge.next().expect("whole") {
+            while let Some(change) = merge.next().expect("the data is valid") {
                 merged.push(change);
             }
             merged
@@ -304,7 +306,7 @@ mod tests {
         let expected = [write_of(1, Some(1)), write_of(2, Some(2)), write_of(3, None), write_of(9, Some(1))];
         assert_eq!(all(0..3), expected);
         merge(directory.path(), &(0..3), 3).expect("merged");
-        assert_eq!(all(3..4), expected, "what is gone stays gone");
+        assert_eq!(all(3..4), expected, "merging preserves deletions");
         remove_all_but(directory.path(), &(3..4)).expect("removed");
         assert_eq!(all(3..4), expected);
         assert!(Merge::open(directory.path(), &(0..1)).is_err());

@@ -1,22 +1,22 @@
-//! Checkpoints in sled: one directory is current, named by a small file.
+//! The checkpoint store on sled. The CURRENT file names the current sled directory.
 //!
 //! ```text
 //! <directory>/CURRENT                     the name of the current checkpoint, with a checksum
 //! <directory>/checkpoint-<number>/        a sled directory: blocks (database.rs)
 //! <directory>/checkpoint-run-<n>.qrun     sorted changes over the blocks (runs.rs)
-//! <directory>/MANIFEST                    which of them count, and what they lead to (manifest.rs)
+//! <directory>/MANIFEST                    the live runs and the checkpoint's metadata (manifest.rs)
 //! ```
 //!
-//! A small checkpoint becomes visible by one sled batch of blocks and meta. A large one would
-//! rewrite nearly every block, so it is written as sorted runs and *decided* by the manifest. The
-//! runs stay over the blocks, and later checkpoints' over them. When there are many, one is made of
-//! them, which has each key once; when they are as large as the blocks, new blocks are made of both. (The
-//! log-structured merge of O'Neil et al. 1996; a pass through sled costs ten times what merging files
-//! does.) A crash on the way means to do it again. A whole new checkpoint, such blocks or a snapshot from
-//! a peer, is filled beside the current one and becomes current when CURRENT is replaced.
+//! A small checkpoint is committed as one sled batch of blocks and metadata. A large one would rewrite nearly
+//! every block, so it is written as sorted runs and committed by replacing the manifest. Runs overlay the
+//! blocks, newest on top. When there are many runs, they are merged into one. When they are as large as the
+//! blocks, both are compacted into new blocks. This is a log-structured merge (O'Neil et al. 1996); a pass
+//! through sled costs ten times as much as merging files. A compaction interrupted by a crash is repeated. A
+//! complete new checkpoint, from compaction or from a peer's snapshot, is built next to the current one and
+//! activated by replacing CURRENT.
 //!
-//! sled keeps buffers and pages in memory for as long as it is open: some 80 MB under a large tree,
-//! for seconds of work a minute. So it is open only while there is work.
+//! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
+//! seconds per minute. It is therefore closed while idle.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,25 +36,25 @@ use super::{CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor, try_v
 use crate::files::{self, DiskFiles, Files};
 
 const CURRENT: &str = "CURRENT";
-/// Changes are gathered in memory up to this many bytes; above, they go to a run file.
+/// Staged changes are buffered in memory up to this many bytes, then spilled to a run file.
 const GATHER_BYTES: usize = 8 << 20;
-/// A checkpoint whose blocks have more bytes than this is committed by way of runs: no more than sled
-/// takes in one step without filling many buffers (see database.rs).
+/// A checkpoint that rewrites more bytes of blocks than this is committed as runs. A larger batch would fill
+/// too many of sled's buffers at once (see [`super::database`]).
 const BATCH_BYTES: usize = 2 << 20;
-/// More runs than this are made one: a start reads them all.
+/// Above this many runs, they are merged into one, because startup must read them all.
 const RUNS_MAX: usize = 12;
-/// Runs with more than so many times the blocks' bytes are applied as they are.
+/// Runs larger than this multiple of the blocks' size are compacted into blocks without being merged first.
 const RUNS_SHARE: u64 = 2;
-/// So many blocks are read before the visitor has seen the ones before.
+/// Number of blocks that the reader thread may read ahead of the visitor.
 const BLOCKS_AHEAD: usize = 64;
 
-/// Checkpoints in a directory. Clones share it.
+/// A [`CheckpointStore`] in a directory on disk. Clones share the store.
 #[derive(Clone)]
 pub struct SledCheckpoints(Arc<Shared>);
 
 struct Shared {
     directory: PathBuf,
-    /// The current checkpoint's sled while there is work. Locked before `current`, if both are.
+    /// The current checkpoint's database, or `None` while idle. Lock order: `open` before `current`.
     open: Mutex<Option<Arc<Database>>>,
     current: Mutex<Current>,
     gather_bytes: usize,
@@ -63,13 +63,13 @@ struct Shared {
 
 struct Current {
     number: u64,
-    /// What it stands for.
+    /// The metadata of the last committed checkpoint.
     meta: Option<CheckpointMeta>,
-    /// The numbers of the runs over its blocks.
+    /// The numbers of the runs that overlay the blocks.
     runs: Range<u32>,
-    /// What its blocks have, as far as they were seen.
+    /// Total size of the blocks in bytes. Measured by the last full scan and adjusted on each write.
     blocks_bytes: u64,
-    /// Raised by every begin and every replacement: only the latest ticket is good.
+    /// Incremented by every `begin` and every replacement. Only the latest ticket is valid.
     ticket: u64,
     gathering: Gathering,
 }
@@ -84,18 +84,17 @@ impl Current {
 struct Gathering {
     changes: Vec<RecordWrite>,
     bytes: usize,
-    /// The number of its next run; those of the checkpoints before come first.
+    /// The number of the next run to write. It follows the runs of earlier checkpoints.
     next_run: u32,
 }
 
 impl SledCheckpoints {
-    /// Opens the directory, or begins it. Leftovers of what a crash interrupted are removed or
-    /// completed.
+    /// Opens or creates the store in `directory`, and cleans up after any operation that a crash interrupted.
     pub fn open(directory: &Path) -> Result<SledCheckpoints, CheckpointError> {
         SledCheckpoints::open_sized(directory, GATHER_BYTES, BATCH_BYTES)
     }
 
-    /// The same with other bounds, so that tests reach the paths of large checkpoints.
+    /// Like [`SledCheckpoints::open`] with custom size limits, so that tests can exercise large checkpoints.
     pub fn open_sized(
         directory: &Path,
         gather_bytes: usize,
@@ -108,7 +107,7 @@ impl SledCheckpoints {
         };
         let path = directory.join(name_of(number));
         if !Database::exists(&path) {
-            let what = format!("{CURRENT} names it, but sled's files are not there");
+            let what = format!("{CURRENT} points to this directory, but its sled files are missing");
             return Err(CheckpointError::damaged(&path, what));
         }
         let database = Database::open(&path)?;
@@ -133,9 +132,9 @@ impl SledCheckpoints {
         Ok(SledCheckpoints(Arc::new(shared)))
     }
 
-    /// Moves everything aside, so that the directory begins anew: for a member whose state can be
-    /// had from elsewhere. Tells where the old one is now; it is never removed by us. The caller has
-    /// no store open on the directory.
+    /// Moves the store's files to a new `damaged-<n>` subdirectory and returns its path. The store is then
+    /// empty, so use this only if the state can be rebuilt. The subdirectory is never deleted automatically.
+    /// The store must not be open.
     pub fn set_aside(directory: &Path) -> Result<PathBuf, CheckpointError> {
         let free = (1_u32..).map(|number| directory.join(format!("damaged-{number}")));
         let aside = free.into_iter().find(|path| !path.exists()).expect("numbers do not run out");
@@ -174,13 +173,14 @@ impl SledCheckpoints {
         self.compact(meta)
     }
 
-    /// Keeps the runs few, and no larger than the blocks, as far as there is room for that: the
-    /// checkpoint is durable without.
+    /// Merges or compacts the runs if they are too many or larger than the blocks. Skips this if disk space
+    /// is short, because the checkpoint is already durable.
     fn compact(&self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let directory = &self.0.directory;
         let (runs, blocks_bytes) = {
             let current = self.current();
-            // Smaller blocks count as this large. Their runs are mostly change log, which is soon gone again.
+            // Assume a minimum size for the blocks. A small tree's runs mostly hold short-lived change log
+            // records.
             let blocks_min = (RUNS_MAX * self.0.gather_bytes) as u64;
             (current.runs.clone(), current.blocks_bytes.max(blocks_min))
         };
@@ -204,9 +204,9 @@ impl SledCheckpoints {
         Ok(())
     }
 
-    /// Makes new blocks of blocks and runs, which are so many bytes, and has them take the place of both;
-    /// false if there is no room. Nothing is written over the old blocks: after a power loss at any
-    /// point, or without room, they and the runs are as they were.
+    /// Compacts the blocks and `runs_bytes` bytes of runs into new blocks. Returns false if disk space is
+    /// short. The old blocks are never overwritten, so they and the runs stay intact after a power loss or a
+    /// full disk.
     fn apply_runs(&self, runs_bytes: u64, meta: &CheckpointMeta) -> Result<bool, CheckpointError> {
         let bytes = runs_bytes.saturating_add(self.current().blocks_bytes);
         let Some(applied) = self.0.if_room(bytes, || self.applied(meta))? else { return Ok(false) };
@@ -214,7 +214,7 @@ impl SledCheckpoints {
         Ok(true)
     }
 
-    /// All of the current checkpoint as blocks, durable beside it.
+    /// Copies the current checkpoint, including its runs, into a sealed replacement.
     fn applied(&self, meta: &CheckpointMeta) -> Result<Box<dyn Replacement>, CheckpointError> {
         let mut replacement = self.begin_replacement()?;
         try_visit(self, |key, value| replacement.add(key, value))?;
@@ -225,14 +225,14 @@ impl SledCheckpoints {
 
 impl Shared {
     fn current(&self) -> MutexGuard<'_, Current> {
-        self.current.lock().expect("no code panics while it holds the checkpoint")
+        self.current.lock().expect("no code panics while it holds the checkpoint lock")
     }
 
     fn open(&self) -> MutexGuard<'_, Option<Arc<Database>>> {
-        self.open.lock().expect("no code panics while it holds the checkpoint")
+        self.open.lock().expect("no code panics while it holds the checkpoint lock")
     }
 
-    /// The current checkpoint's database, opened if it rests.
+    /// Returns the current checkpoint's database, reopening it if it was closed while idle.
     fn database(&self) -> Result<Arc<Database>, CheckpointError> {
         let mut open = self.open();
         if let Some(database) = &*open {
@@ -245,12 +245,15 @@ impl Shared {
         let path = self.directory.join(name_of(number));
         let database = Database::open(&path)?;
         if runs.is_empty() && database.meta()? != meta {
-            return Err(CheckpointError::damaged(&path, "it is not what it was when it was closed"));
+            return Err(CheckpointError::damaged(
+                &path,
+                "its metadata changed while the database was closed",
+            ));
         }
         Ok(open.insert(Arc::new(database)).clone())
     }
 
-    /// What was gathered for `ticket`.
+    /// Takes the changes staged for `ticket`.
     fn take(&self, ticket: Ticket) -> Result<Gathering, CheckpointError> {
         let mut current = self.current();
         if current.ticket != ticket.0 {
@@ -268,7 +271,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Makes these runs count, durably and at once.
+    /// Commits `runs` and `meta` by replacing the manifest atomically and durably.
     fn decide(&self, runs: Range<u32>, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let checkpoint = self.current().number;
         Manifest { checkpoint, runs: runs.clone(), meta: meta.clone() }.write(&self.directory)?;
@@ -278,8 +281,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Does what takes up to so many bytes of the disk and can wait; `None` if it must for lack of room.
-    /// As much should be left: the log needs room too.
+    /// Runs optional `work` that needs up to `bytes` of disk space, or returns `None` if space is short.
+    /// Twice that amount must be free, because the log needs space too.
     fn if_room<T>(
         &self,
         bytes: u64,
@@ -290,12 +293,12 @@ impl Shared {
             tracing::warn!(
                 needed_mb = bytes >> 20,
                 free_mb = free >> 20,
-                "the changes of the last checkpoints stay in files of their own: {why}. They are safe there, but take \
-                    room, and time at a start; make room"
+                "checkpoint compaction was postponed: {why}. No data is at risk, but checkpoints use more disk space \
+                 and startup takes longer. Free some disk space"
             );
         };
         if free / 2 < bytes {
-            waits(&"the disk has too little room to put them in order");
+            waits(&"not enough free disk space");
             return Ok(None);
         }
         match work() {
@@ -347,7 +350,7 @@ impl CheckpointStore for SledCheckpoints {
     fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
         let database = self.0.database()?;
         let runs = self.0.current().runs.clone();
-        // Half of the time goes into sled, half into what the visitor does: two threads share it.
+        // sled and the visitor take about equally long, so run them on separate threads.
         std::thread::scope(|scope| {
             let (sender, blocks) = mpsc::sync_channel(BLOCKS_AHEAD);
             let reading = &database;
@@ -381,7 +384,7 @@ impl CheckpointStore for SledCheckpoints {
     }
 
     fn rest(&self) {
-        // Taken out first: sled writes to its files and waits for its threads when the last handle goes.
+        // Drop the database outside the lock: closing sled writes to disk and waits for its threads.
         let database = self.0.open().take();
         drop(database);
         collect_garbage();
@@ -409,11 +412,11 @@ struct SledReplacement {
     shared: Arc<Shared>,
     number: u64,
     path: PathBuf,
-    /// `None` once it became the current one.
+    /// `None` once the replacement has become the current checkpoint.
     database: Option<Database>,
     builder: BlockBuilder,
     bytes: u64,
-    /// What it stands for, once it is whole and durable.
+    /// The metadata, set once the replacement is complete and durable.
     sealed: Option<CheckpointMeta>,
 }
 
@@ -452,12 +455,12 @@ impl Replacement for SledReplacement {
             (current.runs, current.blocks_bytes) = (0..0, self.bytes);
             (open.replace(Arc::new(database)), number)
         };
-        // sled stops its threads when the last handle goes.
+        // sled stops its threads when its last handle is dropped.
         drop(old);
-        // They belong to the old one, which the manifest names.
+        // The manifest and the runs belong to the old checkpoint.
         Manifest::remove(directory)?;
         runs::remove_all_but(directory, &(0..0))?;
-        // Nothing else: another replacement may be on its way beside this one.
+        // Remove only the old directory, because another replacement may be in progress.
         let old = directory.join(name_of(number));
         DiskFiles.remove_directory(&old).map_err(CheckpointError::io("remove", &old))
     }
@@ -473,12 +476,12 @@ impl Drop for SledReplacement {
 
 fn remove_unfinished(path: &Path) {
     if let Err(error) = DiskFiles.remove_directory(path) {
-        // It is removed at the next open at the latest.
-        tracing::warn!(path = %path.display(), %error, "an unfinished checkpoint could not be removed");
+        // The next open removes the directory.
+        tracing::warn!(path = %path.display(), %error, "failed to remove an incomplete checkpoint");
     }
 }
 
-/// What a file system without an answer has is without bounds.
+/// Returns the free bytes on the directory's file system, or `u64::MAX` if that is unknown.
 fn free_bytes(directory: &Path) -> u64 {
     rustix::fs::statvfs(directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
@@ -506,12 +509,14 @@ fn make_directory(directory: &Path) -> Result<(), CheckpointError> {
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
-/// There is no CURRENT: nothing was ever completed here, or it was lost.
+/// Initialises a directory that has no CURRENT file. Fails if it holds a checkpoint, since CURRENT was then
+/// lost.
 fn begin_first(directory: &Path) -> Result<u64, CheckpointError> {
     for path in checkpoints_in(directory)?.values() {
-        // Ours is only what a crash left before CURRENT was first written: without a meta.
+        // Only a database without metadata is safe to remove: a crash left it before CURRENT was first
+        // written.
         if Database::exists(path) && Database::open(path)?.meta()?.is_some() {
-            let what = format!("it holds a checkpoint, but {CURRENT} beside it is missing");
+            let what = format!("a checkpoint exists, but the {CURRENT} file is missing");
             return Err(CheckpointError::damaged(path, what));
         }
         DiskFiles.remove_directory(path).map_err(CheckpointError::io("remove", path))?;
@@ -538,7 +543,7 @@ fn read_current(directory: &Path) -> Result<Option<u64>, CheckpointError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(CheckpointError::io("read", &path)(error)),
     };
-    let damaged = || CheckpointError::damaged_file(&path, 0, "it does not name a checkpoint");
+    let damaged = || CheckpointError::damaged_file(&path, 0, "invalid checkpoint name or checksum");
     let text = String::from_utf8(bytes).map_err(|_| damaged())?;
     let (name, sum) = text.trim_end().split_once(' ').ok_or_else(damaged)?;
     if sum != format!("{:08x}", crc32fast::hash(name.as_bytes())) {
@@ -581,15 +586,15 @@ mod tests {
     fn contents(store: &SledCheckpoints) -> BTreeMap<u8, u8> {
         let mut all = BTreeMap::new();
         let visited = store.visit(&mut |key, value| {
-            assert!(all.insert(key[1], value[0]).is_none(), "every record once");
+            assert!(all.insert(key[1], value[0]).is_none(), "each record is visited once");
             ControlFlow::Continue(())
         });
-        visited.expect("whole");
+        visited.expect("the data is valid");
         all
     }
 
-    /// Changes every `step`th key from `first` on: to `round`, or away with it where the key is even
-    /// in an odd round.
+    /// Sets every `step`th key, starting at `first`, to `round`. In odd rounds, even keys are deleted
+    /// instead.
     fn changes(round: u8, first: u8, step: usize) -> Vec<RecordWrite> {
         let keys = (first..=250).step_by(step);
         keys.map(|key| change(key, (round.is_multiple_of(2) || !key.is_multiple_of(2)).then_some(round)))
@@ -606,9 +611,9 @@ mod tests {
     }
 
     fn checkpoint(store: &SledCheckpoints, writes: Vec<RecordWrite>, index: u64) {
-        let ticket = store.begin().expect("begun");
+        let ticket = store.begin().expect("the checkpoint begins");
         store.stage(ticket, writes).expect("staged");
-        store.commit(ticket, &meta(index)).expect("durable");
+        store.commit(ticket, &meta(index)).expect("the write succeeds");
     }
 
     #[test]
@@ -672,8 +677,8 @@ mod tests {
             let few = changes(3, 0, 10);
             note(&mut model, &few);
             checkpoint(&store, few, 2);
-            assert!(!store.current().runs.is_empty(), "they stay over the blocks");
-            // They are applied; then the member dies before the new blocks are current.
+            assert!(!store.current().runs.is_empty(), "the runs are not compacted yet");
+            // Compact the runs, then simulate a crash before the new blocks become current.
             std::mem::forget(store.applied(&meta(2)).expect("applied"));
             store.rest();
         }
@@ -691,10 +696,10 @@ mod tests {
             checkpoint(&store, all(round), round.into());
             assert_eq!(contents(&store), model);
         }
-        assert!(store.current().runs.len() <= 2, "twice the blocks: they were applied");
+        assert!(store.current().runs.len() <= 2, "runs of twice the blocks' size are compacted");
     }
 
-    /// Blocks that are written over one by one could be lost with the power, and nothing else has them.
+    /// Overwriting blocks in place could lose the only copy of their records in a power loss.
     #[test]
     fn applying_runs_leaves_the_blocks_below_them_as_they_are() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -703,16 +708,16 @@ mod tests {
         checkpoint(&store, all(1)[..2].to_vec(), 1);
         store.rest();
         let (before, kept) = (directory.path().join(name_of(1)), directory.path().join("kept"));
-        std::fs::create_dir(&kept).expect("made");
+        std::fs::create_dir(&kept).expect("the directory is created");
         std::fs::hard_link(before.join("db"), kept.join("db")).expect("linked");
         std::fs::copy(before.join("conf"), kept.join("conf")).expect("copied");
         checkpoint(&store, all(2), 2);
-        assert!(store.current().runs.is_empty(), "they were applied");
+        assert!(store.current().runs.is_empty(), "the runs were compacted");
         assert_eq!((contents(&store).len(), before.exists()), (250, false));
-        let below = Database::open(&kept).expect("as it was");
+        let below = Database::open(&kept).expect("the old database is intact");
         assert_eq!(below.meta().expect("readable"), Some(meta(1)));
         let block = below.first_block().expect("readable").expect("a block");
-        assert_eq!(below.open_block(&block).expect("whole").count(), 2);
+        assert_eq!(below.open_block(&block).expect("the data is valid").count(), 2);
         assert_eq!(below.block_above(&block.0).expect("readable"), None);
     }
 
@@ -725,8 +730,8 @@ mod tests {
             store.0.if_room(1, || Err::<(), _>(error))
         };
         assert!(matches!(refused(io::ErrorKind::StorageFull), Ok(None)));
-        assert!(refused(io::ErrorKind::Other).is_err(), "a disk that fails is another matter");
-        let asked = store.0.if_room(u64::MAX, || -> Result<(), _> { panic!("it is not even tried") });
+        assert!(refused(io::ErrorKind::Other).is_err(), "other I/O errors are returned");
+        let asked = store.0.if_room(u64::MAX, || -> Result<(), _> { panic!("the work must not start") });
         assert!(matches!(asked, Ok(None)));
         assert!(matches!(store.0.if_room(1, || Ok(7)), Ok(Some(7))));
     }
@@ -739,14 +744,14 @@ mod tests {
         checkpoint(&store, (0..250).map(|key| change(key, Some(1))).collect(), 1);
         assert_eq!(contents(&store).len(), 250);
         checkpoint(&store, changes(2, 0, 10), 2);
-        let left_behind = std::fs::read(directory.path().join(manifest::NAME)).expect("runs stand over it");
+        let left_behind = std::fs::read(directory.path().join(manifest::NAME)).expect("a manifest exists");
         let run = std::fs::read(directory.path().join(runs::file_name(0))).expect("a run");
-        let mut replacement = store.begin_replacement().expect("begun");
+        let mut replacement = store.begin_replacement().expect("the checkpoint begins");
         replacement.add(&[1, 7], &[7; 100]).expect("added");
-        replacement.seal(&meta(9)).expect("durable");
-        replacement.finish().expect("current");
+        replacement.seal(&meta(9)).expect("the write succeeds");
+        replacement.finish().expect("the checkpoint is installed");
         drop(store);
-        // A crash between the replacement and the tidying behind it.
+        // Simulate a crash between the replacement and its cleanup.
         std::fs::write(directory.path().join(manifest::NAME), left_behind).expect("written");
         std::fs::write(directory.path().join(runs::file_name(0)), run).expect("written");
         let store = open();

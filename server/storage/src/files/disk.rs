@@ -1,4 +1,4 @@
-//! [`Files`] on the machine's own file system.
+//! The [`Files`] implementation for the real file system.
 
 use std::fs;
 use std::io;
@@ -8,8 +8,7 @@ use std::sync::Arc;
 
 use super::{File, Files};
 
-/// The machine's file system. `File::sync` is fdatasync, which on Linux also writes a grown
-/// file's length.
+/// The real file system. `File::sync` calls fdatasync, which on Linux also persists an increased file length.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskFiles;
 
@@ -21,7 +20,7 @@ impl Files for DiskFiles {
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(directory)? {
-            // A name that is not UTF-8 cannot be one of ours; it is left alone.
+            // Skip names that are not UTF-8. Quorate never creates such files.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }

@@ -1,10 +1,9 @@
-//! The seam between this room and a disk: the few file operations that durability is built from.
+//! The file system interface: the few operations on which durability depends.
 //!
-//! The log, the snapshot files and the identity file touch a disk through [`Files`] only. A member
-//! uses [`DiskFiles`]; the simulator uses [`MemoryFiles`], which forgets what was not synced and
-//! fails when told to, so that the production code above this line runs unchanged under it.
-//! sled is not behind this seam: it is simulated one level up, at
-//! [`CheckpointStore`](crate::checkpoint::CheckpointStore).
+//! The log, the snapshots and the identity files access the disk only through [`Files`]. A real member uses
+//! [`DiskFiles`]. The simulator runs the same production code on `quorate_testing::MemoryFiles`, which loses
+//! unsynced data and injects faults. sled does not use this interface, so the simulator replaces it one level
+//! up, at [`CheckpointStore`](crate::checkpoint::CheckpointStore).
 
 mod disk;
 
@@ -14,38 +13,38 @@ use std::sync::Arc;
 
 pub use disk::DiskFiles;
 
-/// A file system, as far as durability needs one.
+/// The file system operations needed for durable storage.
 ///
-/// # The implementer's duty
+/// # Implementation requirements
 ///
-/// - What [`File::sync`] returned `Ok` for survives a crash of the machine.
+/// - Data survives a machine crash once [`File::sync`] has returned `Ok`.
 /// - A created, renamed or removed name survives a crash once [`Files::sync_directory`] returned.
-/// - [`Files::rename`] replaces its target in one step: a crash leaves the old file or the new one.
+/// - [`Files::rename`] replaces its target atomically: a crash leaves the old file or the new one.
 /// - An error is returned, never swallowed and never retried: the caller stops the member.
 pub trait Files: Send + Sync + 'static {
-    /// Creates the directory and its missing parents. An existing one is fine.
+    /// Creates the directory and its missing parents. Succeeds if it already exists.
     fn create_directory(&self, path: &Path) -> io::Result<()>;
-    /// The names in a directory, sorted; an error of kind `NotFound` if there is no such directory.
+    /// Returns the sorted names in a directory. Fails with `NotFound` if the directory does not exist.
     fn list(&self, directory: &Path) -> io::Result<Vec<String>>;
-    /// Creates a file for reading and writing; an error of kind `AlreadyExists` if there is one.
+    /// Creates a file for reading and writing. Fails with `AlreadyExists` if it exists.
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>>;
     /// Opens an existing file for reading and writing.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>>;
-    /// Gives a file a new name, replacing what had that name.
+    /// Renames a file, replacing any existing file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
-    /// Removes a directory and everything in it. A missing one is fine.
+    /// Removes a directory and its contents. Succeeds if it does not exist.
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, making its entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 }
 
 /// An open file. Reads and writes carry their offset: there is no cursor to share.
 pub trait File: Send + Sync {
-    /// How many bytes the file has.
+    /// Returns the file's length in bytes.
     fn length(&self) -> io::Result<u64>;
-    /// Reads at `offset` until `buffer` is full or the file ends; tells how many bytes it read.
+    /// Reads at `offset` until `buffer` is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
     /// Writes all of `bytes` at `offset`, growing the file as needed.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
@@ -66,9 +65,9 @@ pub fn read_exactly(file: &dyn File, offset: u64, length: usize) -> io::Result<V
     Ok(buffer)
 }
 
-/// Reads a whole small file that [`replace_whole`] has written. What it says, and that it is missing,
-/// stays so: whoever replaced it may have been killed before the new name was durable, so the
-/// directory is synced first.
+/// Reads a small file written by [`replace_whole`]. Syncs the directory first, because the writer may have
+/// been killed before its rename was durable. The result, including `NotFound`, therefore still holds after a
+/// power loss.
 pub fn read_whole(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     files.sync_directory(&parent(path)?)?;
     let file = files.open(path)?;
@@ -76,8 +75,8 @@ pub fn read_whole(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     read_exactly(file.as_ref(), 0, length)
 }
 
-/// Replaces a small file so that a crash leaves the old content or the new, whole and durable:
-/// a temporary file beside it, synced, renamed over it, the directory synced.
+/// Replaces a small file atomically and durably: writes and syncs a temporary file, renames it over `path`,
+/// and syncs the directory.
 pub fn replace_whole(files: &dyn Files, path: &Path, bytes: &[u8]) -> io::Result<()> {
     let directory = parent(path)?;
     let temporary = temporary_name(path);
@@ -92,18 +91,19 @@ pub fn replace_whole(files: &dyn Files, path: &Path, bytes: &[u8]) -> io::Result
     files.sync_directory(&directory)
 }
 
-/// The name that a file has until it is whole. Leftovers with this ending are removed at open.
+/// Returns the temporary name used while `path` is being written. Leftover temporary files are removed on
+/// open.
 pub fn temporary_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMPORARY_ENDING);
     PathBuf::from(name)
 }
 
-/// What the name of an unfinished file ends with.
+/// The suffix of temporary files.
 pub const TEMPORARY_ENDING: &str = ".tmp";
 
 fn parent(path: &Path) -> io::Result<PathBuf> {
     path.parent()
         .map(Path::to_path_buf)
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a path without a parent directory"))
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no parent directory"))
 }

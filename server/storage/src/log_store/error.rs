@@ -1,46 +1,46 @@
-//! What can be wrong with a log on a disk, said so that an operator knows what to do.
+//! Log storage errors, with recovery advice for the operator.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// What to do about a log that cannot be trusted: said with every refusal.
-const ADVICE: &str = "The member stays down: starting without these entries could undo writes that were \
-    acknowledged. Keep the directory for examination, and rejoin under a new id with \
-    `quorate cluster replace` while the other members have a quorum. A copy of it may be put back only if it was \
-    made since this member last stopped";
+/// Recovery advice for a corrupt or incomplete log.
+const ADVICE: &str = "The member cannot start, because running without these entries could lose acknowledged \
+    writes. Keep the directory for diagnosis, and add the member again under a new id with \
+    `quorate cluster replace` while the other members have a quorum. Restore a copy of the directory only if it was \
+    taken after this member last stopped";
 
-/// Why a log cannot be opened or used. Local to this member: never a reply to a client.
+/// An error while opening or using the log. It is local to this member and never sent to a client.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The operating system refused something.
+    /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// What was attempted.
+        /// The operation, as a verb.
         action: &'static str,
-        /// On what.
+        /// The file or directory.
         path: PathBuf,
-        /// What it said.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Bytes that were once synced are not what was written.
+    /// Data that was previously synced is corrupt.
     #[error("{} is damaged at offset {offset}: {what}. {ADVICE}", path.display())]
     Damaged {
         /// The segment.
         path: PathBuf,
-        /// Where the first wrong batch or field starts.
+        /// The byte offset of the first corrupt batch or field.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the corruption.
         what: String,
     },
-    /// A segment that must exist does not.
+    /// A required segment is missing.
     #[error("{} is missing: {what}. {ADVICE}", path.display())]
     Missing {
         /// The segment, or the log's directory.
         path: PathBuf,
-        /// How we know that it was there.
+        /// The evidence that the segment existed.
         what: String,
     },
-    /// Written by a newer release.
+    /// The segment was written by a newer release.
     #[error(
         "{} has log format {version}, and this release reads format {}: start the release that wrote it, or a newer one",
         path.display(), super::format::VERSION
@@ -48,12 +48,12 @@ pub enum LogError {
     UnknownFormat {
         /// The segment.
         path: PathBuf,
-        /// The format found.
+        /// The segment's format version.
         version: u32,
     },
-    /// Segments were found where a new log was to begin.
+    /// A new log was requested, but the directory already contains segments.
     #[error(
-        "{} holds a log already, but the member has no identity yet: this directory belongs to another \
+        "{} already contains a log, but the member has no identity yet: this directory belongs to another \
          member or to an interrupted restore. Choose an empty data directory, or move this one aside",
         path.display()
     )]
@@ -74,7 +74,7 @@ impl LogError {
     }
 }
 
-/// openraft's storage traits speak `io::Error`; ours keeps its sentence inside.
+/// Wraps the error in the `io::Error` that openraft's storage traits require, keeping its message.
 impl From<LogError> for io::Error {
     fn from(error: LogError) -> io::Error {
         let kind = match &error {

@@ -1,6 +1,6 @@
-//! The log's bytes: segment headers, batch headers, records. No files here, only slices.
+//! Encodes and decodes the log's segment headers, batch headers and records. This module does no I/O.
 //!
-//! docs/formats.md ("Log") has the same as tables; change both together and raise [`VERSION`].
+//! docs/formats.md ("Log") describes the same format. Change both together and increment [`VERSION`].
 //!
 //! ```text
 //! segment   header (64) | batch | batch | ... | zeros
@@ -8,9 +8,9 @@
 //! record    tag (1) | length (4) | content
 //! ```
 //!
-//! One batch is one group commit: written by one write, followed by one sync. All integers are
-//! little-endian. Every checksum covers the segment's number, so bytes of another segment, say
-//! from a copied or reused file, never pass for this one's.
+//! A batch is one group commit: one write followed by one sync. All integers are little-endian. Batch
+//! checksums cover the segment number, so data from another segment, such as a copied or reused file, is
+//! never accepted.
 
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
@@ -20,53 +20,53 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::state::State;
 use crate::types::{Entry, EntryPayload, LeaderId, LogId, Membership, Payload, Vote};
 
-/// The format that this code writes and reads. A higher one is refused, never guessed at.
+/// The format version that this code writes and reads. Other versions are rejected.
 pub const VERSION: u32 = 1;
-/// Bytes in a segment's header. The first batch starts behind it.
+/// Bytes in a segment's header. The first batch follows it.
 pub const SEGMENT_HEADER: usize = 64;
 /// Bytes in a batch's header.
 pub const BATCH_HEADER: usize = 24;
-/// Batches start at multiples of this.
+/// Batches start at offsets that are multiples of this many bytes.
 pub const ALIGNMENT: usize = 8;
-/// Stands behind a batch's body. Not zero, so that a body whose last bytes were never written can
-/// be told from one that was changed later.
+/// The byte that follows a batch's body. It is non-zero, so that recovery can distinguish a torn write from
+/// later corruption.
 pub const END_MARK: u8 = 0xa5;
 /// Bytes before a record's content.
 pub const RECORD_HEADER: usize = 5;
 /// Bytes of an entry record's content before the payload: checksum, term, member, index.
 const ENTRY_FIELDS: usize = 28;
-/// No batch has a longer body; a longer claim is damage.
+/// Maximum length of a batch's body in bytes. A header with a larger length is corrupt.
 pub const BODY_LIMIT: usize = 128 << 20;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"QUORLOG1";
 const BATCH_MAGIC: [u8; 4] = *b"QBAT";
 
-/// Why some bytes are not what they should be. The caller adds the file and the offset.
+/// A description of invalid data. The caller adds the file and the offset.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed(pub String);
 
 /// A segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// The segment's number; its file name says the same.
+    /// The segment's number, which must match its file name.
     pub number: u64,
     /// The sequence number of its first batch.
     pub first_sequence: u64,
 }
 
-/// What a segment's header turned out to be.
+/// The result of decoding a segment header.
 #[derive(Debug, PartialEq, Eq)]
 pub enum SegmentHeaderRead {
-    /// Whole.
+    /// The header is valid.
     Whole(SegmentHeader),
-    /// Of a format that this code does not know.
+    /// The header has an unsupported format version.
     UnknownVersion(u32),
-    /// Not a header.
+    /// The header is truncated or corrupt.
     Damaged,
 }
 
 impl SegmentHeader {
-    /// The header's bytes.
+    /// Encodes the header.
     pub fn encode(&self) -> [u8; SEGMENT_HEADER] {
         let mut bytes = [0; SEGMENT_HEADER];
         bytes[..8].copy_from_slice(&SEGMENT_MAGIC);
@@ -78,7 +78,7 @@ impl SegmentHeader {
         bytes
     }
 
-    /// Reads a header.
+    /// Decodes and verifies a header.
     pub fn decode(bytes: &[u8]) -> SegmentHeaderRead {
         if bytes.len() < SEGMENT_HEADER || bytes[..8] != SEGMENT_MAGIC {
             return SegmentHeaderRead::Damaged;
@@ -101,13 +101,13 @@ impl SegmentHeader {
 pub struct BatchHeader {
     /// Bytes in the body, without padding.
     pub length: usize,
-    /// Counts the log's batches; dense across segments.
+    /// The batch's sequence number. Numbers are consecutive, also across segments.
     pub sequence: u64,
     body_crc: u32,
 }
 
 impl BatchHeader {
-    /// Reads a header; `None` if these bytes are not one of this segment.
+    /// Decodes a header. Returns `None` if the bytes are not a valid batch header for `segment`.
     pub fn decode(bytes: &[u8], segment: u64) -> Option<BatchHeader> {
         if bytes.len() < BATCH_HEADER || bytes[..4] != BATCH_MAGIC {
             return None;
@@ -122,18 +122,18 @@ impl BatchHeader {
         Some(BatchHeader { length, sequence: u64_at(bytes, 8), body_crc: u32_at(bytes, 16) })
     }
 
-    /// Whether these are the bytes that the batch was written with.
+    /// Returns whether `body` matches the checksum in this header.
     pub fn matches(&self, segment: u64, body: &[u8]) -> bool {
         body_crc(segment, self.sequence, body) == self.body_crc
     }
 
-    /// Bytes from the start of this batch to the start of the next.
+    /// Returns the distance in bytes from the start of this batch to the start of the next.
     pub fn span(&self) -> usize {
         (BATCH_HEADER + self.length + 1).next_multiple_of(ALIGNMENT)
     }
 }
 
-/// Gathers records into one batch: header space, records, padding; sealed by [`Batch::finish`].
+/// Builds one batch from records. [`Batch::finish`] adds the header and padding.
 pub struct Batch {
     bytes: Vec<u8>,
 }
@@ -145,12 +145,12 @@ impl Default for Batch {
 }
 
 impl Batch {
-    /// An empty batch.
+    /// Creates an empty batch.
     pub fn new() -> Batch {
         Batch { bytes: vec![0; BATCH_HEADER] }
     }
 
-    /// Empties it, and gives memory back if one huge batch had grown it beyond `keep`.
+    /// Removes all records, and frees the buffer if its capacity exceeds `keep` bytes.
     pub fn clear(&mut self, keep: usize) {
         if self.bytes.capacity() > keep {
             *self = Batch::new();
@@ -158,22 +158,22 @@ impl Batch {
         self.bytes.truncate(BATCH_HEADER);
     }
 
-    /// Makes room for records of about so many bytes, so that adding them copies nothing twice.
+    /// Reserves capacity for `bytes` of records, to avoid reallocation.
     pub fn reserve(&mut self, bytes: usize) {
         self.bytes.reserve(bytes);
     }
 
-    /// Whether no record was added.
+    /// Returns whether the batch has no records.
     pub fn is_empty(&self) -> bool {
         self.bytes.len() == BATCH_HEADER
     }
 
-    /// Bytes so far: where the next record will start, relative to the batch.
+    /// Returns the current length in bytes, which is the offset of the next record within the batch.
     pub fn length(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds an entry; tells how many bytes its record takes.
+    /// Adds an entry and returns the length of its record in bytes.
     pub fn add_entry(&mut self, entry: &Entry) -> Result<usize, Malformed> {
         let start = self.bytes.len();
         let membership;
@@ -213,7 +213,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Fills the header in and pads: these are the bytes to write.
+    /// Fills in the header, appends the end mark and padding, and returns the bytes to write.
     pub fn finish(&mut self, segment: u64, sequence: u64) -> Result<&[u8], Malformed> {
         let length = self.bytes.len() - BATCH_HEADER;
         if length > BODY_LIMIT {
@@ -245,32 +245,32 @@ impl Batch {
 /// A record that is not an entry.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Control {
-    /// The first record of every segment: what the segments before it amount to, so that they can
-    /// be deleted without losing a vote.
+    /// The first record of every segment. It holds the log state at the end of the previous segment, so that
+    /// older segments can be deleted without losing the vote.
     State(State),
-    /// A vote was given.
+    /// A vote was saved.
     Vote(Vote),
-    /// Everything behind this id was removed; `None` removes every entry.
+    /// All entries after this id were removed. `None` removes every entry.
     Truncate(Option<LogId>),
     /// Everything up to this id was purged.
     Purge(LogId),
     /// Everything up to this id is known to be committed.
     Committed(Option<LogId>),
-    /// The last record of a segment: the next segment exists.
+    /// The last record of a segment. It is written only after the next segment has been created.
     Sealed,
 }
 
 /// One record of a batch.
 #[derive(Debug)]
 pub enum Record {
-    /// An entry: its id, and where its record starts and how long it is, relative to the body.
+    /// An entry's id, with the offset and length of its record within the batch body.
     Entry { id: LogId, offset: usize, length: usize },
-    /// Anything else.
+    /// A record that is not an entry.
     Control(Control),
 }
 
-/// Reads a body's records in order. The body's checksum was verified; a malformed record
-/// nonetheless is an error, never a panic.
+/// Decodes the records of a batch body whose checksum has been verified. A malformed record still yields an
+/// error instead of a panic.
 pub fn records(body: &[u8]) -> impl Iterator<Item = Result<Record, Malformed>> + '_ {
     let mut offset = 0;
     std::iter::from_fn(move || {
@@ -278,7 +278,7 @@ pub fn records(body: &[u8]) -> impl Iterator<Item = Result<Record, Malformed>> +
             return None;
         }
         let start = offset;
-        // After a malformed record nothing behind it can be trusted.
+        // Stop after a malformed record, because the following bytes cannot be trusted.
         offset = body.len();
         match split_record(&body[start..]) {
             Ok((tag, content)) => {
@@ -297,7 +297,7 @@ pub fn decode_entry(record: &Bytes) -> Result<Entry, Malformed> {
     let (tag, content) = split_record(record)?;
     let id = entry_id(tag, content)?;
     if RECORD_HEADER + content.len() != record.len() {
-        return Err(Malformed("an entry shorter than its place".into()));
+        return Err(Malformed("an entry record is shorter than expected".into()));
     }
     if entry_crc(tag, &content[4..]) != u32_at(content, 0) {
         return Err(Malformed(format!("the checksum of entry {} does not match", id.index)));
@@ -325,12 +325,12 @@ mod tag {
 
 fn split_record(bytes: &[u8]) -> Result<(u8, &[u8]), Malformed> {
     if bytes.len() < RECORD_HEADER {
-        return Err(Malformed("a record without room for its header".into()));
+        return Err(Malformed("a record header is truncated".into()));
     }
     let length = u32_at(bytes, 1) as usize;
     match bytes.get(RECORD_HEADER..RECORD_HEADER + length) {
         Some(content) => Ok((bytes[0], content)),
-        None => Err(Malformed(format!("a record of {length} bytes that is cut short"))),
+        None => Err(Malformed(format!("a record of {length} bytes is truncated"))),
     }
 }
 
@@ -345,14 +345,14 @@ fn decode_record(tag: u8, content: &[u8], offset: usize, length: usize) -> Resul
         tag::PURGE => Control::Purge(from_postcard(content)?),
         tag::COMMITTED => Control::Committed(from_postcard(content)?),
         tag::SEALED => Control::Sealed,
-        unknown => return Err(Malformed(format!("a record of the unknown kind {unknown}"))),
+        unknown => return Err(Malformed(format!("unknown record type {unknown}"))),
     };
     Ok(Record::Control(control))
 }
 
 fn entry_id(tag: u8, content: &[u8]) -> Result<LogId, Malformed> {
     if !matches!(tag, tag::BLANK | tag::NORMAL | tag::MEMBERSHIP) || content.len() < ENTRY_FIELDS {
-        return Err(Malformed("not an entry".into()));
+        return Err(Malformed("the record is not a log entry".into()));
     }
     let leader = LeaderId::new_committed(u64_at(content, 4), u64_at(content, 12));
     Ok(LogId::new(leader, u64_at(content, 20)))
@@ -381,14 +381,14 @@ fn header_crc(segment: u64, header: &[u8]) -> u32 {
 }
 
 fn to_postcard<T: Serialize>(value: &T) -> Result<Vec<u8>, Malformed> {
-    postcard::to_allocvec(value).map_err(|error| Malformed(format!("not encodable: {error}")))
+    postcard::to_allocvec(value).map_err(|error| Malformed(format!("cannot encode a record: {error}")))
 }
 
 fn from_postcard<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Malformed> {
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
-        Ok(_) => Err(Malformed("a record with bytes behind its content".into())),
-        Err(error) => Err(Malformed(format!("a record that does not decode: {error}"))),
+        Ok(_) => Err(Malformed("a record has trailing bytes".into())),
+        Err(error) => Err(Malformed(format!("cannot decode a record: {error}"))),
     }
 }
 
@@ -426,7 +426,10 @@ mod tests {
         assert!(matches!(&read[0], Record::Control(Control::Vote(vote)) if *vote == Vote::new(4, 1)));
         let Record::Entry { id, offset, length: found } = &read[1] else { panic!("an entry") };
         assert_eq!((id.index, *found), (7, length));
-        assert_eq!(decode_entry(&body.slice(*offset..offset + length)).expect("whole"), entry(7, b"abc"));
+        assert_eq!(
+            decode_entry(&body.slice(*offset..offset + length)).expect("the data is valid"),
+            entry(7, b"abc")
+        );
     }
 
     #[test]

@@ -1,19 +1,19 @@
-//! Where each entry of the log is on the disk: 12 bytes of memory an entry.
+//! An in-memory index from log index to disk location. It takes 12 bytes per entry.
 
 use std::collections::VecDeque;
 
-/// One entry's record.
+/// The location of one entry's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Location {
     /// The segment's number.
     pub segment: u32,
-    /// Where the record starts in the segment.
+    /// The record's byte offset in the segment.
     pub offset: u32,
-    /// How long the record is.
+    /// The record's length in bytes.
     pub length: u32,
 }
 
-/// The places of a dense run of entries.
+/// The locations of a contiguous range of entries.
 #[derive(Clone, Debug, Default)]
 pub struct Locations {
     first: u64,
@@ -21,12 +21,12 @@ pub struct Locations {
 }
 
 impl Locations {
-    /// The index behind the last one known. Meaningless, and not asked for, while there is none.
+    /// Returns the index after the last entry. The result is meaningless if there are no entries.
     pub fn end(&self) -> u64 {
         self.first + self.places.len() as u64
     }
 
-    /// Adds the place of entry `index`: the next one, or any if there is none yet.
+    /// Adds the location of entry `index`, which must follow the last entry if there is one.
     pub fn push(&mut self, index: u64, location: Location) {
         if self.places.is_empty() {
             self.first = index;
@@ -35,29 +35,29 @@ impl Locations {
         self.places.push_back(location);
     }
 
-    /// Forgets entries from `index` on.
+    /// Removes the entries at and above `index`.
     pub fn truncate_from(&mut self, index: u64) {
         self.places.truncate(usize::try_from(index.saturating_sub(self.first)).unwrap_or(usize::MAX));
     }
 
-    /// Forgets entries below `index`.
+    /// Removes the entries below `index`.
     pub fn forget_below(&mut self, index: u64) {
         while self.first < index && self.places.pop_front().is_some() {
             self.first += 1;
         }
         if self.places.is_empty() {
-            // The burst that filled it is over: give the memory back.
+            // Release the capacity left over from a burst of writes.
             self.places.shrink_to(1024);
         }
     }
 
-    /// The place of entry `index`.
+    /// Returns the location of entry `index`.
     pub fn get(&self, index: u64) -> Option<Location> {
         let position = usize::try_from(index.checked_sub(self.first)?).ok()?;
         self.places.get(position).copied()
     }
 
-    /// The lowest index known.
+    /// Returns the lowest index, or `None` if there are no entries.
     pub fn first(&self) -> Option<u64> {
         (!self.places.is_empty()).then_some(self.first)
     }

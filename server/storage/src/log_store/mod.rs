@@ -1,16 +1,16 @@
-//! The log: what this member promised, on its disk.
+//! The Raft log and vote, stored in segment files.
 //!
-//! Votes, entries, truncations and purges go through one ordered [`writer`]; what gathers while it
-//! syncs becomes the next group. Readers see every accepted entry at once ([`view`]). At open every
-//! byte is checked ([`recovery`]): a torn end is cut, damage is refused. The bytes are described in
-//! [`format`](mod@format) and docs/formats.md. What the entries mean is no business of this room's; the next
-//! one is the state machine, and [`crate::checkpoint`] is what allows the log to be purged.
+//! Votes, entries, truncations and purges go through a single ordered [`writer`]. Jobs that arrive during a
+//! sync form the next group commit. Readers see accepted entries immediately ([`view`]). Opening the log
+//! verifies every byte ([`recovery`]): a torn tail is truncated, and corruption is an error.
+//! [`format`](mod@format) and docs/formats.md describe the encoding. Entry payloads are opaque here. Entries
+//! can be purged once a [`crate::checkpoint`] covers them.
 //!
 //! # Invariants
 //!
-//! - Nothing is reported durable before the sync that made it so; a vote is not even returned.
-//! - After a failed write or sync nothing is written again, and [`LogOptions::fatal`] was told.
-//! - Entries are dense; an append that would leave a hole or overwrite an entry is refused.
+//! - Nothing is reported as durable before it has been synced. A vote is not even readable until then.
+//! - After a failed write or sync, nothing more is written and every later write returns that error.
+//! - Indexes are contiguous. An append that would leave a gap or overwrite an entry is rejected.
 //! - The disk holds the segments with unpurged entries, and at most one more.
 
 pub mod error;
@@ -46,46 +46,47 @@ use self::writer::{Job, Writer, begin_segment, lock};
 use crate::files::{DiskFiles, Files};
 use crate::types::{Entry, IoFlushed, LogId, LogState, TypeConfig, Vote};
 
-/// Jobs that can wait for the writer. Beyond that, `append` waits.
+/// Capacity of the writer's job queue. When it is full, `append` waits.
 const QUEUE: usize = 4096;
 
-/// How a log is kept.
+/// Options for opening a log.
 #[derive(Clone)]
 pub struct LogOptions {
-    /// The log's own directory.
+    /// The directory that holds the segments.
     pub directory: PathBuf,
-    /// The file system it is in.
+    /// The file system to use.
     pub files: Arc<dyn Files>,
     /// About this many bytes of recent entries stay in memory.
     pub cache_bytes: usize,
-    /// A new segment is begun once the last one has this many bytes. Space comes back in these units.
+    /// A new segment is started once the active one has this many bytes. Disk space is reclaimed in whole
+    /// segments.
     pub segment_bytes: u64,
-    /// A segment is filled with zeros in steps of this many bytes ahead of its end, so that most
-    /// syncs change no file length and no extent. A larger step makes single appends wait longer.
+    /// Segments are preallocated with zeros in steps of this many bytes, so that most syncs need not update
+    /// the file length or extents. A larger step increases the latency of the appends that trigger it.
     pub growth_bytes: u64,
-    /// Who writes.
+    /// Where the writer runs.
     pub writer: WriterMode,
-    /// How long each group takes to be written and synced.
+    /// Records the time to write and sync each batch.
     pub sync_meter: Option<Histogram>,
 }
 
-/// Who writes.
+/// Where the log writer runs.
 #[derive(Clone, Debug)]
 pub enum WriterMode {
-    /// A thread of its own, so that nobody else waits for the disk.
+    /// On a dedicated thread, so that no other thread blocks on the disk.
     Thread,
-    /// The caller, before its call returns.
+    /// Synchronously in the caller.
     Inline,
-    /// A task, on a disk that takes time: the simulator's way, where there are no threads.
+    /// In an async task with simulated disk latency. Used by the simulator, which has no threads.
     Task(Pace),
 }
 
-/// How a task writes the log.
+/// The hooks for running the log writer as an async task.
 #[derive(Clone)]
 pub struct Pace {
-    /// Runs the task for as long as its process lives.
+    /// Spawns the writer task, which runs until its simulated process ends.
     pub spawn: Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>,
-    /// How long the next group takes on its way to the disk.
+    /// Returns the simulated disk latency for the next batch.
     pub pause: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
@@ -95,17 +96,18 @@ impl std::fmt::Debug for Pace {
     }
 }
 
-/// Whether a log must be there.
+/// Whether to create a new log or open an existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Begin {
-    /// The member is being made: there must be none.
+    /// Create a log for a new member. Fails if one exists.
     New,
-    /// The member exists: a missing or empty log means that its promises are lost.
+    /// Open an existing member's log. Fails if it is missing or empty, because votes and entries would be
+    /// lost.
     Existing,
 }
 
 impl LogOptions {
-    /// The defaults, on the machine's disk.
+    /// Returns the default options, which use the real file system.
     pub fn new(directory: impl Into<PathBuf>) -> LogOptions {
         LogOptions {
             directory: directory.into(),
@@ -119,20 +121,21 @@ impl LogOptions {
     }
 }
 
-/// What was found when a log was opened.
+/// A report from opening a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogOpened {
-    /// A torn batch, never reported durable, was cut off this file at this offset.
+    /// The file and offset at which a torn batch was truncated, if any. That batch was never reported as
+    /// durable.
     pub cut: Option<(PathBuf, u64)>,
 }
 
-/// The log of one member, as openraft wants it.
+/// A member's log. Implements openraft's [`RaftLogStorage`].
 pub struct LogStore {
     view: Arc<Mutex<View>>,
     hand: Hand,
 }
 
-/// The way to the writer.
+/// A handle for submitting jobs to the writer.
 enum Hand {
     Thread { queue: Option<mpsc::Sender<Job>>, thread: Option<JoinHandle<()>> },
     Inline(Box<Mutex<Writer>>),
@@ -140,7 +143,7 @@ enum Hand {
 }
 
 impl LogStore {
-    /// Opens the log, or begins it.
+    /// Opens or creates the log, depending on `begin`.
     ///
     /// # Errors
     ///
@@ -153,7 +156,9 @@ impl LogStore {
         let (state, locations, mut segments, active, next_sequence) = match (recovered, begin) {
             (Some(_), Begin::New) => return Err(LogError::NotEmpty { path: directory }),
             (None, Begin::Existing) => {
-                let what = "this member exists, so it has given votes and accepted entries".into();
+                let what =
+                    "this member is already initialised, so it must have a log with its votes and entries"
+                        .into();
                 return Err(LogError::Missing { path: directory, what });
             }
             (Some(found), Begin::Existing) => {
@@ -191,26 +196,25 @@ impl LogStore {
         Ok((LogStore { view, hand }, opened))
     }
 
-    /// A reader, which also knows the log's figures.
+    /// Returns a reader for the log's entries and statistics.
     pub fn reader(&self) -> LogReader {
         LogReader { view: self.view.clone() }
     }
 
-    /// Makes the commit index durable that otherwise waits for the next append: for an orderly
-    /// stop, so that the next start applies all that was committed.
+    /// Persists the commit index, which is otherwise written with the next append. Call this on graceful
+    /// shutdown, so that the next startup applies all committed entries.
     pub async fn flush(&mut self) -> io::Result<()> {
         let (done, answer) = oneshot::channel();
         self.send(Job::Flush { done }, |_| Ok(())).await?;
         answer.await.unwrap_or_else(|_| Err(writer_gone()))
     }
 
-    /// Makes the log agree with a checkpoint that stands at `applied`, for a crash between a
-    /// snapshot's installation and the purge that goes with it: if the log has another entry at
-    /// that index, that entry and all behind it were never committed, for the snapshot's were; they
-    /// are removed. Before Raft starts.
+    /// Reconciles the log with a checkpoint at `applied`. Call this before Raft starts, to recover from a
+    /// crash between installing a snapshot and purging the log. If the log has a different entry at that
+    /// index, that entry and all later ones conflict with the committed snapshot and are removed.
     ///
-    /// A log that ends before that index is purged by Raft itself, unless its last entry is of a later
-    /// term: Raft compares terms first, and would append behind the wrong end. It is purged here.
+    /// Raft itself purges a log that ends before that index, unless the last entry has a later term. Raft
+    /// compares terms first and would then append at the wrong index, so such a log is purged here.
     pub async fn settle_behind(&mut self, applied: LogId) -> io::Result<()> {
         let state = lock(&self.view).state.clone();
         if applied.index < state.first_index() {
@@ -225,24 +229,24 @@ impl LogStore {
             }
             let before = reader.try_get_log_entries(applied.index.saturating_sub(1)..applied.index).await?;
             let keep = before.last().map(|entry| entry.log_id).or(state.purged);
-            tracing::warn!(%applied, "the log's end is not the checkpoint's and is removed");
+            tracing::warn!(%applied, "truncating log entries that conflict with the checkpoint");
             self.truncate_after(keep).await?;
             is_changed = true;
         }
         let last = lock(&self.view).state.last;
         if last > Some(applied) {
-            tracing::warn!(%applied, "the log ends before the checkpoint, in a later term, and is removed");
+            tracing::warn!(%applied, "purging the log: it ends before the checkpoint but in a later term");
             self.purge(applied).await?;
             is_changed = true;
         }
         if is_changed { self.flush().await } else { Ok(()) }
     }
 
-    /// Accepts a job: `accept` changes what readers see, and then the job is in the writer's queue.
+    /// Applies `accept` to the readers' view, then submits `job` to the writer.
     ///
     /// # Cancel safety
     ///
-    /// A cancelled call has either accepted the job whole or not at all.
+    /// If the future is dropped, either both steps have happened or neither has.
     async fn send(&mut self, job: Job, accept: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
         let queue = match &self.hand {
             Hand::Thread { queue, .. } => queue.as_ref(),
@@ -265,7 +269,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Changes what readers see. The view is unlocked before the writer wakes, because it needs the view first.
+    /// Updates the readers' view. The lock is released before the writer is woken, since the writer takes it
+    /// first.
     fn accept(&self, change: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
         let mut view = lock(&self.view);
         view.check()?;
@@ -274,7 +279,7 @@ impl LogStore {
 }
 
 impl Drop for LogStore {
-    /// Waits until the queue is written, so that a directory is never opened twice.
+    /// Waits for the queued jobs to be written, so that the directory is never open twice.
     fn drop(&mut self) {
         if let Hand::Thread { queue, thread } = &mut self.hand {
             queue.take();
@@ -303,8 +308,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         answer.await.unwrap_or_else(|_| Err(writer_gone()))
     }
 
-    /// Not durable by itself: it rides with the next batch. Losing it costs nothing but time, for
-    /// the member learns the commit index again from a leader.
+    /// Updates the commit index in memory. It is persisted with the next batch. Losing it is safe, because
+    /// the member learns it again from the leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut view = lock(&self.view);
         view.check()?;
@@ -327,14 +332,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.send(job, move |view| view.append(&seen)).await
     }
 
-    /// Returns before the truncation is durable. Nothing is promised about the removed entries,
-    /// and whatever is appended next becomes durable after it, so a crash in between only brings
-    /// back what the leader will have truncated again.
+    /// Returns before the truncation is durable. This is safe because later appends become durable after it.
+    /// A crash in between only restores entries that the leader will truncate again.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.send(Job::Truncate { after: last_log_id }, |view| view.truncate(last_log_id)).await
     }
 
-    /// The caller has a durable checkpoint at or above `upto`.
+    /// Purges entries up to `upto`. The caller must have a durable checkpoint at or above it.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let purge = |view: &mut View| {
             view.purge(upto);

@@ -1,9 +1,8 @@
-//! Reading entries: for replication, for apply, for openraft's start.
+//! Reads log entries for replication, apply and openraft's startup.
 //!
-//! Any number of readers read at once. The recent end comes from memory; older entries are read
-//! from the segments, each verified by its own checksum, about a megabyte at a time. That blocks
-//! the caller for as long as the page cache or the disk takes; it happens when a peer lags behind
-//! the cache or when a member starts.
+//! Readers can run concurrently. Recent entries come from the cache. Older entries are read from the
+//! segments, about a megabyte at a time, and each is verified against its checksum. Such reads block the
+//! calling thread. They occur only at startup and when a peer lags behind the cache.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -26,7 +25,7 @@ use super::writer::lock;
 use crate::files;
 use crate::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
-/// One read of several entries takes about this much.
+/// Approximate number of bytes per read.
 const CHUNK: usize = 1 << 20;
 
 /// A reader of the log. Cheap to clone.
@@ -35,25 +34,25 @@ pub struct LogReader {
     pub(super) view: Arc<Mutex<View>>,
 }
 
-/// Figures about the log, for status and metrics, and for whoever decides on checkpoints.
+/// Log statistics, used for status, metrics and checkpoint scheduling.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogFigures {
-    /// Entries that are held: the highest index minus the purged one.
+    /// The number of entries that have not been purged.
     pub entries: u64,
-    /// Up to where entries were removed behind a checkpoint.
+    /// The id of the last purged entry.
     pub purged: Option<LogId>,
-    /// Up to where entries are known to be committed; more may be.
+    /// The highest index known to be committed. The true commit index may be higher.
     pub committed: Option<u64>,
-    /// Bytes that the segments take on the disk.
+    /// Total size of the segment files in bytes.
     pub disk_bytes: u64,
-    /// How many segments there are.
+    /// The number of segment files.
     pub segments: usize,
-    /// Bytes written since the log was opened: a checkpoint is due every so many.
+    /// Bytes written since the log was opened. Used to trigger checkpoints.
     pub bytes_written: u64,
 }
 
 impl LogReader {
-    /// Figures about the log as it is now.
+    /// Returns the log's current statistics.
     pub fn figures(&self) -> LogFigures {
         let view = lock(&self.view);
         let last = view.state.next_index().unwrap_or(0);
@@ -72,8 +71,8 @@ impl LogReader {
         lock(&self.view).writing
     }
 
-    /// The entries of `range` that the log has, in order: all of them, or as many as make about
-    /// `bytes_max`, but at least one if there is one.
+    /// Returns the available entries of `range` in order, stopping after about `bytes_max` bytes. Returns at
+    /// least one entry if any is available.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = lock(&self.view).find(range, bytes_max)?;
         let mut entries = Vec::with_capacity(found.on_disk.len() + found.cached.len());
@@ -99,7 +98,7 @@ impl LogReader {
         lock(&self.view).state.vote
     }
 
-    /// An error unless `leader` leads as far as this member knows.
+    /// Fails unless the stored vote is a committed vote for `leader`.
     fn check_leader(&self, leader: LeaderId) -> Result<(), LeaderBoundedStreamError<TypeConfig>> {
         match self.vote() {
             Some(vote) if *vote.leader_id() == leader && vote.is_committed() => Ok(()),
@@ -156,7 +155,7 @@ impl RaftLogReader<TypeConfig> for LogReader {
         chunks(half_open(&range), move |range| {
             reader.check_leader(leader)?;
             let entries = reader.read(range, CHUNK)?;
-            // Entries read while the vote changed may already be another leader's.
+            // Check again: if the vote changed during the read, the entries may be from another leader.
             reader.check_leader(leader)?;
             Ok(entries)
         })
@@ -171,8 +170,8 @@ impl RaftLogReader<TypeConfig> for LogReader {
     }
 }
 
-/// A stream of entries that reads the next part when the last one is used up, and ends after the
-/// range, at the end of the log, or after an error.
+/// Returns a stream that lazily reads `range` in chunks. It ends at the end of the range or the log, or after
+/// an error.
 fn chunks<E>(
     range: Range<u64>,
     read: impl Fn(Range<u64>) -> Result<Vec<Entry>, E> + Send,

@@ -1,23 +1,22 @@
-//! Reading a log back: which entries it has, where they are, and where appending goes on.
+//! Log recovery: scans the segments to find the entries, their locations and the append position.
 //!
-//! Every byte of every segment is checked here, once, at open. Three things can be wrong:
+//! Every byte of every segment is verified once, when the log is opened. Three problems are possible:
 //!
-//! - The last batch of the last segment is *torn*: its write was cut by a crash before the sync.
-//!   Nobody was told that it was durable, so it is cut off.
-//! - Bytes that were synced have changed, or a file is missing. That is refused with the file and
-//!   the offset: going on would silently undo acknowledged writes.
-//! - A crash came between creating a segment and sealing the one before: the newcomer, in which
-//!   nobody relied on anything yet, is removed.
+//! - The last batch of the last segment is *torn*: a crash interrupted its write before the sync. It was
+//!   never reported as durable, so it is truncated.
+//! - Synced data is corrupt, or a file is missing. Recovery fails with the file and offset, because
+//!   continuing would silently lose acknowledged writes.
+//! - A crash occurred between creating a segment and sealing the previous one. The new segment holds no
+//!   acknowledged data and is removed.
 //!
-//! How torn and damaged are told apart is in [`super::tail`].
+//! [`super::tail`] explains how a torn write is distinguished from corruption.
 //!
-//! What is read may be in the kernel's memory only: the process before may have been killed between
-//! a write and its sync, or its sync may have failed. Raft will rely on it, and no later sync need
-//! cover it, so before [`recover`] returns everything that it tells is durable. The writer syncs
-//! each batch before it writes the next one, and nothing after a failure, so little can be missing:
-//! the last segment's last batch (with the header, if it is the first) and the zeros behind it, the
-//! seal before it, names. A sync alone would not do: pages that an earlier one failed to write
-//! count as clean. So these bytes are written again, and then both files and the directory synced.
+//! Recovered data may exist only in the page cache, if the previous process was killed before a sync or its
+//! sync failed. Raft will rely on that data, so [`recover`] makes it durable before returning. The writer
+//! syncs each batch before the next and stops after a failure, so only a little can be unsynced: the last
+//! batch (with the segment header, if it is the first batch), the zeros after it, the previous segment's
+//! seal, and directory entries. Syncing is not enough, because the kernel marks pages clean after a failed
+//! write-back. These bytes are therefore rewritten before both files and the directory are synced.
 
 use std::collections::VecDeque;
 use std::io;
@@ -35,11 +34,11 @@ use super::tail::{self, Tail};
 use super::window::Window;
 use crate::files::Files;
 
-/// What a log amounts to.
+/// The result of recovering a log.
 pub struct Recovered {
-    /// Vote, committed, purged, last.
+    /// The vote and the committed, purged and last log ids.
     pub state: State,
-    /// Where each entry is.
+    /// The disk location of each entry.
     pub locations: Locations,
     /// The segments before the active one, oldest first.
     pub sealed: VecDeque<Segment>,
@@ -47,11 +46,11 @@ pub struct Recovered {
     pub active: ActiveSegment,
     /// The next batch's sequence number.
     pub next_sequence: u64,
-    /// A torn batch was cut off here: worth a line in the member's log.
+    /// The file and offset at which a torn batch was truncated, if any. The caller logs this.
     pub cut: Option<(PathBuf, u64)>,
 }
 
-/// Reads the log in `directory`; `Ok(None)` if there is not one segment.
+/// Recovers the log in `directory`. Returns `None` if there are no segments.
 pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Option<Recovered>, LogError> {
     let mut segments = open_segments(files, directory)?;
     let mut replay = Replay::default();
@@ -65,7 +64,7 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         if replay.sealed {
             if is_last {
                 let path = directory.join(segment::file_name(segment.number + 1));
-                let what = format!("{} was completed, so a segment follows it", segment.path.display());
+                let what = format!("{} is sealed, so a later segment must exist", segment.path.display());
                 return Err(LogError::Missing { path, what });
             }
             if is_before_last {
@@ -79,7 +78,7 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         if !is_last {
             let newcomer = &segments[position + 1];
             if position + 2 < segments.len() || tail::batch_headers(newcomer, 0, 2)?.len() > 1 {
-                let what = "the segment ends without its seal, but the next one was in use";
+                let what = "the segment is not sealed, but the next segment has been written to";
                 return Err(LogError::damaged(&segments[position].path, replay.end, what));
             }
             files
@@ -116,11 +115,11 @@ fn open_segments(files: &dyn Files, directory: &Path) -> Result<Vec<Segment>, Lo
             && previous.number + 1 != number
         {
             let path = directory.join(segment::file_name(previous.number + 1));
-            let what = format!("segments {} and {number} are there", previous.number);
+            let what = format!("there is a gap between segments {} and {number}", previous.number);
             return Err(LogError::Missing { path, what });
         }
         let file = files.open(&path).map_err(LogError::io("open", &path))?;
-        let length = file.length().map_err(LogError::io("measure", &path))?;
+        let length = file.length().map_err(LogError::io("get the size of", &path))?;
         segments.push(Segment { number, path, file, length, highest_index: None });
     }
     Ok(segments)
@@ -131,11 +130,14 @@ fn read_header(segment: &Segment) -> Result<SegmentHeader, LogError> {
     segment.file.read_at(0, &mut bytes).map_err(LogError::io("read", &segment.path))?;
     match SegmentHeader::decode(&bytes) {
         SegmentHeaderRead::Whole(header) if header.number != segment.number => {
-            let what = format!("this is segment {} under the name of another", header.number);
+            let what = format!(
+                "the header has segment number {}, which does not match the file name",
+                header.number
+            );
             Err(LogError::damaged(&segment.path, 0, what))
         }
         SegmentHeaderRead::Whole(_) if !segment.length.is_multiple_of(PAGE) => {
-            let what = format!("the file ends here, and segments end at a multiple of {PAGE} bytes");
+            let what = format!("the file is truncated: its length must be a multiple of {PAGE} bytes");
             Err(LogError::damaged(&segment.path, segment.length, what))
         }
         SegmentHeaderRead::Whole(header) => Ok(header),
@@ -143,37 +145,40 @@ fn read_header(segment: &Segment) -> Result<SegmentHeader, LogError> {
             Err(LogError::UnknownFormat { path: segment.path.clone(), version })
         }
         SegmentHeaderRead::Damaged => {
-            Err(LogError::damaged(&segment.path, 0, "the segment's header is not whole"))
+            Err(LogError::damaged(&segment.path, 0, "the segment header is invalid"))
         }
     }
 }
 
-/// The log, as far as it was read.
+/// The state accumulated while replaying the segments.
 #[derive(Default)]
 struct Replay {
     state: State,
-    /// What the first segment found says about those before it.
+    /// The log state recorded at the start of the oldest remaining segment.
     inherited: Option<State>,
     first_segment: u64,
     locations: Locations,
     next_sequence: u64,
-    /// The segment just read has its seal.
+    /// Whether the last replayed segment is sealed.
     sealed: bool,
-    /// Where the last write to the segment just read starts: its last batch, or its header.
+    /// The offset of the last write to the last replayed segment: its last batch, or its header.
     last_write: u64,
-    /// Where the batches of the segment just read end.
+    /// The offset after the last valid batch of the last replayed segment.
     end: u64,
 }
 
 impl Replay {
-    /// Reads a segment's batches up to its seal or to what is not a whole batch.
+    /// Replays a segment's batches up to its seal or the first invalid batch.
     fn segment(&mut self, segment: &mut Segment) -> Result<(), LogError> {
         let header = read_header(segment)?;
         if self.inherited.is_none() {
             self.next_sequence = header.first_sequence;
             self.first_segment = segment.number;
         } else if header.first_sequence != self.next_sequence {
-            let what = format!("it starts with batch {}, not {}", header.first_sequence, self.next_sequence);
+            let what = format!(
+                "the segment starts with batch {}, expected {}",
+                header.first_sequence, self.next_sequence
+            );
             return Err(LogError::damaged(&segment.path, 0, what));
         }
         self.sealed = false;
@@ -193,7 +198,7 @@ impl Replay {
             }
             let at = self.end;
             if batch.sequence != self.next_sequence {
-                let what = format!("batch {} is where batch {} must be", batch.sequence, self.next_sequence);
+                let what = format!("found batch {}, expected batch {}", batch.sequence, self.next_sequence);
                 return Err(LogError::damaged(&path, at, what));
             }
             let first = at == SEGMENT_HEADER as u64;
@@ -205,8 +210,8 @@ impl Replay {
             self.check_padding(&mut window, &path, at, batch)?;
         }
         if self.inherited.is_none() {
-            // Its header was synced together with the batch that says what came before.
-            return Err(LogError::damaged(&path, self.end, "the segment's first batch is not whole"));
+            // The first batch was synced together with the header, so it cannot be torn.
+            return Err(LogError::damaged(&path, self.end, "the segment's first batch is invalid"));
         }
         Ok(())
     }
@@ -222,7 +227,7 @@ impl Replay {
         let padding = (self.end - start) as usize;
         let bytes = window.bytes(start, padding).map_err(LogError::io("read", path))?;
         if bytes.iter().any(|byte| *byte != 0) {
-            return Err(LogError::damaged(path, start, "the bytes between two batches are not zero"));
+            return Err(LogError::damaged(path, start, "the padding between two batches is not zero"));
         }
         Ok(())
     }
@@ -232,7 +237,7 @@ impl Replay {
             match record? {
                 Record::Control(Control::State(state)) if first && position == 0 => self.inherit(state)?,
                 _ if first && position == 0 => {
-                    return Err(Malformed("the segment does not start with the log's state".into()));
+                    return Err(Malformed("the segment does not start with a state record".into()));
                 }
                 Record::Entry { id, offset, length } => {
                     self.state.append(id).map_err(Malformed)?;
@@ -258,13 +263,15 @@ impl Replay {
                 Ok(())
             }
             Some(_) if self.state == state => Ok(()),
-            Some(_) => Err(Malformed("the log's state is not what the segments before amount to".into())),
+            Some(_) => Err(Malformed("the state record does not match the previous segments".into())),
         }
     }
 
     fn control(&mut self, control: Control) -> Result<(), Malformed> {
         match control {
-            Control::State(_) => return Err(Malformed("the log's state in the middle of a segment".into())),
+            Control::State(_) => {
+                return Err(Malformed("unexpected state record in the middle of a segment".into()));
+            }
             Control::Vote(vote) => self.state.vote = Some(vote),
             Control::Committed(committed) => self.state.committed = committed,
             Control::Sealed => self.sealed = true,
@@ -293,11 +300,11 @@ impl Replay {
         let before = inherited.last.map(|id| id.index);
         if self.first_segment > 1 && before > self.state.purged.map(|id| id.index) {
             let path = directory.join(segment::file_name(self.first_segment - 1));
-            let what = "entries of it were not purged yet".into();
+            let what = "it contained entries that had not been purged".into();
             return Err(LogError::Missing { path, what });
         }
-        // A commit index whose entries did not become durable says nothing: the entry that now is
-        // at the end may be another one.
+        // Discard a commit index beyond the durable entries. Clamping it would be wrong, because the current
+        // last entry may not be committed.
         if self.state.committed > self.state.last {
             self.state.committed = None;
         }

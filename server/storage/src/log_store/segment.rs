@@ -1,4 +1,4 @@
-//! One file of the log: its name, its header, appending to it.
+//! Segment files: naming, creation and appending.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -8,19 +8,20 @@ use super::error::LogError;
 use super::format::{SEGMENT_HEADER, SegmentHeader};
 use crate::files::{self, File, Files};
 
-/// Files grow in whole pages. A segment of another length was cut by something else than us.
+/// Segments grow in multiples of this many bytes. Any other length means that the file was truncated
+/// externally.
 pub const PAGE: u64 = 4096;
-/// Zeros are written at most this many at a time.
+/// Maximum number of zero bytes per write during preallocation.
 const ZEROS: usize = 64 << 10;
 
 static ZERO_BYTES: [u8; ZEROS] = [0; ZEROS];
 
-/// The file name of a segment.
+/// Returns the file name of segment `number`.
 pub fn file_name(number: u64) -> String {
     format!("log-{number:016}.seg")
 }
 
-/// The segment number in a file name, if it is one.
+/// Parses the segment number from a file name. Returns `None` for other files.
 pub fn parse_file_name(name: &str) -> Option<u64> {
     let digits = name.strip_prefix("log-")?.strip_suffix(".seg")?;
     if digits.len() != 16 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
@@ -29,41 +30,41 @@ pub fn parse_file_name(name: &str) -> Option<u64> {
     digits.parse().ok()
 }
 
-/// A segment that is no longer, or not only, appended to: for reading and for deletion.
+/// A handle to a segment file, used for reading and deletion.
 #[derive(Clone)]
 pub struct Segment {
-    /// Its number.
+    /// The segment's number. Segments are numbered consecutively.
     pub number: u64,
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
-    /// Its bytes.
+    /// The open file.
     pub file: Arc<dyn File>,
-    /// Its length on the disk.
+    /// The file's length in bytes, including preallocated zeros.
     pub length: u64,
-    /// The highest index of an entry in it, removed ones included.
+    /// The highest index of any entry written to this segment, including truncated entries.
     pub highest_index: Option<u64>,
 }
 
 impl Segment {
-    /// Makes what was written to it durable.
+    /// Syncs the segment file.
     pub fn sync(&self) -> Result<(), LogError> {
         self.file.sync().map_err(LogError::io("sync", &self.path))
     }
 }
 
-/// The segment at the end of the log.
+/// The last segment of the log, to which batches are appended.
 pub struct ActiveSegment {
-    /// What it shares with the others.
+    /// The underlying segment file.
     pub segment: Segment,
-    /// Where the next batch goes. Everything behind it is zeros.
+    /// The offset of the next batch. All later bytes are zero.
     pub end: u64,
-    /// The file grows in steps of this size.
+    /// The file grows in steps of this many bytes.
     pub growth: u64,
 }
 
 impl ActiveSegment {
-    /// Creates the file with its header and room for the first batches. Nothing is synced, and the
-    /// file has a temporary name until [`ActiveSegment::publish`].
+    /// Creates a preallocated segment file and writes its header. The file is not synced and has a temporary
+    /// name until [`ActiveSegment::publish`].
     pub fn create(
         files: &dyn Files,
         directory: &Path,
@@ -76,7 +77,7 @@ impl ActiveSegment {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(LogError::io("remove", &unfinished)(error));
             }
-            // One that a crash had left, or none.
+            // A leftover from a crash was removed, or there was none.
             _ => {}
         }
         let file = files.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
@@ -87,22 +88,25 @@ impl ActiveSegment {
         Ok(active)
     }
 
-    /// Makes the segment durable with what was written to it, and only then gives it its name: whatever
-    /// has a segment's name was whole once.
+    /// Syncs the segment and then renames it to its final name, so that a file with a segment name always
+    /// starts out valid.
     pub fn publish(&self, files: &dyn Files, directory: &Path) -> Result<(), LogError> {
         let path = &self.segment.path;
         self.segment.sync()?;
-        files.rename(&files::temporary_name(path), path).map_err(LogError::io("name", path))?;
+        files
+            .rename(&files::temporary_name(path), path)
+            .map_err(LogError::io("rename a temporary file to", path))?;
         files.sync_directory(directory).map_err(LogError::io("sync", directory))
     }
 
-    /// Writes bytes at the end. Nothing is synced.
+    /// Appends bytes without syncing.
     ///
-    /// The zeros go first: the file's length is then always one that [`PAGE`] divides, and a torn
-    /// write leaves zeros where its bytes are missing, which is how recovery tells it from damage.
+    /// The file is first extended with zeros. Its length is therefore always a multiple of [`PAGE`], and a
+    /// torn write leaves zeros in place of the missing bytes, which lets recovery distinguish it from
+    /// corruption.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.end + bytes.len() as u64;
-        // Rounded here, so that no setting can break the rule about lengths.
+        // Round up, so that the file length is a multiple of `PAGE` for any configured step.
         let growth = self.growth.next_multiple_of(PAGE).max(PAGE);
         let length =
             if end > self.segment.length { end.next_multiple_of(growth) } else { self.segment.length };

@@ -1,5 +1,4 @@
-//! What each record does to the log's state: the same arithmetic when it is written, when it is
-//! read back, and for what readers see meanwhile.
+//! The log's state and its transitions. The writer, recovery and the readers' view all use the same logic.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,49 +6,52 @@ use crate::types::{LogId, Vote};
 
 /// The log's state apart from its entries.
 ///
-/// - `purged <= last`; entries exist for the indexes behind `purged` up to `last`, without holes.
-/// - `committed` may lag behind the truth, never run ahead of it.
+/// - `purged <= last`. Entries exist for all indexes after `purged`, up to and including `last`.
+/// - `committed` may lag behind the true commit index, but never exceeds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
     // The order is part of the stored format: append only.
-    /// The last vote given.
+    /// The last saved vote.
     pub vote: Option<Vote>,
     /// The last id known to be committed when this was written.
     pub committed: Option<LogId>,
-    /// Entries up to here are gone.
+    /// The id of the last purged entry.
     pub purged: Option<LogId>,
     /// The last entry's id, or `purged` if there is none.
     pub last: Option<LogId>,
 }
 
 impl State {
-    /// The index that the next entry must have; any if there was never one.
+    /// Returns the index that the next entry must have, or `None` if the log is new and any index is allowed.
     pub fn next_index(&self) -> Option<u64> {
         self.last.map(|id| id.index + 1)
     }
 
-    /// The lowest index that an entry can have.
+    /// Returns the lowest index that has not been purged.
     pub fn first_index(&self) -> u64 {
         self.purged.map_or(0, |id| id.index + 1)
     }
 
-    /// An entry was added. Refused, with the reason, if it would leave a hole or overwrite one.
+    /// Records an appended entry. Fails if the entry would leave a gap or overwrite another.
     pub fn append(&mut self, id: LogId) -> Result<(), String> {
         if let Some(expected) = self.next_index()
             && id.index != expected
         {
-            return Err(format!("entry {} where entry {expected} must follow", id.index));
+            return Err(format!("got log entry {}, expected entry {expected}", id.index));
         }
         self.last = Some(id);
         Ok(())
     }
 
-    /// Everything behind `after` was removed; `None` removes every entry. Tells the first index
-    /// removed, if any was.
+    /// Removes all entries after `after`, or every entry if it is `None`. Returns the first removed index, if
+    /// any.
     pub fn truncate(&mut self, after: Option<LogId>) -> Result<Option<u64>, String> {
         let first_removed = after.map_or(0, |id| id.index + 1);
         if first_removed < self.first_index() && after.is_some() {
-            return Err(format!("truncated to {} below what is purged", first_removed - 1));
+            return Err(format!(
+                "cannot truncate the log to index {}, which is already purged",
+                first_removed - 1
+            ));
         }
         match self.last {
             Some(last) if last.index >= first_removed => {
@@ -60,7 +62,7 @@ impl State {
         }
     }
 
-    /// Everything up to `upto` was purged. `false` if it was already.
+    /// Purges entries up to and including `upto`. Returns false if they were already purged.
     pub fn purge(&mut self, upto: LogId) -> bool {
         if self.purged.is_some_and(|purged| purged.index >= upto.index) {
             return false;
@@ -87,7 +89,7 @@ mod tests {
     fn entries_have_no_holes() {
         let mut state = State::default();
         state.append(id(1, 1)).expect("any first index");
-        state.append(id(1, 2)).expect("dense");
+        state.append(id(1, 2)).expect("the index is consecutive");
         assert!(state.append(id(1, 4)).is_err());
         assert!(state.append(id(1, 2)).is_err());
     }

@@ -1,18 +1,17 @@
-//! The end of the last segment: clean, torn by a crash, or damaged.
+//! Classifies the tail of the last segment as clean, torn by a crash, or corrupt.
 //!
-//! Two facts tell torn from damaged. Each batch is synced before the next one is written, so a
-//! batch behind a broken batch means that the broken one was durable once: damage. And a
-//! segment holds zeros where nothing was written, so a torn batch misses whole sectors, or its
-//! end, where a whole one has a mark: zeros there. A broken batch without such zeros was whole
-//! once: damage.
+//! Two facts distinguish a torn write from corruption. First, each batch is synced before the next is
+//! written, so an invalid batch followed by another batch was once durable and is corrupt. Second, unwritten
+//! parts of a segment are zero, so a torn batch has a zeroed sector or a zero in place of its end mark. An
+//! invalid batch with neither is corrupt.
 //!
-//! A torn batch's own body is a client's bytes, and may hold what looks like batches. If the torn
-//! batch's header is there, it says where the body ends, and only what is behind that counts. If
-//! it is not, only a whole batch counts whose sequence number is possible where it is.
+//! The body of a torn batch contains client data, which may look like batches. If the torn batch's header is
+//! intact, only data after the end of its body is considered. Otherwise, a later batch counts only if its
+//! checksums are valid and its sequence number is possible at its offset.
 //!
-//! What this cannot see: damage that turns one whole sector of the very last batch to zeros, or the
-//! header's sector of the one before a torn one; and a client's whole batch, checksums and number guessed right, inside a torn one that has lost its
-//! header: that is refused as damage.
+//! Limitations: corruption is mistaken for a torn write if it zeroes a whole sector of the last batch, or the
+//! header's sector of the batch before a torn one. A torn batch is reported as corrupt if it lost its header
+//! and its client data contains a batch with valid checksums and a possible sequence number.
 
 use std::ops::Range;
 
@@ -22,14 +21,14 @@ use super::segment::Segment;
 use super::window::Window;
 use crate::files;
 
-/// This many bytes are written at once.
+/// Maximum bytes per write.
 const STEP: usize = 64 << 10;
-/// A batch of one empty record takes this much.
+/// The size in bytes of a batch that has one empty record.
 const SMALLEST_BATCH: u64 = (BATCH_HEADER + RECORD_HEADER + 1).next_multiple_of(ALIGNMENT) as u64;
-/// A write survives a power loss or not in units of this size.
+/// The unit of atomic writes in a power loss, in bytes.
 const SECTOR: u64 = 512;
 
-/// What follows the last whole batch.
+/// The contents of a segment after its last valid batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tail {
     /// Only zeros.
@@ -38,8 +37,8 @@ pub enum Tail {
     Torn,
 }
 
-/// Judges what is at `end`, where the last whole batch of an unsealed segment ends and batch
-/// `sequence` must follow.
+/// Classifies the bytes after `end`, the end of the last valid batch in an unsealed segment. `sequence` is
+/// the number of the batch expected there. Fails if the bytes indicate corruption.
 pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogError> {
     let damaged = |what: String| Err(LogError::damaged(&segment.path, end, what));
     if last_byte_set(segment, end)?.is_none() {
@@ -53,11 +52,11 @@ pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogE
         None => whole_batch_behind(segment, end, sequence)?,
     };
     if let Some(behind) = behind {
-        return damaged(format!("the batch there is broken, and one behind it, at offset {behind}, is not"));
+        return damaged(format!("an invalid batch is followed by another batch at offset {behind}"));
     }
     let header_end = end + BATCH_HEADER as u64;
     if last_byte_set(segment, header_end)?.is_none() {
-        // A header without a body was never a whole batch.
+        // A header followed only by zeros was never completely written.
         return Ok(Tail::Torn);
     }
     let Some(batch) = header else {
@@ -74,7 +73,7 @@ pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogE
     damaged("the batch's checksum does not match".into())
 }
 
-/// Overwrites what follows `end` with zeros. Nothing is synced.
+/// Overwrites everything after `end` with zeros. Does not sync.
 pub fn clear(segment: &Segment, end: u64) -> Result<(), LogError> {
     let zeros = vec![0; STEP];
     let mut offset = end;
@@ -89,21 +88,21 @@ pub fn clear(segment: &Segment, end: u64) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Writes the bytes of `range` over themselves, so that the next sync makes them durable whatever
-/// became of the syncs before. A power loss meanwhile changes nothing that was durable.
+/// Rewrites `range` with its current contents, so that the next sync persists it even if an earlier sync
+/// failed. A power loss during the rewrite cannot change data that was already durable.
 pub fn write_again(segment: &Segment, range: Range<u64>) -> Result<(), LogError> {
     let mut offset = range.start;
     while offset < range.end {
         let count = (range.end - offset).min(STEP as u64) as usize;
         files::read_exactly(segment.file.as_ref(), offset, count)
             .and_then(|bytes| segment.file.write_at(offset, &bytes))
-            .map_err(LogError::io("write again the last batch of", &segment.path))?;
+            .map_err(LogError::io("rewrite the last batch of", &segment.path))?;
         offset += count as u64;
     }
     Ok(())
 }
 
-/// The offsets of the first `limit` batch headers at or behind `from`.
+/// Returns the offsets of the first `limit` batch headers at or after `from`.
 pub fn batch_headers(segment: &Segment, from: u64, limit: usize) -> Result<Vec<u64>, LogError> {
     let mut window = Window::new(segment.file.as_ref(), segment.length);
     let mut found = Vec::new();
@@ -118,8 +117,8 @@ pub fn batch_headers(segment: &Segment, from: u64, limit: usize) -> Result<Vec<u
     Ok(found)
 }
 
-/// The offset of a whole batch behind the broken batch `sequence` at `end`. Between the two are at
-/// least the broken one and at most as many as have room, and its number must say so.
+/// Returns the offset of a valid batch after the invalid batch `sequence` at `end`. Its sequence number must
+/// be higher than `sequence`, by no more than the number of batches that fit in between.
 fn whole_batch_behind(segment: &Segment, end: u64, sequence: u64) -> Result<Option<u64>, LogError> {
     let read_error = |error| LogError::io("read", &segment.path)(error);
     let mut headers = Window::new(segment.file.as_ref(), segment.length);
@@ -141,7 +140,7 @@ fn whole_batch_behind(segment: &Segment, end: u64, sequence: u64) -> Result<Opti
     Ok(None)
 }
 
-/// The last byte at or behind `from` that is not zero.
+/// Returns the offset of the last non-zero byte at or after `from`.
 fn last_byte_set(segment: &Segment, from: u64) -> Result<Option<u64>, LogError> {
     let mut window = Window::new(segment.file.as_ref(), segment.length);
     let mut found = None;
@@ -159,7 +158,7 @@ fn last_byte_set(segment: &Segment, from: u64) -> Result<Option<u64>, LogError> 
     Ok(found)
 }
 
-/// Whether some sector's share of the range, or the range's end, was never written.
+/// Returns whether the part of `range` in any one sector is all zeros, which means that it was never written.
 fn misses_a_sector(segment: &Segment, range: Range<u64>) -> Result<bool, LogError> {
     let mut window = Window::new(segment.file.as_ref(), segment.length);
     let mut offset = range.start;

@@ -1,10 +1,10 @@
-//! What readers see: every accepted entry at once, on the disk already or not.
+//! The readers' view of the log. It includes every accepted entry, whether or not it is on disk yet.
 //!
 //! - An accepted entry that is not on the disk yet is in the cache, so reads never wait.
-//! - The cache is the tail of the log, without holes, and is trimmed from the front: entries on the
-//!   disk leave it once it is above its bound.
-//! - `locations` follows the disk, so it may still have entries that `state` knows to be truncated;
-//!   those are above `state.last` or in the cache again, and are never looked up.
+//! - The cache is a contiguous tail of the log. When it exceeds its size limit, the oldest entries that are
+//!   already on disk are evicted.
+//! - `locations` reflects the disk, so it may still contain entries that were truncated in `state`. Their
+//!   indexes are above `state.last` or are cached again, so they are never looked up.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,18 +16,18 @@ use super::segment::Segment;
 use super::state::State;
 use crate::types::{Entry, EntryPayload, LogId};
 
-/// What an entry costs in the cache besides its payload.
+/// Estimated memory in bytes of a cached entry, excluding its payload.
 const ENTRY_OVERHEAD: usize = 64;
 
 /// The log as readers see it.
 pub struct View {
-    /// As of the last accepted job, except the vote, which is the last durable one.
+    /// The state after the last accepted job, except that the vote is the last durable one.
     pub state: State,
-    /// Where the entries on the disk are.
+    /// The locations of the entries on disk.
     pub locations: Locations,
     /// The segments, oldest first, the active one last.
     pub segments: VecDeque<Segment>,
-    /// Why nothing can be written any more.
+    /// The write error that made the log unwritable, if any.
     pub failure: Option<Arc<str>>,
     /// Bytes written since the log was opened.
     pub bytes_written: u64,
@@ -42,16 +42,16 @@ pub struct View {
     truncations_pending: usize,
 }
 
-/// Where a read finds its entries: first on the disk, then in memory.
+/// The entries found for a read: older ones on disk, followed by newer ones from the cache.
 pub struct Found {
-    /// Places in order, each with the segment that it is in.
+    /// The segment and location of each entry on disk, in index order.
     pub on_disk: Vec<(Segment, Location)>,
-    /// The entries behind those.
+    /// The cached entries, which follow those in `on_disk`.
     pub cached: Vec<Entry>,
 }
 
 impl View {
-    /// The view of a log just opened: nothing is cached.
+    /// Creates the view of a newly opened log, with an empty cache.
     pub fn new(
         state: State,
         locations: Locations,
@@ -74,7 +74,7 @@ impl View {
         }
     }
 
-    /// Refuses work after a failure.
+    /// Returns the earlier write error if the log has failed.
     pub fn check(&self) -> io::Result<()> {
         match &self.failure {
             None => Ok(()),
@@ -82,10 +82,10 @@ impl View {
         }
     }
 
-    /// Accepts entries.
+    /// Adds entries to the view before they are written.
     pub fn append(&mut self, entries: &[Entry]) -> io::Result<()> {
         let Some(first) = entries.first() else { return Ok(()) };
-        // Tried on a copy: a refused append must leave the view as it was.
+        // Validate on a copy, so that a rejected append leaves the view unchanged.
         let mut state = self.state.clone();
         for entry in entries {
             state.append(entry.log_id).map_err(|what| io::Error::new(io::ErrorKind::InvalidInput, what))?;
@@ -97,7 +97,7 @@ impl View {
         Ok(())
     }
 
-    /// Accepts a truncation.
+    /// Applies a truncation to the view before it is written.
     pub fn truncate(&mut self, after: Option<LogId>) -> io::Result<()> {
         let removed =
             self.state.truncate(after).map_err(|what| io::Error::new(io::ErrorKind::InvalidInput, what))?;
@@ -111,7 +111,7 @@ impl View {
         Ok(())
     }
 
-    /// Accepts a purge.
+    /// Applies a purge to the view before it is written.
     pub fn purge(&mut self, upto: LogId) {
         if self.state.purge(upto) {
             while self.cache.front().is_some_and(|entry| entry.log_id.index <= upto.index) {
@@ -120,21 +120,21 @@ impl View {
         }
     }
 
-    /// Entries up to `index` were written, in the order accepted.
+    /// Records that the entries up to `index` have been written.
     pub fn written(&mut self, index: u64) {
-        // With a truncation still to be written, indexes say nothing: the entry just written may
-        // be one that was truncated since, and another one may have its index.
+        // While a truncation is pending, the written entry may already have been truncated and its index
+        // reused by an unwritten entry.
         if self.truncations_pending == 0 {
             self.unwritten_from = self.unwritten_from.max(index + 1);
         }
     }
 
-    /// A truncation was written.
+    /// Records that a pending truncation has been written.
     pub fn truncated(&mut self) {
         self.truncations_pending = self.truncations_pending.saturating_sub(1);
     }
 
-    /// Drops what is on the disk from the front of the cache while it is above its bound.
+    /// Evicts the oldest written entries until the cache is within its size limit.
     pub fn trim(&mut self) {
         while self.cache_bytes > self.cache_bytes_max
             && self.cache.front().is_some_and(|entry| entry.log_id.index < self.unwritten_from)
@@ -143,7 +143,7 @@ impl View {
         }
     }
 
-    /// Finds the entries of `range`, at least one if there is one, then as many as `bytes_max` allows.
+    /// Finds the entries of `range`, up to about `bytes_max` bytes. Finds at least one if any is available.
     pub fn find(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Found> {
         let end = range.end.min(self.state.next_index().unwrap_or(0));
         let cached_from = self.cached_from(end);

@@ -1,13 +1,13 @@
-//! Reading a file from front to back through one buffer.
+//! A buffer for reading a file sequentially.
 
 use std::io;
 
 use crate::files::File;
 
-/// How much is read at once.
+/// Minimum bytes per read.
 const STEP: usize = 1 << 20;
 
-/// A part of a file in memory, moved forward as it is asked for what lies behind it.
+/// A buffered range of a file. It is refilled when a read falls outside it.
 pub struct Window<'a> {
     file: &'a dyn File,
     length: u64,
@@ -16,12 +16,12 @@ pub struct Window<'a> {
 }
 
 impl<'a> Window<'a> {
-    /// A window on a file of `length` bytes.
+    /// Creates an empty window on a file of `length` bytes.
     pub fn new(file: &'a dyn File, length: u64) -> Window<'a> {
         Window { file, length, start: 0, buffer: Vec::new() }
     }
 
-    /// The `count` bytes at `offset`; fewer if the file ends before.
+    /// Returns `count` bytes at `offset`, or fewer if the file ends first.
     pub fn bytes(&mut self, offset: u64, count: usize) -> io::Result<&[u8]> {
         let end = (offset + count as u64).min(self.length);
         let offset = offset.min(end);

@@ -1,8 +1,8 @@
-//! The one hand that writes: votes, entries, truncations and purges, in the order accepted.
+//! The log's single writer. It persists votes, entries, truncations and purges in the order accepted.
 //!
-//! What has gathered since the last sync becomes one batch: one write, one sync, then everybody is
-//! told. After a failed write or sync nothing is ever written again: what the disk holds is then
-//! unknown, and a later sync that succeeds would not make it known. The member must stop.
+//! All jobs queued since the last sync form one batch, which takes one write and one sync before its callers
+//! are notified. After a failed write or sync, nothing more is written: the contents of the disk are unknown,
+//! even if a later sync succeeds. The member must stop.
 
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -22,29 +22,29 @@ use super::view::View;
 use crate::types::{Entry, EntryPayload, IoFlushed, LogId, Vote};
 use quorate_runtime::log_throttle::SlowLog;
 
-/// A batch takes no further job once it has this many bytes of payload: it bounds how long the
-/// first one waits.
+/// No more jobs are added to a batch once it has this many payload bytes. This bounds the latency of its
+/// first job.
 const GROUP_BYTES: usize = 4 << 20;
 /// A batch takes at most this many jobs.
 const GROUP_JOBS: usize = 4096;
-/// How much memory the batch buffer keeps between batches.
+/// Maximum capacity in bytes that the batch buffer keeps between batches.
 const BUFFER_KEPT: usize = 1 << 20;
-/// Room in the batch buffer for what is not payload. Beyond it the buffer grows by itself.
+/// Bytes reserved in the batch buffer for headers and control records. The buffer grows if they need more.
 const BUFFER_SPARE: usize = 4 << 10;
-/// Deleted segments that can wait to be closed. Beyond that, the writer closes them itself.
+/// Maximum number of deleted segments queued for closing. Beyond that, the writer closes them itself.
 const CLOSING_MAX: usize = 64;
 
-/// Something to write.
+/// A request to the writer.
 pub enum Job {
-    /// Entries; the callback is told when they are durable.
+    /// Appends entries. `done` is called once they are durable.
     Append { entries: Vec<Entry>, done: IoFlushed },
-    /// A vote; its giver waits.
+    /// Saves a vote. `done` receives the result once it is durable.
     Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    /// Remove what is behind an id.
+    /// Removes the entries after `after`.
     Truncate { after: Option<LogId> },
-    /// Remove what is up to an id.
+    /// Removes the entries up to and including `upto`.
     Purge { upto: LogId },
-    /// Nothing but what rides along (the commit index); the asker waits.
+    /// Persists only the pending commit index. `done` receives the result.
     Flush { done: oneshot::Sender<io::Result<()>> },
 }
 
@@ -65,14 +65,14 @@ impl Job {
         };
         match self {
             Job::Append { done, .. } => done.io_completed(result()),
-            // Whoever gave up waiting for the answer has no use for it.
+            // Sending fails only if the caller has stopped waiting.
             Job::Vote { done, .. } | Job::Flush { done } => drop(done.send(result())),
             Job::Truncate { .. } | Job::Purge { .. } => {}
         }
     }
 }
 
-/// What a written job changes for readers.
+/// An update to apply to the readers' view once a batch is durable.
 enum Effect {
     Placed(u64, Location),
     Written(u64),
@@ -81,12 +81,12 @@ enum Effect {
     PurgedBelow(u64),
 }
 
-/// Owns the segments' end. See the module's description.
+/// Appends batches to the active segment, rotates segments and deletes purged ones.
 pub struct Writer {
     options: LogOptions,
     view: Arc<Mutex<View>>,
     active: ActiveSegment,
-    /// As of the last batch written: what the next segment starts with.
+    /// The log state after the last written batch. A new segment starts with this state.
     state: State,
     next_sequence: u64,
     batch: Batch,
@@ -95,7 +95,7 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Goes on where `active` ends.
+    /// Creates a writer that appends at the end of `active`.
     pub fn new(
         options: LogOptions,
         view: Arc<Mutex<View>>,
@@ -115,7 +115,7 @@ impl Writer {
         }
     }
 
-    /// Takes jobs from the queue until every sender is gone.
+    /// Processes jobs until all senders are dropped.
     ///
     /// The file system frees a deleted file when it is closed (unlink(2)), which takes tens of milliseconds for a
     /// segment. A second thread closes them, so that no append waits for it.
@@ -124,18 +124,18 @@ impl Writer {
             let (closing, deleted) = std::sync::mpsc::sync_channel(CLOSING_MAX);
             let closer = std::thread::Builder::new().name("quorate-purge".into());
             if let Err(error) = closer.spawn_scoped(scope, || deleted.into_iter().for_each(drop)) {
-                tracing::warn!(%error, "no thread for closing old log segments; writes will wait for that");
+                tracing::warn!(%error, "failed to start the thread that closes purged log segments; purging will delay writes");
             }
             while let Some(job) = queue.blocking_recv() {
                 for segment in self.process(&mut group(job, &mut queue)) {
-                    // One that is not taken is closed here.
+                    // If the closing thread cannot accept the segment, it is closed here.
                     drop(closing.try_send(segment));
                 }
             }
         });
     }
 
-    /// The same, without blocking, and with a pause before each group reaches the disk.
+    /// Like [`Writer::run`], but async, and sleeps for `pause()` before each batch to simulate disk latency.
     pub async fn run_paced(
         mut self,
         mut queue: mpsc::Receiver<Job>,
@@ -149,8 +149,8 @@ impl Writer {
         }
     }
 
-    /// Writes jobs as one batch and tells everybody. Leaves `jobs` empty. Returns the segments that it has
-    /// deleted, still open.
+    /// Writes `jobs` as one batch, notifies their callers and leaves `jobs` empty. Returns the segments that
+    /// it deleted, which are still open.
     pub fn process(&mut self, jobs: &mut Vec<Job>) -> Vec<Segment> {
         let failed_before = {
             let mut view = lock(&self.view);
@@ -258,7 +258,7 @@ impl Writer {
         }
         let committed = lock(&self.view).state.committed;
         let flush = jobs.iter().any(|job| matches!(job, Job::Flush { .. }));
-        // A commit index beyond this batch waits for the batch that has its entry.
+        // Defer a commit index beyond this batch until the batch that contains its entry.
         let known = committed <= self.state.last && committed != self.state.committed;
         if known && (flush || !self.batch.is_empty()) {
             self.batch.add(&Control::Committed(committed))?;
@@ -281,16 +281,15 @@ impl Writer {
         }
         if let Some(timer) = timer {
             let took = Duration::from_secs_f64(timer.stop_and_record());
-            self.slow
-                .note(took, "writing to the log took long, and all writes waited for it: is the disk slow?");
+            self.slow.note(took, "a slow log sync delayed all writes; check the disk's latency");
         }
         self.next_sequence += 1;
         Ok(())
     }
 
-    /// Starts the next segment. The order matters: the new one is durable with what came before it
-    /// written at its head, then the old one is sealed, and only then is anything else written. So
-    /// a seal proves that a next segment existed, and without one nobody relied on it.
+    /// Starts the next segment. The order matters: first the new segment is made durable with its state
+    /// record, then the old one is sealed, and only then are entries written. A seal therefore proves that
+    /// the next segment existed, and without a seal the next segment holds no acknowledged data.
     fn rotate(&mut self) -> Result<(), LogError> {
         let header =
             SegmentHeader { number: self.active.segment.number + 1, first_sequence: self.next_sequence + 1 };
@@ -307,7 +306,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes segments whose every entry is purged, oldest first, so that a crash leaves no gap.
+    /// Deletes fully purged segments, oldest first so that a crash leaves no gap.
     fn remove_purged(&mut self, deleted: &mut Vec<Segment>) -> Result<(), LogError> {
         let Some(purged) = self.state.purged else { return Ok(()) };
         loop {
@@ -337,7 +336,7 @@ impl Writer {
     }
 }
 
-/// A job and those that have gathered behind it.
+/// Collects `first` and the jobs queued after it, up to the batch limits.
 fn group(first: Job, queue: &mut mpsc::Receiver<Job>) -> Vec<Job> {
     let mut bytes = first.bytes();
     let mut jobs = vec![first];
@@ -349,7 +348,7 @@ fn group(first: Job, queue: &mut mpsc::Receiver<Job>) -> Vec<Job> {
     jobs
 }
 
-/// Creates a segment, durable with its header and with what came before it.
+/// Creates a durable segment that contains its header and the current log `state`.
 pub fn begin_segment(
     options: &LogOptions,
     header: SegmentHeader,
@@ -370,5 +369,5 @@ pub fn begin_segment(
 
 /// Locks the view. Nothing slow happens under this lock.
 pub fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
-    view.lock().expect("no code panics while it holds the view")
+    view.lock().expect("no code panics while it holds the view lock")
 }

@@ -1,15 +1,15 @@
-//! Whole states for peers that the log can no longer bring up to date.
+//! Snapshots: complete states for peers that are too far behind to catch up from the log.
 //!
-//! A snapshot file is a checkpoint's records, sorted, in chunks that are each verified on their own
-//! ([`quorate_core::record_file`] has the format). It is built from the durable checkpoint by
-//! the checkpoint thread ([`SnapshotStore::build`]), read piece by piece for a peer
-//! ([`SnapshotReader`]), and on the peer poured into a new checkpoint ([`SnapshotReceiver`]) that
-//! becomes current in one step. How the pieces travel is `quorate_consensus::network`'s business.
+//! A snapshot file holds a checkpoint's sorted records in checksummed chunks (see
+//! [`quorate_core::record_file`]). The checkpoint thread builds it from the durable checkpoint
+//! ([`SnapshotStore::build`]). The sender reads it piece by piece ([`SnapshotReader`]), and the receiver
+//! writes it to a new checkpoint ([`SnapshotReceiver`]) that becomes current atomically.
+//! `quorate_consensus::network` transfers the pieces.
 //!
 //! # Invariants
 //!
-//! - A file under its final name is whole: it was synced, read back and verified before the rename.
-//! - The newest whole file is kept until a newer one is; unfinished ones go at open.
+//! - A file with its final name is complete: it was synced, read back and verified before the rename.
+//! - The newest complete file is kept until a newer one is complete. Incomplete files are removed on open.
 //! - A receiver that fails or is dropped leaves the old checkpoint as it was.
 
 mod reader;
@@ -28,7 +28,7 @@ use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, try_vi
 use crate::files::{self, Files, TEMPORARY_ENDING};
 use quorate_core::record_file::{self, ChunkWriter, Kind};
 
-/// A chunk has about this many bytes.
+/// Approximate chunk size in bytes.
 const CHUNK: usize = 1 << 20;
 const ENDING: &str = ".qsnap";
 
@@ -39,17 +39,17 @@ pub struct SnapshotStore {
     files: Arc<dyn Files>,
 }
 
-/// A whole snapshot file.
+/// A complete, verified snapshot file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
-    /// What it stands for.
+    /// The metadata of the checkpoint that the file contains.
     pub meta: CheckpointMeta,
 }
 
 impl SnapshotStore {
-    /// Opens the directory, or makes it, and removes unfinished files.
+    /// Opens or creates the directory, and removes incomplete files.
     pub fn open(
         files: Arc<dyn Files>,
         directory: impl Into<PathBuf>,
@@ -65,25 +65,25 @@ impl SnapshotStore {
         Ok(store)
     }
 
-    /// Writes the durable checkpoint to a file, unless that was done already; older files are
-    /// removed once the new one is verified. Only for the checkpoint thread: the checkpoint must
-    /// not change meanwhile.
+    /// Writes the durable checkpoint to a snapshot file, unless that file already exists. Removes older files
+    /// once the new one is verified. Call this only on the checkpoint thread, because the checkpoint must not
+    /// change during the call.
     pub fn build(&self, checkpoints: &dyn CheckpointStore) -> Result<SnapshotFile, CheckpointError> {
         let meta = checkpoints.meta()?.ok_or(CheckpointError::Empty)?;
         let path = self.directory.join(file_name(meta.applied.index));
         if self.has(&path)? {
             match self.verify(&path) {
                 Ok(found) if found == meta => return Ok(SnapshotFile { path, meta }),
-                // Not the same, or not whole any more: it is written again, over it.
+                // The existing file is different or corrupt, so replace it.
                 Ok(_) | Err(CheckpointError::DamagedFile { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
         let temporary = files::temporary_name(&path);
         if let Err(error) = self.write_whole(checkpoints, &meta, &temporary) {
-            // What it took is given back: the next one may have another name.
+            // Free the disk space now, because the next attempt may use a different file name.
             if let Err(left) = self.remove_if_there(&temporary) {
-                tracing::warn!("an unfinished snapshot stays: {left}");
+                tracing::warn!("failed to remove an incomplete snapshot: {left}");
             }
             return Err(error);
         }
@@ -98,13 +98,15 @@ impl SnapshotStore {
         Ok(SnapshotFile { path, meta })
     }
 
-    /// The newest whole file. Files that are not whole are passed over, with a line in the log.
+    /// Returns the newest valid snapshot file. Corrupt files are logged and skipped.
     pub fn newest(&self) -> Result<Option<SnapshotFile>, CheckpointError> {
         for name in self.names()?.iter().rev().filter(|name| name.ends_with(ENDING)) {
             let path = self.directory.join(name);
             match self.verify(&path) {
                 Ok(meta) => return Ok(Some(SnapshotFile { path, meta })),
-                Err(error @ CheckpointError::DamagedFile { .. }) => tracing::warn!("passed over: {error}"),
+                Err(error @ CheckpointError::DamagedFile { .. }) => {
+                    tracing::warn!("skipping a corrupt snapshot: {error}")
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -132,8 +134,8 @@ impl SnapshotStore {
         if self.has(path)? { self.remove(path) } else { Ok(()) }
     }
 
-    /// Writes the checkpoint, and reads it back before it replaces anything: a file that cannot be read
-    /// helps nobody.
+    /// Writes the checkpoint to `path` and reads it back, so that an unreadable file never replaces a good
+    /// one.
     fn write_whole(
         &self,
         checkpoints: &dyn CheckpointStore,

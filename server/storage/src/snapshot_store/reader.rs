@@ -1,4 +1,4 @@
-//! Reading a snapshot file piece by piece.
+//! Reads a snapshot file piece by piece.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use crate::checkpoint::{CheckpointError, CheckpointMeta, MetaError, piece_error}
 use crate::files::{self, File, Files};
 use quorate_core::record_file::{self, CHUNK_HEADER, HEADER, Kind, PieceReader};
 
-/// Gives a file's pieces in order: header, chunks, footer. Each is verified before it is given, so
-/// a peer is never sent damage. The file may be removed meanwhile: it is read to its end.
+/// Yields a snapshot file's pieces in order: header, chunks, footer. Each is verified first, so corrupt data
+/// is never sent to a peer. Reading continues even if the file is removed.
 pub struct SnapshotReader {
     path: PathBuf,
     file: Arc<dyn File>,
@@ -24,7 +24,7 @@ pub struct SnapshotReader {
 impl SnapshotReader {
     pub(super) fn open(files: &dyn Files, path: &Path) -> Result<SnapshotReader, CheckpointError> {
         let file = files.open(path).map_err(CheckpointError::io("open", path))?;
-        let length = file.length().map_err(CheckpointError::io("measure", path))?;
+        let length = file.length().map_err(CheckpointError::io("get the size of", path))?;
         let damage = |error| piece_error(path, 0, error);
         let start = read(file.as_ref(), path, 0, HEADER, length)?;
         let header_length = HEADER + record_file::meta_length(&start).map_err(damage)?;
@@ -41,16 +41,16 @@ impl SnapshotReader {
         })
     }
 
-    /// What the snapshot stands for.
+    /// Returns the snapshot's metadata.
     pub fn meta(&self) -> &CheckpointMeta {
         &self.meta
     }
 
-    /// The next piece; `None` behind the footer.
+    /// Returns the next piece, or `None` after the footer.
     ///
     /// # Errors
     ///
-    /// `DamagedFile` with the offset of the piece that is not what was written.
+    /// `DamagedFile`, with the offset of the corrupt piece.
     pub fn next_piece(&mut self) -> Result<Option<Bytes>, CheckpointError> {
         if let Some(header) = self.header.take() {
             return Ok(Some(header));
@@ -58,7 +58,7 @@ impl SnapshotReader {
         let damage = |error| piece_error(&self.path, self.offset, error);
         if self.pieces.is_done() {
             if self.offset != self.length {
-                let what = "bytes follow the footer";
+                let what = "trailing bytes after the footer";
                 return Err(CheckpointError::damaged_file(&self.path, self.offset, what));
             }
             return Ok(None);
@@ -72,7 +72,7 @@ impl SnapshotReader {
     }
 }
 
-/// The meta in a header piece, which came from `path`.
+/// Decodes the metadata in a snapshot header. `path` is only used in errors.
 pub(super) fn decode_meta(header: &[u8], path: &Path) -> Result<CheckpointMeta, CheckpointError> {
     let bytes =
         record_file::decode_header(header, Kind::Snapshot).map_err(|error| piece_error(path, 0, error))?;
@@ -90,7 +90,7 @@ fn read(
     length: u64,
 ) -> Result<Bytes, CheckpointError> {
     if offset + count as u64 > length {
-        let what = format!("the file ends at {length}, in the middle of a piece");
+        let what = format!("the file is truncated at {length} bytes");
         return Err(CheckpointError::damaged_file(path, offset, what));
     }
     let bytes = files::read_exactly(file, offset, count).map_err(CheckpointError::io("read", path))?;

@@ -1,9 +1,8 @@
-//! Opening a member's checkpoint, and rebuilding it where that is safe.
+//! Opens a member's checkpoint, and rebuilds a corrupt one if that is safe.
 //!
-//! A damaged checkpoint is no loss while everything that it stood for can be had again: from a
-//! whole snapshot file and the log behind it, or from a log that was never purged. Then it is set
-//! aside, kept for examination, and the member goes on. Otherwise the error stands: a member never
-//! starts from nothing over a purged log.
+//! A corrupt checkpoint can be rebuilt from a valid snapshot plus the log after it, or from a log that was
+//! never purged. In that case it is moved aside for diagnosis and startup continues. Otherwise startup fails:
+//! a member never starts from an empty state with a purged log.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,11 +19,11 @@ use crate::types::LogId;
 pub type OpenCheckpoints =
     Arc<dyn Fn(&Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> + Send + Sync>;
 
-/// A checkpoint that was opened, and the state that it is; `None` before the first.
+/// An open checkpoint store and the state loaded from it.
 pub struct OpenedCheckpoint {
-    /// The store.
+    /// The open store.
     pub store: Arc<dyn CheckpointStore>,
-    /// The state, and what it stands for.
+    /// The loaded state and its metadata, or `None` if there is no checkpoint yet.
     pub loaded: Option<(State, CheckpointMeta)>,
 }
 
@@ -33,8 +32,7 @@ pub struct OpenedCheckpoint {
 ///
 /// # Errors
 ///
-/// `Damaged` or `DamagedFile` if it cannot be read, or does not reach as far as the log was purged,
-/// and nothing else makes up for it.
+/// `Damaged` or `DamagedFile` if the checkpoint is corrupt or older than `log_purged`, and cannot be rebuilt.
 pub fn open_or_rebuild(
     checkpoints: &OpenCheckpoints,
     directory: &Path,
@@ -53,13 +51,13 @@ pub fn open_or_rebuild(
         return Err(error);
     }
     let aside = SledCheckpoints::set_aside(directory)?;
-    tracing::error!(kept = %aside.display(), "set a damaged checkpoint aside: {error}");
+    tracing::error!(kept = %aside.display(), "moved a damaged checkpoint aside: {error}");
     let store = checkpoints(directory)?;
     let Some(file) = file else {
-        tracing::warn!("the whole log is there: the state is rebuilt from it");
+        tracing::warn!("rebuilding the state by replaying the full log");
         return Ok(OpenedCheckpoint { store, loaded: None });
     };
-    tracing::warn!(file = %file.path.display(), "the state is rebuilt from a snapshot file and the log behind it");
+    tracing::warn!(file = %file.path.display(), "rebuilding the state from a snapshot and the log entries after it");
     let mut reader = snapshots.reader(&file.path)?;
     let header = reader.next_piece()?.unwrap_or_default();
     let mut receiver = SnapshotReceiver::begin(store.as_ref(), &header, &file.path, index_seed)?;

@@ -1,4 +1,4 @@
-//! Taking a snapshot in: from pieces to a new current checkpoint and a state in memory.
+//! Receives a snapshot, building a new checkpoint and an in-memory state from its pieces.
 
 use std::path::{Path, PathBuf};
 
@@ -9,11 +9,11 @@ use super::reader;
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, Replacement, piece_error};
 use quorate_core::record_file::{self, Piece, PieceReader};
 
-/// Takes pieces in their order, as [`SnapshotReader`](super::SnapshotReader) gives them, and builds
-/// checkpoint and state at once. Nothing is visible before [`Received::install`]; dropped before, it
-/// leaves no trace.
+/// Consumes the pieces that a [`SnapshotReader`](super::SnapshotReader) yields, in order, and builds the
+/// checkpoint and the state together. Nothing is visible until [`Received::install`], and dropping the
+/// receiver earlier discards everything.
 pub struct SnapshotReceiver {
-    /// Stands for the file in errors.
+    /// The name used for the snapshot in errors.
     source: PathBuf,
     meta: CheckpointMeta,
     offset: u64,
@@ -22,22 +22,22 @@ pub struct SnapshotReceiver {
     loader: StateLoader,
 }
 
-/// A whole, verified and durable snapshot that is not the current checkpoint yet: Raft decides
-/// whether it ever is. One that comes late, of a leader of the past, is dropped.
+/// A complete, verified and durable snapshot that is not the current checkpoint yet. Raft decides whether to
+/// install it. A late snapshot from a former leader is dropped.
 pub struct Received {
-    /// What it stands for.
+    /// The snapshot's metadata.
     pub meta: CheckpointMeta,
     state: State,
     replacement: Box<dyn Replacement>,
 }
 
 impl Received {
-    /// Makes it the current checkpoint, durably; the state that it is takes the place of the one in
-    /// memory before anything else is written.
+    /// Durably makes the snapshot the current checkpoint and returns its state. The caller must replace the
+    /// in-memory state with it before anything else is written.
     ///
     /// # Errors
     ///
-    /// What the disk then holds is the old checkpoint or the new one; the member must stop.
+    /// After an error the disk holds either the old or the new checkpoint, and the member must stop.
     pub fn install(self) -> Result<(State, CheckpointMeta), CheckpointError> {
         self.replacement.finish()?;
         Ok((self.state, self.meta))
@@ -45,8 +45,8 @@ impl Received {
 }
 
 impl SnapshotReceiver {
-    /// Begins with the header piece. `source` names where it comes from, for people; for
-    /// `index_seed` see [`State::with_index_seed`].
+    /// Starts receiving, given the header piece. `source` names the snapshot in errors. For `index_seed`, see
+    /// [`State::with_index_seed`].
     pub fn begin(
         checkpoints: &dyn CheckpointStore,
         header: &[u8],
@@ -64,12 +64,12 @@ impl SnapshotReceiver {
         })
     }
 
-    /// What the snapshot stands for.
+    /// Returns the snapshot's metadata.
     pub fn meta(&self) -> &CheckpointMeta {
         &self.meta
     }
 
-    /// Takes the next piece.
+    /// Verifies the next piece and stores its records.
     pub fn piece(&mut self, piece: Bytes) -> Result<(), CheckpointError> {
         let damage = |error| piece_error(&self.source, self.offset, error);
         let length = piece.len() as u64;
@@ -77,7 +77,7 @@ impl SnapshotReceiver {
             for record in record_file::records(&body) {
                 let (key, value) = record.map_err(damage)?;
                 let Some(value) = value else {
-                    let what = "a snapshot has a deletion in it";
+                    let what = "the snapshot contains a deletion record";
                     return Err(CheckpointError::damaged_file(&self.source, self.offset, what));
                 };
                 self.loader.push(key, value).map_err(|error| {
@@ -90,16 +90,16 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Verifies the whole and makes it durable, beside the current checkpoint.
+    /// Verifies the complete snapshot and makes it durable next to the current checkpoint.
     ///
     /// # Errors
     ///
-    /// `DamagedFile` if pieces are missing or the records are not the state that was promised. The
-    /// old checkpoint is then as it was.
+    /// `DamagedFile` if pieces are missing or the records do not match the metadata. The current checkpoint
+    /// is unchanged.
     pub fn finish(mut self) -> Result<Received, CheckpointError> {
         let damaged = |what: String| CheckpointError::damaged_file(&self.source, self.offset, what);
         if !self.pieces.is_done() {
-            return Err(damaged("it ends without its footer".into()));
+            return Err(damaged("the snapshot is truncated: its footer is missing".into()));
         }
         let state = self.loader.finish().map_err(|error| damaged(error.to_string()))?;
         crate::checkpoint::check_state(&state, &self.meta).map_err(damaged)?;

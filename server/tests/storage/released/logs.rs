@@ -1,4 +1,5 @@
-//! Released logs: each batch is written again, byte for byte, and its commands give the digest that the release told.
+//! Tests logs from released builds: each batch re-encodes to the same bytes, and replay yields the recorded
+//! digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,19 +18,19 @@ use super::{RELEASES, released, unpack};
 
 const BATCH_HEADER: usize = quorate_storage::log_store::format::BATCH_HEADER;
 
-/// What a log amounts to.
+/// The decoded contents of a log.
 #[derive(Default)]
 struct Log {
     entries: BTreeMap<u64, Entry>,
     vote: Option<Vote>,
     committed: Option<LogId>,
     segments: usize,
-    /// Which kinds of records it has.
+    /// The record types found in the log.
     kinds: BTreeSet<&'static str>,
 }
 
 impl Log {
-    /// Reads a folder of segments.
+    /// Reads all segments in a directory.
     fn read(folder: &Path) -> Log {
         let mut log = Log::default();
         let files = fs::read_dir(folder).expect("a log").map(|file| file.expect("readable").path());
@@ -55,7 +56,8 @@ impl Log {
                         self.control(control);
                     }
                     Record::Entry { offset, length, .. } => {
-                        let entry = decode_entry(&body.slice(offset..offset + length)).expect("whole");
+                        let entry =
+                            decode_entry(&body.slice(offset..offset + length)).expect("the data is valid");
                         rewritten.add_entry(&entry).expect("fits");
                         self.kinds.insert(match &entry.payload {
                             EntryPayload::Blank => "blank",
@@ -69,7 +71,7 @@ impl Log {
             let rewritten = rewritten.finish(header.number, batch.sequence).expect("fits");
             assert!(
                 rewritten == &bytes[offset..offset + batch.span()],
-                "batch {} is written otherwise",
+                "batch {} re-encodes to different bytes",
                 batch.sequence
             );
             offset += batch.span();
@@ -111,13 +113,17 @@ impl Log {
                 rewritten.push(&encoded);
                 state.apply(&stamp, &command);
             }
-            assert!(rewritten.finish() == payload.0, "entry {} is written otherwise", entry.log_id.index);
+            assert!(
+                rewritten.finish() == payload.0,
+                "entry {} re-encodes to different bytes",
+                entry.log_id.index
+            );
         }
         state
     }
 }
 
-/// What `quorate cluster digest -o json` said: the log index, and the digest there.
+/// Parses the log index and digest from the output of `quorate cluster digest -o json`.
 fn told(line: &str) -> (u64, String) {
     let told: serde_json::Value = serde_json::from_str(line).expect("JSON");
     let digest = told["digests"][0]["digest"].as_str().expect("a digest");
@@ -139,7 +145,7 @@ fn released_logs_are_read_written_and_applied_as_they_were() {
                 (vote.leader_id.term, vote.leader_id.node_id),
                 (last.leader_id.term, last.leader_id.node_id)
             );
-            let committed = log.committed.expect("known");
+            let committed = log.committed.expect("the read succeeds");
             assert_eq!(log.entries[&committed.index].log_id, committed);
             kinds.extend(log.kinds);
             log.segments

@@ -1,6 +1,6 @@
-//! The bytes of released builds are read, and written the same: logs, snapshot files, messages between members.
+//! Tests that logs, snapshots and peer messages from released builds decode and re-encode unchanged.
 //!
-//! What a release left is in jepsen-tests/released, with its own word on what it means.
+//! The fixtures and their expected values are in jepsen-tests/released.
 
 mod logs;
 mod peers;
@@ -13,14 +13,14 @@ use tempfile::TempDir;
 
 const RELEASES: [&str; 2] = ["b77a135", "1ebe57d"];
 
-/// A file that a release left.
+/// Returns the path of a release's fixture file.
 fn released(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../jepsen-tests/released").join(release).join(file)
 }
 
-/// Unpacks what is below `folder` of an archive that a release left.
+/// Extracts the directory `folder` from a release's fixture archive.
 fn unpack(release: &str, archive: &str, folder: &str) -> TempDir {
-    let place = tempfile::tempdir().expect("a temporary folder");
+    let place = tempfile::tempdir().expect("a temporary directory");
     let mut tar = Command::new("tar");
     tar.arg("-xzf").arg(released(release, archive)).arg("-C").arg(place.path()).arg(folder);
     assert!(tar.status().expect("tar runs").success(), "{tar:?}");

@@ -1,7 +1,7 @@
-//! Messages that released members sent to each other: read with the same meaning, and written the same.
+//! Tests that peer messages recorded from released builds decode to the same values and re-encode unchanged.
 //!
-//! The meaning is the value as JSON, with the names of its fields. `write_down_what_messages_mean` adds it, once, on
-//! the release's own commit.
+//! The expected value is stored as JSON with field names. The ignored test `write_down_what_messages_mean`
+//! generates it once, on the release's own commit.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -22,13 +22,13 @@ use super::{RELEASES, released};
 struct Message {
     method: String,
     way: String,
-    /// In hexadecimal.
+    /// The encoded message, in hexadecimal.
     bytes: String,
     #[serde(default)]
     means: String,
 }
 
-/// Reads a message; returns its meaning and the bytes that it is written as now.
+/// Decodes a message. Returns its value as JSON and its encoding by the current code.
 fn read(message: &Message) -> (String, Vec<u8>) {
     let bytes = &from_hex(&message.bytes);
     match (message.method.as_str(), message.way.as_str()) {
@@ -39,7 +39,7 @@ fn read(message: &Message) -> (String, Vec<u8>) {
         ("Propose", _) => read_as::<Group>(bytes),
         ("Snapshot", "request") => read_as::<SnapshotOffer>(bytes),
         ("Snapshot", _) => read_as::<Vote>(bytes),
-        (method, way) => panic!("no {way} of {method} is known"),
+        (method, way) => panic!("unknown message type: {method} {way}"),
     }
 }
 
@@ -70,14 +70,14 @@ fn messages_of_released_members_are_read_and_written_as_they_were() {
                 "{release}: {} {} {}",
                 message.method, message.way, message.bytes
             );
-            assert!(bytes == from_hex(&message.bytes), "{release}: written otherwise: {means}");
+            assert!(bytes == from_hex(&message.bytes), "{release}: re-encodes to different bytes: {means}");
             kinds.insert((message.method, message.way));
         }
-        assert_eq!(kinds.len(), 7, "all kinds of conversations are there: {kinds:?}");
+        assert_eq!(kinds.len(), 7, "the fixture covers all message types: {kinds:?}");
     }
 }
 
-/// What sound members seldom say; the numbers of these choices are those of b77a135.
+/// Covers messages that healthy members rarely send. The variant numbers are those of release b77a135.
 #[test]
 fn messages_that_no_recorder_meets_are_written_as_they_were() {
     let envelope = Envelope { cluster: 1, from: 2, to: 3 };
@@ -87,7 +87,7 @@ fn messages_that_no_recorder_meets_are_written_as_they_were() {
 }
 
 #[test]
-#[ignore = "only for a new release, on its own commit"]
+#[ignore = "run only to create the fixture of a new release, on its commit"]
 fn write_down_what_messages_mean() {
     for release in RELEASES {
         let mut text = String::new();
@@ -96,7 +96,7 @@ fn write_down_what_messages_mean() {
                 message.means = read(&message).0;
             }
             let line = serde_json::to_string(&message).expect("plain data");
-            writeln!(text, "{line}").expect("a string takes everything");
+            writeln!(text, "{line}").expect("writing to a String cannot fail");
         }
         fs::write(released(release, "peers.jsonl"), text).expect("written");
     }

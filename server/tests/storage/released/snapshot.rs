@@ -1,4 +1,4 @@
-//! A released snapshot file: the meta of a checkpoint in it is read, and written the same.
+//! Tests that the metadata in a released build's snapshot decodes and re-encodes unchanged.
 
 use std::fs;
 
@@ -16,6 +16,9 @@ fn the_meta_of_a_released_checkpoint_is_read_and_written_as_it_was() {
         let meta = CheckpointMeta::decode(encoded).expect("a meta of a release is readable");
         assert_eq!(meta.encode(), encoded);
         assert_eq!(meta.membership.voter_ids().collect::<Vec<_>>(), [1]);
-        assert!(meta.applied.index > meta.zxid.0, "entries that are no transaction stand before: {meta:?}");
+        assert!(
+            meta.applied.index > meta.zxid.0,
+            "the log index also counts entries that are not transactions: {meta:?}"
+        );
     }
 }
