@@ -88,13 +88,13 @@ fn log(directory: &Path) {
             while begun.elapsed() < RUN {
                 while waiting.len() < in_flight {
                     let entry = Entry { log_id: id(index), payload: EntryPayload::Normal(payload.clone()) };
-                    let (sender, answer) = TypeConfig::oneshot();
+                    let (sender, receiver) = TypeConfig::oneshot();
                     log.append([entry], IOFlushed::signal(sender)).await.expect("accepted");
-                    waiting.push_back((Instant::now(), answer));
+                    waiting.push_back((Instant::now(), receiver));
                     index += 1;
                 }
-                let (since, answer) = waiting.pop_front().expect("some are waiting");
-                answer.await.expect("the callback is called").expect("the write succeeds");
+                let (since, receiver) = waiting.pop_front().expect("some are waiting");
+                receiver.await.expect("the callback is called").expect("the write succeeds");
                 waits.push(since.elapsed());
                 // Purge periodically, as a real member does.
                 if index % 200_000 == 0 {

@@ -19,7 +19,7 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// Milliseconds for which freed memory is kept for reuse before it is returned to the OS. With mimalloc's
 /// default of 10 ms, most buffers for large values get fresh pages, whose page faults cost more than the
 /// copying.
-const KEPT_MS: std::ffi::c_long = 500;
+const PURGE_DELAY_MS: std::ffi::c_long = 500;
 
 /// Configures mimalloc to return freed memory to the OS after 500 ms, or when its thread exits.
 ///
@@ -29,7 +29,7 @@ pub fn configure() {
     // is not synchronised, but no other thread exists yet.
     unsafe {
         libmimalloc_sys::mi_option_set_enabled(ABANDONED_PAGE_PURGE, true);
-        libmimalloc_sys::mi_option_set(PURGE_DELAY, KEPT_MS);
+        libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
     }
 }
 
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_options_numbers_name_options_with_the_documented_defaults() {
+    fn option_numbers_have_the_documented_defaults() {
         // SAFETY: each call reads one option, and no other test in this binary writes options.
         let defaults = [ABANDONED_PAGE_PURGE, PURGE_DELAY]
             .map(|option| unsafe { libmimalloc_sys::mi_option_get(option) });

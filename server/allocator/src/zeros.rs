@@ -11,7 +11,7 @@ use mimalloc::MiMalloc;
 /// Minimum size in bytes for lazy zeroing. Smaller zeroed allocations are buffers that will soon be filled.
 const LARGE: usize = 2 << 20;
 /// Alignment in bytes for `madvise`: a multiple of all common page sizes.
-const PAGES: usize = 64 << 10;
+const PAGE_ALIGNMENT: usize = 64 << 10;
 
 /// mimalloc, except that the kernel zeroes large allocations lazily.
 #[derive(Debug)]
@@ -59,13 +59,13 @@ unsafe impl GlobalAlloc for Allocator {
 /// `block` must be a mimalloc allocation of at least [`LARGE`] bytes that the caller owns.
 #[cold]
 unsafe fn clear(block: *mut u8, size: usize) {
-    let before = block.addr().wrapping_neg() % PAGES;
-    let behind = (size - before) % PAGES;
+    let before = block.addr().wrapping_neg() % PAGE_ALIGNMENT;
+    let after = (size - before) % PAGE_ALIGNMENT;
     // SAFETY: all three parts lie within the block.
     unsafe {
-        if drop_pages(block.add(before), size - before - behind) {
+        if drop_pages(block.add(before), size - before - after) {
             block.write_bytes(0, before);
-            block.add(size - behind).write_bytes(0, behind);
+            block.add(size - after).write_bytes(0, after);
         } else {
             block.write_bytes(0, size);
         }
@@ -98,8 +98,10 @@ mod tests {
     static ALLOCATOR: Allocator = Allocator;
 
     #[test]
-    fn a_used_block_becomes_zeros_and_its_neighbours_stay() {
-        for (start, size) in [(0, LARGE), (1, LARGE), (4096, LARGE + 1), (PAGES - 1, LARGE + PAGES + 7)] {
+    fn clear_zeroes_a_block_but_not_its_neighbours() {
+        for (start, size) in
+            [(0, LARGE), (1, LARGE), (4096, LARGE + 1), (PAGE_ALIGNMENT - 1, LARGE + PAGE_ALIGNMENT + 7)]
+        {
             let mut used = vec![0xff_u8; 2 * LARGE];
             let mut expected = used.clone();
             expected[start..start + size].fill(0);

@@ -16,7 +16,7 @@ use rcgen::{
 /// The SPIFFE trust domain. It can be the same for all clusters because each has its own CA.
 const TRUST_DOMAIN: &str = "quorate.internal";
 /// Certificates are backdated by this much to tolerate clock skew.
-const EARLIER: Duration = Duration::from_secs(3600);
+const BACKDATE: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// An error while creating a CA or issuing a certificate.
@@ -165,7 +165,7 @@ fn parameters(name: &str, days: u32) -> CertificateParams {
     parameters.distinguished_name.push(DnType::CommonName, name);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    parameters.not_before = epoch + now.saturating_sub(EARLIER);
+    parameters.not_before = epoch + now.saturating_sub(BACKDATE);
     parameters.not_after = epoch + now + DAY * days;
     parameters
 }

@@ -12,7 +12,7 @@ const REMINDER: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub struct StateLog {
     began: Option<Instant>,
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl StateLog {
@@ -24,11 +24,11 @@ impl StateLog {
                 if let Some(began) = self.began.take() {
                     tracing::info!(after_s = (now - began).as_secs(), "this member serves clients again");
                 }
-                self.said = None;
+                self.logged_at = None;
             }
-            Err(why) if self.said.is_none_or(|said| now - said >= REMINDER) => {
+            Err(why) if self.logged_at.is_none_or(|logged_at| now - logged_at >= REMINDER) => {
                 let began = *self.began.get_or_insert(now);
-                self.said = Some(now);
+                self.logged_at = Some(now);
                 tracing::warn!(since_s = (now - began).as_secs(), "this member cannot serve clients: {why}");
             }
             Err(_) => {}
@@ -42,9 +42,9 @@ const SLOW: Duration = Duration::from_secs(1);
 /// Logs slow operations of one kind.
 #[derive(Debug, Default)]
 pub struct SlowLog {
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
     /// Slow operations since the last message.
-    unsaid: u64,
+    unlogged: u64,
 }
 
 impl SlowLog {
@@ -53,10 +53,10 @@ impl SlowLog {
         if took < SLOW {
             return;
         }
-        self.unsaid += 1;
-        if self.said.is_none_or(|said| said.elapsed() >= REMINDER) {
-            let times = std::mem::take(&mut self.unsaid);
-            self.said = Some(Instant::now());
+        self.unlogged += 1;
+        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMINDER) {
+            let times = std::mem::take(&mut self.unlogged);
+            self.logged_at = Some(Instant::now());
             tracing::warn!(took_ms = took.as_millis(), times, "{what}");
         }
     }

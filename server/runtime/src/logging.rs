@@ -9,7 +9,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
 /// An additional tracing layer, such as the trace exporter.
-pub type Further = Box<dyn Layer<Registry> + Send + Sync>;
+pub type ExtraLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// Installs the global logger. Later calls have no effect.
 pub fn install(as_json: bool, default_filter: &str) {
@@ -17,7 +17,7 @@ pub fn install(as_json: bool, default_filter: &str) {
 }
 
 /// Like [`install`], with an optional extra layer to which the log filter does not apply.
-pub fn install_with(further: Option<Further>, as_json: bool, default_filter: &str) {
+pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &str) {
     let parse = |text: &str| text.parse::<Targets>();
     let chosen = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
     let filter = match chosen.as_deref().map(parse) {
@@ -31,7 +31,7 @@ pub fn install_with(further: Option<Further>, as_json: bool, default_filter: &st
         None => parse(default_filter).unwrap_or_default(),
     };
     let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
-    let registry = tracing_subscriber::registry().with(further);
+    let registry = tracing_subscriber::registry().with(extra);
     let installed = match as_json {
         true => registry.with(lines.json().with_filter(filter)).try_init(),
         false => {

@@ -24,15 +24,15 @@ impl Memory {
 
 /// Returns the memory of the machine or of the cgroup, whichever has less available.
 pub fn left() -> Option<Memory> {
-    left_below(Path::new("/"))
+    available_under(Path::new("/"))
 }
 
-fn left_below(root: &Path) -> Option<Memory> {
-    let bounds = [of_machine(root), of_group(root)];
+fn available_under(root: &Path) -> Option<Memory> {
+    let bounds = [machine_memory(root), cgroup_memory(root)];
     bounds.into_iter().flatten().min_by_key(|memory| memory.free)
 }
 
-fn of_machine(root: &Path) -> Option<Memory> {
+fn machine_memory(root: &Path) -> Option<Memory> {
     let text = fs::read_to_string(root.join("proc/meminfo")).ok()?;
     let kib = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name))?;
@@ -42,15 +42,15 @@ fn of_machine(root: &Path) -> Option<Memory> {
 }
 
 /// Reads the cgroup v2 limit and usage. The kernel's admin-guide/cgroup-v2.rst describes the files.
-fn of_group(root: &Path) -> Option<Memory> {
+fn cgroup_memory(root: &Path) -> Option<Memory> {
     let groups = fs::read_to_string(root.join("proc/self/cgroup")).ok()?;
     let own = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let folder = root.join("sys/fs/cgroup").join(own);
-    let number = |name: &str| fs::read_to_string(folder.join(name)).ok()?.trim().parse::<u64>().ok();
+    let directory = root.join("sys/fs/cgroup").join(own);
+    let number = |name: &str| fs::read_to_string(directory.join(name)).ok()?.trim().parse::<u64>().ok();
     // Without a limit the file contains "max", which fails to parse and yields `None`.
     let total = number("memory.max")?;
     let used = number("memory.current")?;
-    let stat = fs::read_to_string(folder.join("memory.stat")).unwrap_or_default();
+    let stat = fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
     let cached = stat.lines().find_map(|line| line.strip_prefix("inactive_file "));
     let cached = cached.and_then(|bytes| bytes.parse::<u64>().ok()).unwrap_or(0);
     Some(Memory { free: total.saturating_sub(used.saturating_sub(cached)), total })
@@ -61,28 +61,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tighter_bound_counts_and_cached_files_do_not() {
+    fn the_lower_limit_applies_and_page_cache_counts_as_free() {
         let root = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| {
             let file = root.path().join(name);
             fs::create_dir_all(file.parent().expect("a parent directory")).expect("the directory is created");
             fs::write(file, text).expect("written");
         };
-        assert_eq!(left_below(root.path()), None);
+        assert_eq!(available_under(root.path()), None);
         write("proc/meminfo", "MemTotal:  1000000 kB\nMemFree: 1 kB\nMemAvailable:   500000 kB\n");
-        assert_eq!(left_below(root.path()), Some(Memory { free: 512_000_000, total: 1_024_000_000 }));
+        assert_eq!(available_under(root.path()), Some(Memory { free: 512_000_000, total: 1_024_000_000 }));
         write("proc/self/cgroup", "0::/a/b\n");
         write("sys/fs/cgroup/a/b/memory.max", "max\n");
         write("sys/fs/cgroup/a/b/memory.current", "90000000\n");
-        assert_eq!(left_below(root.path()).map(|memory| memory.free), Some(512_000_000), "no limit");
+        assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(512_000_000), "no limit");
         write("sys/fs/cgroup/a/b/memory.max", "100000000\n");
-        assert_eq!(left_below(root.path()).map(|memory| memory.free), Some(10_000_000));
+        assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(10_000_000));
         write("sys/fs/cgroup/a/b/memory.stat", "anon 1\ninactive_file 30000000\n");
-        assert_eq!(left_below(root.path()).map(|memory| memory.free), Some(40_000_000));
+        assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(40_000_000));
     }
 
     #[test]
-    fn little_is_a_twentieth_but_never_more_than_so_much() {
+    fn low_memory_threshold_is_5_percent_capped_at_128_mib() {
         assert!(Memory { free: 4, total: 100 }.is_little() && !Memory { free: 5, total: 100 }.is_little());
         assert!(!Memory { free: 200 << 20, total: 1 << 40 }.is_little());
     }

@@ -167,8 +167,8 @@ impl Metrics {
     ///
     /// # Panics
     /// Panics if the name is invalid or already registered.
-    pub fn add<C: Collector + Clone + 'static>(&self, meter: prometheus::Result<C>) -> C {
-        register(&self.registry, meter)
+    pub fn add<C: Collector + Clone + 'static>(&self, metric: prometheus::Result<C>) -> C {
+        register(&self.registry, metric)
     }
 
     /// Renders all metrics in the Prometheus text format.
@@ -292,8 +292,8 @@ fn latency(registry: &Registry, name: &str, help: &str) -> Histogram {
 }
 
 /// Registers a metric. Names are constants that are registered once, so a failure is a programming error.
-fn register<C: Collector + Clone + 'static>(registry: &Registry, meter: prometheus::Result<C>) -> C {
-    let meter = meter.expect("metric names are valid constants");
-    registry.register(Box::new(meter.clone())).expect("metric names are unique");
-    meter
+fn register<C: Collector + Clone + 'static>(registry: &Registry, metric: prometheus::Result<C>) -> C {
+    let metric = metric.expect("metric names are valid constants");
+    registry.register(Box::new(metric.clone())).expect("metric names are unique");
+    metric
 }

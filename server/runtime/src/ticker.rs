@@ -33,9 +33,9 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn tasks_that_began_apart_wake_together_and_never_later_than_their_period() {
-        let (beat, millis) = (Beat::start(), Duration::from_millis);
-        let due = |period| beat.next(millis(period)).deadline() - beat.origin;
+    async fn ticks_are_aligned_and_at_most_one_period_away() {
+        let (ticker, millis) = (Beat::start(), Duration::from_millis);
+        let due = |period| ticker.next(millis(period)).deadline() - ticker.origin;
         assert_eq!([due(50), due(1000)], [millis(50), millis(1000)], "a tick does not fire twice");
         tokio::time::advance(millis(1970)).await;
         assert_eq!([due(50), due(500), due(1000)], [millis(2000); 3]);

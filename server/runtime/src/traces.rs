@@ -6,10 +6,10 @@
 /// The tracing target of request spans.
 pub const TARGET: &str = "quorate::calls";
 
-pub use of_this_build::{Traces, adopt};
+pub use exporter::{Traces, adopt};
 
 #[cfg(feature = "otlp")]
-mod of_this_build {
+mod exporter {
     use opentelemetry::propagation::{Extractor, TextMapPropagator};
     use opentelemetry::trace::TracerProvider;
     use opentelemetry::{KeyValue, global};
@@ -22,7 +22,7 @@ mod of_this_build {
     use tracing_subscriber::filter::Targets;
     use tracing_subscriber::{Layer, Registry};
 
-    use crate::logging::Further;
+    use crate::logging::ExtraLayer;
 
     /// Exports spans to the collector.
     pub struct Traces {
@@ -35,7 +35,7 @@ mod of_this_build {
         ///
         /// # Errors
         /// Fails if `endpoint` is not a valid URL.
-        pub fn start(endpoint: &str) -> Result<(Traces, Further), String> {
+        pub fn start(endpoint: &str) -> Result<(Traces, ExtraLayer), String> {
             let exporter = SpanExporter::builder().with_tonic().with_endpoint(endpoint).build();
             let exporter = exporter.map_err(|error| error.to_string())?;
             let version = KeyValue::new("service.version", env!("CARGO_PKG_VERSION"));
@@ -81,10 +81,10 @@ mod of_this_build {
 }
 
 #[cfg(not(feature = "otlp"))]
-mod of_this_build {
+mod exporter {
     use tracing::Span;
 
-    use crate::logging::Further;
+    use crate::logging::ExtraLayer;
 
     /// Placeholder for builds without the `otlp` feature. It cannot be constructed.
     pub enum Traces {}
@@ -94,7 +94,7 @@ mod of_this_build {
         ///
         /// # Errors
         /// Always.
-        pub fn start(_endpoint: &str) -> Result<(Traces, Further), String> {
+        pub fn start(_endpoint: &str) -> Result<(Traces, ExtraLayer), String> {
             Err("this build cannot export traces. Install a packaged build, or build with: cargo build --features quorate-server/otlp".into())
         }
 

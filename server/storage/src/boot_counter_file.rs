@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_written_is_read_and_damage_is_noticed() {
+    fn boot_counter_round_trips_and_corruption_is_detected() {
         for starts in
             [Starts::Latest(Start { number: 12, mark: 7 }), Starts::Anew, Starts::TurnedBack { known: 3 }]
         {

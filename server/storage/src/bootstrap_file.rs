@@ -139,12 +139,12 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn bootstrap_record_round_trips() {
         assert_eq!(parse(&show(&record())), Ok(record()));
     }
 
     #[test]
-    fn every_damaged_byte_is_noticed() {
+    fn every_corrupt_byte_is_detected() {
         let text = show(&record());
         for index in 0..text.len() {
             let mut bytes = text.clone().into_bytes();

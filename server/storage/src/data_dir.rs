@@ -96,22 +96,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_directory_is_its_users_alone_and_one_that_stands_is_left_as_it_is() {
+    fn a_new_directory_is_private_and_an_existing_one_keeps_its_mode() {
         let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
         let directory = tempfile::tempdir().expect("a directory");
-        let (above, standing) = (directory.path().join("above"), directory.path().join("standing"));
+        let (above, existing) = (directory.path().join("above"), directory.path().join("standing"));
         let new = above.join("data");
         drop(lock_data_dir(&new).expect("the directory is not locked"));
         assert_eq!(mode(&new), 0o700);
         assert_ne!(mode(&above), 0o700);
-        fs::create_dir(&standing).expect("the directory is created");
-        fs::set_permissions(&standing, fs::Permissions::from_mode(0o750)).expect("set");
-        drop(lock_data_dir(&standing).expect("the directory is not locked"));
-        assert_eq!(mode(&standing), 0o750);
+        fs::create_dir(&existing).expect("the directory is created");
+        fs::set_permissions(&existing, fs::Permissions::from_mode(0o750)).expect("set");
+        drop(lock_data_dir(&existing).expect("the directory is not locked"));
+        assert_eq!(mode(&existing), 0o750);
     }
 
     #[test]
-    fn only_one_process_has_the_directory() {
+    fn the_directory_lock_is_exclusive() {
         let directory = tempfile::tempdir().expect("a directory");
         let held = lock_data_dir(directory.path()).expect("the directory is not locked");
         let error = lock_data_dir(directory.path()).expect_err("the lock is held").to_string();

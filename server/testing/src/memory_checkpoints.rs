@@ -21,8 +21,8 @@ struct Stored {
     records: BTreeMap<Bytes, Bytes>,
     meta: Option<CheckpointMeta>,
     ticket: u64,
-    life: u64,
-    gathering: Vec<RecordWrite>,
+    generation: u64,
+    staged: Vec<RecordWrite>,
     failures: u32,
 }
 
@@ -36,8 +36,8 @@ impl MemoryCheckpoints {
     pub fn crash(&self) {
         let mut stored = self.lock();
         stored.ticket += 1;
-        stored.life += 1;
-        stored.gathering.clear();
+        stored.generation += 1;
+        stored.staged.clear();
     }
 
     /// Makes the next commit fail and leave the old checkpoint in place.
@@ -55,7 +55,7 @@ impl Stored {
         if self.ticket == ticket.0 { Ok(()) } else { Err(CheckpointError::Superseded) }
     }
 
-    fn fail_if_asked(&mut self) -> Result<(), CheckpointError> {
+    fn inject_failure(&mut self) -> Result<(), CheckpointError> {
         if self.failures == 0 {
             return Ok(());
         }
@@ -76,22 +76,22 @@ impl CheckpointStore for MemoryCheckpoints {
     fn begin(&self) -> Result<Ticket, CheckpointError> {
         let mut stored = self.lock();
         stored.ticket += 1;
-        stored.gathering.clear();
+        stored.staged.clear();
         Ok(Ticket(stored.ticket))
     }
 
     fn stage(&self, ticket: Ticket, writes: Vec<RecordWrite>) -> Result<(), CheckpointError> {
         let mut stored = self.lock();
         stored.check(ticket)?;
-        stored.gathering.extend(writes);
+        stored.staged.extend(writes);
         Ok(())
     }
 
     fn commit(&self, ticket: Ticket, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let mut stored = self.lock();
         stored.check(ticket)?;
-        stored.fail_if_asked()?;
-        for write in std::mem::take(&mut stored.gathering) {
+        stored.inject_failure()?;
+        for write in std::mem::take(&mut stored.staged) {
             match write.value {
                 Some(value) => stored.records.insert(write.key, value),
                 None => stored.records.remove(&write.key),
@@ -112,14 +112,19 @@ impl CheckpointStore for MemoryCheckpoints {
     }
 
     fn begin_replacement(&self) -> Result<Box<dyn Replacement>, CheckpointError> {
-        let life = self.lock().life;
-        Ok(Box::new(MemoryReplacement { store: self.clone(), life, records: BTreeMap::new(), meta: None }))
+        let generation = self.lock().generation;
+        Ok(Box::new(MemoryReplacement {
+            store: self.clone(),
+            generation,
+            records: BTreeMap::new(),
+            meta: None,
+        }))
     }
 }
 
 struct MemoryReplacement {
     store: MemoryCheckpoints,
-    life: u64,
+    generation: u64,
     records: BTreeMap<Bytes, Bytes>,
     /// Set by [`Replacement::seal`].
     meta: Option<CheckpointMeta>,
@@ -139,12 +144,12 @@ impl Replacement for MemoryReplacement {
     fn finish(self: Box<Self>) -> Result<(), CheckpointError> {
         let mut stored = self.store.lock();
         // A task from before a simulated crash must not write to the restarted member's store.
-        if stored.life != self.life || self.meta.is_none() {
+        if stored.generation != self.generation || self.meta.is_none() {
             return Err(CheckpointError::Superseded);
         }
-        stored.fail_if_asked()?;
+        stored.inject_failure()?;
         stored.ticket += 1;
-        stored.gathering.clear();
+        stored.staged.clear();
         stored.records = self.records;
         stored.meta = self.meta;
         Ok(())

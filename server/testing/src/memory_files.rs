@@ -38,7 +38,7 @@ struct Disk {
     names: BTreeMap<PathBuf, Node>,
     /// The directory entries that survive a crash.
     durable_names: BTreeMap<PathBuf, Node>,
-    life: u64,
+    generation: u64,
     /// Pending faults, each with the number of matching operations left until it fires.
     faults: Vec<(u64, Fault)>,
     syncs: u64,
@@ -70,7 +70,7 @@ impl MemoryFiles {
     /// kept if `survives()` returns true, so writes can be torn. Open handles become invalid.
     pub fn crash(&self, mut survives: impl FnMut() -> bool) {
         let mut disk = self.disk();
-        disk.life += 1;
+        disk.generation += 1;
         disk.names = disk.durable_names.clone();
         for node in disk.names.values() {
             let Node::File(content) = node else { continue };
@@ -140,7 +140,7 @@ impl MemoryFiles {
     }
 
     fn handle(&self, disk: &Disk, content: &Arc<Mutex<Content>>) -> Arc<dyn File> {
-        Arc::new(MemoryFile { files: self.clone(), content: content.clone(), life: disk.life })
+        Arc::new(MemoryFile { files: self.clone(), content: content.clone(), generation: disk.generation })
     }
 }
 
@@ -265,12 +265,12 @@ impl Files for MemoryFiles {
 struct MemoryFile {
     files: MemoryFiles,
     content: Arc<Mutex<Content>>,
-    life: u64,
+    generation: u64,
 }
 
 impl MemoryFile {
     fn alive(&self, disk: &Disk) -> io::Result<()> {
-        if disk.life == self.life {
+        if disk.generation == self.generation {
             return Ok(());
         }
         Err(io::Error::other("this handle is from before a simulated crash"))
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_forgets_what_was_not_synced() {
+    fn a_crash_loses_unsynced_data() {
         let (files, file) = one_file();
         file.write_at(0, b"kept").expect("write");
         file.sync().expect("sync");
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_forgets_a_name_whose_directory_was_not_synced() {
+    fn a_crash_loses_a_file_whose_directory_was_not_synced() {
         let (files, file) = one_file();
         files.sync_directory(Path::new("/")).expect("sync");
         file.write_at(0, b"x").expect("write");
@@ -375,8 +375,8 @@ mod tests {
         let (files, file) = one_file();
         files.sync_directory(Path::new("/d")).expect("sync");
         file.write_at(0, &[7; 1536]).expect("write");
-        let mut dice = [true, false, true].into_iter();
-        files.crash(|| dice.next().expect("three sectors"));
+        let mut survives = [true, false, true].into_iter();
+        files.crash(|| survives.next().expect("three sectors"));
         let bytes = files.contents(Path::new("/d/f")).expect("the file");
         assert!(bytes[..512].iter().all(|b| *b == 7));
         assert!(bytes[512..1024].iter().all(|b| *b == 0));
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_sync_keeps_nothing_and_a_later_one_only_what_is_written_again() {
+    fn after_a_failed_sync_only_rewritten_data_becomes_durable() {
         let (files, file) = one_file();
         files.sync_directory(Path::new("/d")).expect("sync");
         file.write_at(0, b"xy").expect("write");
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_killed_process_has_written_is_there_until_the_power_goes_and_durable_once_synced() {
+    fn writes_of_a_killed_process_survive_power_loss_only_if_synced() {
         for is_synced in [false, true] {
             let (files, file) = one_file();
             files.sync_directory(Path::new("/d")).expect("sync");
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_read_of_a_replaced_file_is_what_a_power_loss_leaves() {
+    fn read_whole_returns_contents_that_survive_power_loss() {
         let (files, _) = one_file();
         let path = Path::new("/d/small");
         quorate_storage::files::replace_whole(&files, path, b"old").expect("the write succeeds");

@@ -4,46 +4,46 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::support::{Dice, block_on, id};
-use crate::world::{World, stored};
+use crate::support::{Rng, block_on, id};
+use crate::tree::{TestTree, stored};
 use bytes::Bytes;
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{
-    CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode, check_reaches,
-    load_state,
+    CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode,
+    check_covers_purged, load_state,
 };
 use quorate_storage::files::DiskFiles;
 use quorate_storage::snapshot_store::{Received, SnapshotReceiver, SnapshotStore, open_or_rebuild};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 
-fn place() -> &'static Path {
+fn label() -> &'static Path {
     Path::new("the store under test")
 }
 
 fn checkpoint(
     store: Arc<dyn CheckpointStore>,
-    world: &Arc<World>,
+    tree: &Arc<TestTree>,
 ) -> Result<CheckpointDone, CheckpointError> {
     let checkpointer = Checkpointer::start(store, WorkMode::Inline).expect("no thread to start");
-    block_on(checkpointer.checkpoint(world.clone())).map(|done| done.expect("something to write"))
+    block_on(checkpointer.checkpoint(tree.clone())).map(|done| done.expect("something to write"))
 }
 
 /// Writes small and large checkpoints of a changing tree, and verifies each by loading it.
-fn checkpoints_come_back(open: impl Fn() -> Arc<dyn CheckpointStore>) {
-    let world = Arc::new(World::new());
+fn check_round_trips(open: impl Fn() -> Arc<dyn CheckpointStore>) {
+    let tree = Arc::new(TestTree::new());
     let mut previous = None;
     for commands in [0, 1, 200, 3, 1500, 20, 400] {
-        world.change(commands);
-        let expected = (world.meta(), world.records());
+        tree.change(commands);
+        let expected = (tree.meta(), tree.records());
         let store = open();
-        let done = checkpoint(store.clone(), &world).expect("the write succeeds");
+        let done = checkpoint(store.clone(), &tree).expect("the write succeeds");
         assert_eq!((&done.meta, &done.previous), (&expected.0, &previous));
         drop(store);
 
         let store = open();
         assert!(stored(store.as_ref()) == expected.1, "the stored records match the frozen state");
         let (state, meta) =
-            load_state(store.as_ref(), place(), 0).expect("the data is valid").expect("it exists");
+            load_state(store.as_ref(), label(), 0).expect("the data is valid").expect("it exists");
         assert_eq!((state.digest(), meta), (expected.0.digest, expected.0.clone()));
         assert!(state.all_records().eq(expected.1));
         assert_eq!(state.recompute_digest(), state.digest());
@@ -52,33 +52,33 @@ fn checkpoints_come_back(open: impl Fn() -> Arc<dyn CheckpointStore>) {
 }
 
 #[test]
-fn checkpoints_in_sled_come_back() {
+fn checkpoints_in_sled_round_trip() {
     let directory = tempfile::tempdir().expect("a directory");
-    checkpoints_come_back(|| Arc::new(SledCheckpoints::open(directory.path()).expect("opened")));
+    check_round_trips(|| Arc::new(SledCheckpoints::open(directory.path()).expect("opened")));
 }
 
 #[test]
-fn checkpoints_too_large_for_one_batch_come_back() {
+fn checkpoints_too_large_for_one_batch_round_trip() {
     let directory = tempfile::tempdir().expect("a directory");
     let open = || SledCheckpoints::open_sized(directory.path(), 64 << 10, 64 << 10).expect("opened");
-    checkpoints_come_back(|| Arc::new(open()));
+    check_round_trips(|| Arc::new(open()));
     let left = std::fs::read_dir(directory.path()).expect("a directory").count();
     assert_eq!(left, 2, "only the checkpoint and CURRENT remain");
 }
 
 #[test]
-fn checkpoints_in_memory_come_back() {
+fn checkpoints_in_memory_round_trip() {
     let store = MemoryCheckpoints::new();
-    checkpoints_come_back(|| Arc::new(store.clone()));
+    check_round_trips(|| Arc::new(store.clone()));
 }
 
 #[test]
 fn large_values_stay_in_the_synced_file() {
     let directory = tempfile::tempdir().expect("a directory");
-    let world = Arc::new(World::new());
-    world.grow(60, 900_000);
+    let tree = Arc::new(TestTree::new());
+    tree.grow(60, 900_000);
     let store = Arc::new(SledCheckpoints::open(directory.path()).expect("opened"));
-    checkpoint(store, &world).expect("the write succeeds");
+    checkpoint(store, &tree).expect("the write succeeds");
     let current = std::fs::read_to_string(directory.path().join("CURRENT")).expect("readable");
     let blobs = directory.path().join(current.split(' ').next().expect("a name")).join("blobs");
     assert_eq!(std::fs::read_dir(blobs).expect("a directory").count(), 0, "sled never syncs blobs");
@@ -87,22 +87,22 @@ fn large_values_stay_in_the_synced_file() {
 #[test]
 fn a_failed_checkpoint_leaves_the_old_one() {
     let store = MemoryCheckpoints::new();
-    let world = Arc::new(World::new());
-    world.change(50);
-    let first = checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
+    let tree = Arc::new(TestTree::new());
+    tree.change(50);
+    let first = checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let before = stored(&store);
-    world.change(100);
+    tree.change(100);
     store.fail_next_commit();
-    assert!(checkpoint(Arc::new(store.clone()), &world).is_err());
+    assert!(checkpoint(Arc::new(store.clone()), &tree).is_err());
     assert_eq!(store.meta().expect("the read succeeds"), Some(first.meta));
     assert!(stored(&store) == before);
 }
 
 #[test]
-fn a_crash_voids_what_was_being_written() {
+fn a_crash_invalidates_uncommitted_checkpoints() {
     let store = MemoryCheckpoints::new();
     let ticket = store.begin().expect("the checkpoint begins");
-    let meta = World::new().meta();
+    let meta = TestTree::new().meta();
     let mut replacement = store.begin_replacement().expect("the checkpoint begins");
     replacement.seal(&meta).expect("the data is valid");
     store.crash();
@@ -113,21 +113,21 @@ fn a_crash_voids_what_was_being_written() {
 }
 
 #[test]
-fn a_checkpoint_that_the_log_cannot_continue_is_refused() {
-    let meta = World::new().meta();
-    check_reaches(None, None, place()).expect("nothing was purged");
-    check_reaches(Some(&meta), Some(meta.applied), place())
+fn a_checkpoint_older_than_the_purged_log_is_rejected() {
+    let meta = TestTree::new().meta();
+    check_covers_purged(None, None, label()).expect("nothing was purged");
+    check_covers_purged(Some(&meta), Some(meta.applied), label())
         .expect("the log continues right after the checkpoint");
     let later = Some(id(1, meta.applied.index + 1));
     for found in [None, Some(&meta)] {
-        let error = check_reaches(found, later, place()).expect_err("a gap").to_string();
+        let error = check_covers_purged(found, later, label()).expect_err("a gap").to_string();
         assert!(error.contains("purged") && error.contains("quorate cluster replace"), "{error}");
     }
 }
 
-fn sled_with(world: &Arc<World>, directory: &Path) -> Arc<SledCheckpoints> {
+fn sled_with(tree: &Arc<TestTree>, directory: &Path) -> Arc<SledCheckpoints> {
     let store = Arc::new(SledCheckpoints::open(directory).expect("opened"));
-    checkpoint(store.clone(), world).expect("the write succeeds");
+    checkpoint(store.clone(), tree).expect("the write succeeds");
     store
 }
 
@@ -136,9 +136,9 @@ fn snapshots(directory: &Path) -> SnapshotStore {
 }
 
 /// Builds a snapshot of the tree and returns its pieces.
-fn pieces_of(world: &Arc<World>) -> Vec<Bytes> {
+fn pieces_of(tree: &Arc<TestTree>) -> Vec<Bytes> {
     let store = MemoryCheckpoints::new();
-    checkpoint(Arc::new(store.clone()), world).expect("the write succeeds");
+    checkpoint(Arc::new(store.clone()), tree).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(MemoryFiles::new()), "/snapshots").expect("opened");
     let file = files.build(&store).expect("built");
     let mut reader = files.reader(&file.path).expect("the data is valid");
@@ -159,11 +159,11 @@ fn a_snapshot_brings_a_peer_to_the_same_state() {
         tempfile::tempdir().expect("the directory is created"),
         tempfile::tempdir().expect("the directory is created"),
     );
-    let world = Arc::new(World::new());
-    world.change(3000);
-    world.grow(2, 1_000_000);
-    let expected = (world.meta(), world.records());
-    let store = sled_with(&world, ours.path());
+    let tree = Arc::new(TestTree::new());
+    tree.change(3000);
+    tree.grow(2, 1_000_000);
+    let expected = (tree.meta(), tree.records());
+    let store = sled_with(&tree, ours.path());
     let files = snapshots(ours.path());
     let file = files.build(store.as_ref()).expect("built");
     assert_eq!(file.meta, expected.0);
@@ -171,7 +171,7 @@ fn a_snapshot_brings_a_peer_to_the_same_state() {
     assert_eq!(files.newest().expect("readable"), Some(file.clone()));
 
     // The peer has a different state, which the snapshot replaces.
-    let other = Arc::new(World::new());
+    let other = Arc::new(TestTree::new());
     other.change(700);
     let peer = sled_with(&other, theirs.path());
     let ticket = peer.begin().expect("the checkpoint begins");
@@ -193,15 +193,15 @@ fn a_snapshot_brings_a_peer_to_the_same_state() {
 }
 
 #[test]
-fn a_newer_snapshot_file_replaces_the_older_and_leftovers_go() {
+fn older_and_incomplete_snapshot_files_are_removed() {
     let directory = tempfile::tempdir().expect("the directory is created");
-    let world = Arc::new(World::new());
-    world.change(100);
-    let store = sled_with(&world, directory.path());
+    let tree = Arc::new(TestTree::new());
+    tree.change(100);
+    let store = sled_with(&tree, directory.path());
     let files = snapshots(directory.path());
     let first = files.build(store.as_ref()).expect("built");
-    world.change(100);
-    checkpoint(store.clone(), &world).expect("the write succeeds");
+    tree.change(100);
+    checkpoint(store.clone(), &tree).expect("the write succeeds");
     let second = files.build(store.as_ref()).expect("built");
     assert!(!first.path.exists() && second.path.exists());
 
@@ -217,13 +217,13 @@ fn a_newer_snapshot_file_replaces_the_older_and_leftovers_go() {
 #[test]
 fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
     let (files, store) = (MemoryFiles::new(), MemoryCheckpoints::new());
-    let world = Arc::new(World::new());
-    world.change(100);
-    checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
+    let tree = Arc::new(TestTree::new());
+    tree.change(100);
+    checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
     let first = snapshots.build(&store).expect("built");
-    world.change(100);
-    checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
+    tree.change(100);
+    checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     for fault in [Fault::WriteFails, Fault::SyncFails] {
         files.inject(fault);
         assert!(snapshots.build(&store).is_err(), "{fault:?}");
@@ -239,11 +239,11 @@ fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
 
 /// Corrupts a small snapshot file in every way. The reader must reject it with the file name and offset.
 #[test]
-fn every_truncation_and_flipped_bit_of_a_snapshot_is_refused() {
+fn every_truncation_and_flipped_bit_of_a_snapshot_is_rejected() {
     let (files, store) = (MemoryFiles::new(), MemoryCheckpoints::new());
-    let world = Arc::new(World::new());
-    world.grow(10, 20);
-    checkpoint(Arc::new(store.clone()), &world).expect("the write succeeds");
+    let tree = Arc::new(TestTree::new());
+    tree.grow(10, 20);
+    checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
     let path = snapshots.build(&store).expect("built").path;
     let good = files.contents(&path).expect("a file");
@@ -276,26 +276,26 @@ fn every_truncation_and_flipped_bit_of_a_snapshot_is_refused() {
 }
 
 #[test]
-fn a_peer_takes_a_snapshot_whole_or_not_at_all() {
-    let world = Arc::new(World::new());
-    world.change(2000);
-    world.grow(3, 900_000);
-    let pieces = pieces_of(&world);
+fn a_corrupt_snapshot_leaves_the_receiver_unchanged() {
+    let tree = Arc::new(TestTree::new());
+    tree.change(2000);
+    tree.grow(3, 900_000);
+    let pieces = pieces_of(&tree);
     let directory = tempfile::tempdir().expect("the directory is created");
-    let own = Arc::new(World::new());
+    let own = Arc::new(TestTree::new());
     own.change(50);
     let expected = (own.meta(), own.records());
     let store = sled_with(&own, directory.path());
-    let mut dice = Dice(3);
+    let mut rng = Rng(3);
     for round in 0..30 {
         let mut bad = pieces.clone();
-        let which = dice.below(bad.len() as u64) as usize;
+        let which = rng.below(bad.len() as u64) as usize;
         match round % 3 {
             0 => drop(bad.remove(which.max(1))),
             1 => bad.truncate(which.max(1)),
             _ => {
                 let mut bytes = bad[which].to_vec();
-                let bit = dice.below(bytes.len() as u64 * 8) as usize;
+                let bit = rng.below(bytes.len() as u64 * 8) as usize;
                 bytes[bit / 8] ^= 1 << (bit % 8);
                 bad[which] = bytes.into();
             }
@@ -313,12 +313,12 @@ fn a_peer_takes_a_snapshot_whole_or_not_at_all() {
 /// further ahead.
 #[test]
 fn a_snapshot_that_is_not_installed_leaves_the_checkpoint_as_it_was() {
-    let (past, world) = (Arc::new(World::new()), Arc::new(World::new()));
+    let (past, tree) = (Arc::new(TestTree::new()), Arc::new(TestTree::new()));
     past.change(300);
     let late = pieces_of(&past);
     let directory = tempfile::tempdir().expect("the directory is created");
-    world.change(800);
-    let store = sled_with(&world, directory.path());
+    tree.change(800);
+    let store = sled_with(&tree, directory.path());
     let before = (store.meta().expect("the read succeeds"), stored(store.as_ref()));
     let received = receive(store.as_ref(), &late).expect("the data is valid");
     assert!(
@@ -326,13 +326,13 @@ fn a_snapshot_that_is_not_installed_leaves_the_checkpoint_as_it_was() {
         "the snapshot is not installed yet"
     );
     // Writes continue, and the next checkpoint contains only the changes since the previous one.
-    world.change(10);
-    let done = checkpoint(store.clone(), &world).expect("not superseded");
+    tree.change(10);
+    let done = checkpoint(store.clone(), &tree).expect("not superseded");
     let expected = done.meta.clone();
     drop(received);
     drop(store);
     let store = SledCheckpoints::open(directory.path()).expect("opened");
-    let (_, meta) = load_state(&store, place(), 0).expect("the data is valid").expect("it exists");
+    let (_, meta) = load_state(&store, label(), 0).expect("the data is valid").expect("it exists");
     assert_eq!(meta, expected);
     let left = std::fs::read_dir(directory.path()).expect("a directory").count();
     assert_eq!(left, 2, "only the checkpoint and CURRENT remain");
@@ -340,30 +340,30 @@ fn a_snapshot_that_is_not_installed_leaves_the_checkpoint_as_it_was() {
 
 /// Two leaders may send snapshots concurrently. The one installed last wins, regardless of which began first.
 #[test]
-fn two_snapshots_on_their_way_do_not_meet() {
-    let (past, world) = (Arc::new(World::new()), Arc::new(World::new()));
+fn concurrent_snapshots_do_not_interfere() {
+    let (past, tree) = (Arc::new(TestTree::new()), Arc::new(TestTree::new()));
     past.change(100);
-    world.change(200);
-    let (older, newer) = (pieces_of(&past), pieces_of(&world));
+    tree.change(200);
+    let (older, newer) = (pieces_of(&past), pieces_of(&tree));
     let directory = tempfile::tempdir().expect("the directory is created");
-    let store = sled_with(&Arc::new(World::new()), directory.path());
+    let store = sled_with(&Arc::new(TestTree::new()), directory.path());
     let last = receive(store.as_ref(), &newer).expect("the data is valid");
     receive(store.as_ref(), &older).and_then(Received::install).expect("the checkpoint is installed");
     let (_, meta) = last.install().expect("the checkpoint is installed");
     drop(store);
     let store = SledCheckpoints::open(directory.path()).expect("opened");
     assert_eq!(store.meta().expect("the read succeeds"), Some(meta));
-    load_state(&store, place(), 0).expect("the data is valid").expect("it exists");
+    load_state(&store, label(), 0).expect("the data is valid").expect("it exists");
 }
 
 /// sled writes a small snapshot file on every open. A crash or a full disk can leave it incomplete.
 #[test]
-fn a_half_written_file_of_sleds_own_is_no_damage() {
-    let world = Arc::new(World::new());
-    world.change(300);
+fn an_incomplete_sled_snapshot_file_is_not_corruption() {
+    let tree = Arc::new(TestTree::new());
+    tree.change(300);
     let directory = tempfile::tempdir().expect("the directory is created");
-    let expected = (world.meta(), world.records());
-    drop(sled_with(&world, directory.path()));
+    let expected = (tree.meta(), tree.records());
+    drop(sled_with(&tree, directory.path()));
     for half in [&b""[..], &[7; 100]] {
         let leftover = directory.path().join("checkpoint-0000000001/snap.7FFFFFFFFFFFFFFF.generating");
         std::fs::write(&leftover, half).expect("written");
@@ -389,22 +389,22 @@ fn copy_tree(from: &Path, to: &Path) {
 
 /// Simulates a crash at each step of a snapshot installation by copying the directory at that step.
 #[test]
-fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
-    let (old_world, new_world) = (Arc::new(World::new()), Arc::new(World::new()));
-    old_world.change(300);
-    new_world.change(900);
-    let pieces = pieces_of(&new_world);
+fn snapshot_installation_is_atomic_across_crashes() {
+    let (old_tree, new_tree) = (Arc::new(TestTree::new()), Arc::new(TestTree::new()));
+    old_tree.change(300);
+    new_tree.change(900);
+    let pieces = pieces_of(&new_tree);
     let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
-    let old = (Some(old_world.meta()), old_world.records());
-    let store = sled_with(&old_world, &home);
+    let old = (Some(old_tree.meta()), old_tree.records());
+    let store = sled_with(&old_tree, &home);
     let image = |name: &str| {
         let copy = directory.path().join(name);
         copy_tree(&home, &copy);
         copy
     };
     let mut receiver =
-        SnapshotReceiver::begin(store.as_ref(), &pieces[0], place(), 0).expect("the checkpoint begins");
+        SnapshotReceiver::begin(store.as_ref(), &pieces[0], label(), 0).expect("the checkpoint begins");
     let begun = image("begun");
     for piece in &pieces[1..] {
         receiver.piece(piece.clone()).expect("the data is valid");
@@ -442,13 +442,13 @@ fn a_crash_while_a_snapshot_is_installed_leaves_the_old_or_the_new_whole() {
 }
 
 #[test]
-fn a_lost_or_damaged_store_is_refused_never_taken_for_an_empty_one() {
-    let world = Arc::new(World::new());
-    world.change(400);
+fn a_lost_or_corrupt_store_is_never_opened_as_empty() {
+    let tree = Arc::new(TestTree::new());
+    tree.change(400);
     let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
-    drop(sled_with(&world, &home));
-    let refused = |name: &str, damage: &dyn Fn(&Path)| {
+    drop(sled_with(&tree, &home));
+    let rejected = |name: &str, damage: &dyn Fn(&Path)| {
         let copy = directory.path().join(name);
         copy_tree(&home, &copy);
         damage(&copy);
@@ -457,13 +457,13 @@ fn a_lost_or_damaged_store_is_refused_never_taken_for_an_empty_one() {
         assert!(error.to_string().contains(name), "{error}");
     };
     let database = "checkpoint-0000000001/db";
-    refused("no-current", &|at| std::fs::remove_file(at.join("CURRENT")).expect("removed"));
-    refused("bad-current", &|at| {
+    rejected("no-current", &|at| std::fs::remove_file(at.join("CURRENT")).expect("removed"));
+    rejected("bad-current", &|at| {
         std::fs::write(at.join("CURRENT"), "checkpoint-0000000001 0\n").expect("written")
     });
-    refused("no-db", &|at| std::fs::remove_file(at.join(database)).expect("removed"));
-    refused("empty-db", &|at| std::fs::write(at.join(database), "").expect("written"));
-    refused("no-directory", &|at| {
+    rejected("no-db", &|at| std::fs::remove_file(at.join(database)).expect("removed"));
+    rejected("empty-db", &|at| std::fs::write(at.join(database), "").expect("written"));
+    rejected("no-directory", &|at| {
         std::fs::remove_dir_all(at.join("checkpoint-0000000001")).expect("removed")
     });
 
@@ -478,12 +478,12 @@ fn a_lost_or_damaged_store_is_refused_never_taken_for_an_empty_one() {
 /// A corrupt checkpoint is rebuilt only if the snapshot and the log together cover the whole state.
 #[test]
 fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
-    let world = Arc::new(World::new());
-    world.change(300);
-    let expected = (world.meta(), world.records());
+    let tree = Arc::new(TestTree::new());
+    tree.change(300);
+    let expected = (tree.meta(), tree.records());
     let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
-    let store = sled_with(&world, &home);
+    let store = sled_with(&tree, &home);
     let purged = Some(expected.0.applied);
     let beyond = Some(id(1, expected.0.applied.index + 1));
     let files = snapshots(directory.path());
@@ -523,22 +523,22 @@ fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
 /// Flips bits in sled's file. Loading must either return the original state or fail.
 #[test]
 fn flipped_bits_of_the_store_never_give_another_state() {
-    let world = Arc::new(World::new());
-    world.change(300);
+    let tree = Arc::new(TestTree::new());
+    tree.change(300);
     let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
-    let expected = (world.meta(), world.records());
-    drop(sled_with(&world, &home));
+    let expected = (tree.meta(), tree.records());
+    drop(sled_with(&tree, &home));
     let file = home.join("checkpoint-0000000001/db");
     let good = std::fs::read(&file).expect("readable");
     let used = good.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1) as u64;
-    let mut dice = Dice(11);
-    let (mut whole, mut refused) = (0, 0);
+    let mut rng = Rng(11);
+    let (mut whole, mut rejected) = (0, 0);
     for round in 0..60 {
         let copy = directory.path().join(format!("copy-{round}"));
         copy_tree(&home, &copy);
         let mut bad = good.clone();
-        let bit = dice.below(used * 8) as usize;
+        let bit = rng.below(used * 8) as usize;
         bad[bit / 8] ^= 1 << (bit % 8);
         std::fs::write(copy.join("checkpoint-0000000001/db"), bad).expect("written");
         match SledCheckpoints::open(&copy).and_then(|store| load_state(&store, &copy, 0)) {
@@ -550,33 +550,33 @@ fn flipped_bits_of_the_store_never_give_another_state() {
             // sled may have truncated its own log, leaving no checkpoint. Startup then fails because the Raft
             // log was purged.
             Ok(None) => {
-                check_reaches(None, Some(id(1, 1)), &copy).expect_err("the log was purged");
-                refused += 1;
+                check_covers_purged(None, Some(id(1, 1)), &copy).expect_err("the log was purged");
+                rejected += 1;
             }
             Err(error) => {
                 assert!(error.to_string().contains("copy-"), "{error}");
-                refused += 1;
+                rejected += 1;
             }
         }
         std::fs::remove_dir_all(copy).expect("removed");
     }
-    println!("{whole} intact, {refused} rejected");
-    assert!(refused > 0);
+    println!("{whole} intact, {rejected} rejected");
+    assert!(rejected > 0);
 }
 
 #[test]
-fn with_a_thread_of_its_own_the_work_is_the_same() {
+fn the_checkpoint_thread_writes_checkpoints_and_snapshots() {
     let directory = tempfile::tempdir().expect("the directory is created");
-    let world = Arc::new(World::new());
-    world.change(500);
+    let tree = Arc::new(TestTree::new());
+    tree.change(500);
     let store = Arc::new(SledCheckpoints::open(directory.path()).expect("opened"));
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     let checkpointer = Checkpointer::start(store, WorkMode::Thread).expect("a thread");
-    let expected = world.records();
+    let expected = tree.records();
     let files = snapshots(directory.path());
     runtime.block_on(async {
         let done =
-            checkpointer.checkpoint(world.clone()).await.expect("the write succeeds").expect("something");
+            checkpointer.checkpoint(tree.clone()).await.expect("the write succeeds").expect("something");
         let file = checkpointer.run(move |store| files.build(store)).await.expect("done").expect("built");
         assert_eq!(file.meta, done.meta);
     });

@@ -19,10 +19,10 @@ const CHECKPOINTS: u32 = 15;
 const RECORDS: u32 = 2000;
 const RECORD: usize = 16_000;
 /// A checkpoint takes at most a second, so exceeding this timeout indicates a deadlock.
-const STUCK: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
-fn checkpoints_that_leave_nothing_of_the_one_before_come_to_an_end() {
+fn checkpoints_that_replace_all_records_do_not_deadlock() {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().to_path_buf();
     let is_over = Arc::new(AtomicBool::new(false));
@@ -44,7 +44,7 @@ fn checkpoints_that_leave_nothing_of_the_one_before_come_to_an_end() {
         }
     });
     for round in 1..=CHECKPOINTS {
-        let ended = ends.recv_timeout(STUCK);
+        let ended = ends.recv_timeout(TIMEOUT);
         assert!(ended.is_ok(), "checkpoint {round} did not finish");
     }
     is_over.store(true, Ordering::Relaxed);

@@ -13,10 +13,10 @@ use quorate_testing::MemoryFiles;
 use crate::support::{appended, entry, id};
 
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
-async fn appends_go_on_while_a_purged_segment_is_freed() {
+async fn closing_a_purged_segment_does_not_block_appends() {
     let (release, released) = mpsc::channel();
     let (freed, all_freed) = mpsc::channel();
     let files = Slow { files: MemoryFiles::new(), released: Arc::new(Mutex::new(released)), freed };
@@ -31,7 +31,7 @@ async fn appends_go_on_while_a_purged_segment_is_freed() {
         appended(&mut log, [entry(1, index, 10)]).await.expect("the write succeeds");
     }
     release.send(()).expect("the log still holds the file system");
-    assert_eq!(all_freed.recv_timeout(PATIENCE), Ok(true), "the segment is closed without blocking appends");
+    assert_eq!(all_freed.recv_timeout(TIMEOUT), Ok(true), "the segment is closed without blocking appends");
 }
 
 /// A file system that blocks the closing of a deleted file until the test releases it.
@@ -53,7 +53,7 @@ struct SlowFile {
 impl Drop for SlowFile {
     fn drop(&mut self) {
         if self.slow.files.open(&self.path).is_err() {
-            let released = self.slow.released.lock().expect("no panic").recv_timeout(PATIENCE);
+            let released = self.slow.released.lock().expect("no panic").recv_timeout(TIMEOUT);
             let _ = self.slow.freed.send(released.is_ok());
         }
     }

@@ -17,30 +17,31 @@ use quorate_storage::types::StoredMembership;
 /// The environment variable that passes the directory to the size-limited child process.
 const DIRECTORY: &str = "QUORATE_TEST_FULL_DISK";
 /// The child's file size limit in KiB. It is more than an empty checkpoint needs.
-const ROOM_KB: u64 = 32 << 10;
-const PATIENCE: Duration = Duration::from_secs(30);
+const FILE_LIMIT_KB: u64 = 32 << 10;
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
-fn a_checkpoint_without_room_gives_back_what_it_took() {
+fn a_checkpoint_that_fills_the_disk_frees_its_space() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
-        return without_room(directory.as_ref());
+        return fill_disk(directory.as_ref());
     }
-    run_short_of_room("a_checkpoint_without_room_gives_back_what_it_took");
+    run_with_file_limit("a_checkpoint_that_fills_the_disk_frees_its_space");
 }
 
 /// Each run fits within the file size limit, but merging or compacting the runs does not.
 #[test]
-fn a_checkpoint_without_room_for_its_upkeep_is_durable() {
+fn a_checkpoint_is_durable_without_space_for_compaction() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
-        return without_room_for_upkeep(directory.as_ref());
+        return fill_disk_during_compaction(directory.as_ref());
     }
-    run_short_of_room("a_checkpoint_without_room_for_its_upkeep_is_durable");
+    run_with_file_limit("a_checkpoint_is_durable_without_space_for_compaction");
 }
 
-fn run_short_of_room(test: &str) {
+fn run_with_file_limit(test: &str) {
     let directory = tempfile::tempdir().expect("a directory");
     // Ignore SIGXFSZ, which would kill the process when a file exceeds the limit.
-    let limited = format!("trap '' XFSZ; ulimit -f {}; exec \"$0\" --nocapture --exact \"$1\"", ROOM_KB * 2);
+    let limited =
+        format!("trap '' XFSZ; ulimit -f {}; exec \"$0\" --nocapture --exact \"$1\"", FILE_LIMIT_KB * 2);
     let status = Command::new("sh")
         .args(["-c", &limited])
         .arg(std::env::current_exe().expect("this program"))
@@ -50,7 +51,7 @@ fn run_short_of_room(test: &str) {
     assert!(status.expect("a shell").success());
 }
 
-fn without_room_for_upkeep(directory: &Path) {
+fn fill_disk_during_compaction(directory: &Path) {
     const RECORDS: u32 = 7000;
     let mut store = SledCheckpoints::open(directory).expect("opens");
     // Each round writes about four runs of 8 MiB. More than twelve runs trigger a merge.
@@ -99,20 +100,20 @@ fn meta(index: u64) -> CheckpointMeta {
     }
 }
 
-fn without_room(directory: &Path) {
+fn fill_disk(directory: &Path) {
     let store = SledCheckpoints::open(directory).expect("opens");
     for _ in 0..3 {
         let mut replacement = store.begin_replacement().expect("an empty checkpoint fits");
-        let refusal = (0..u64::MAX).find_map(|number| {
+        let error = (0..u64::MAX).find_map(|number| {
             let key = [&[1][..], &number.to_be_bytes()].concat();
             replacement.add(&key, &[number as u8; 4000]).err()
         });
-        assert!(matches!(refusal, Some(CheckpointError::Io { .. })), "expected an I/O error: {refusal:?}");
+        assert!(matches!(error, Some(CheckpointError::Io { .. })), "expected an I/O error: {error:?}");
         drop(replacement);
         let given_up = Instant::now();
         // sled's background threads close the file shortly afterwards.
         while let Some(file) = removed_but_open() {
-            assert!(given_up.elapsed() < PATIENCE, "{file} is still open");
+            assert!(given_up.elapsed() < TIMEOUT, "{file} is still open");
             std::thread::sleep(Duration::from_millis(10));
         }
     }

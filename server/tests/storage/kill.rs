@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Dice, entry, id};
+use crate::support::{Rng, entry, id};
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use quorate_core::id::Zxid;
@@ -82,7 +82,7 @@ fn log_options(directory: &Path) -> LogOptions {
 }
 
 #[test]
-#[ignore = "a child of `killed_appends_keep_what_was_acknowledged`"]
+#[ignore = "a child of `acknowledged_appends_survive_a_kill`"]
 fn child_appends() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {
@@ -95,22 +95,22 @@ fn child_appends() {
             .expect("the read succeeds")
             .last_log_id
             .map_or(1, |last| last.index + 1);
-        let mut dice = Dice(next);
+        let mut rng = Rng(next);
         loop {
             let mut waiting = Vec::new();
-            for _ in 0..1 + dice.below(20) {
-                let count = 1 + dice.below(5);
+            for _ in 0..1 + rng.below(20) {
+                let count = 1 + rng.below(5);
                 let entries: Vec<_> = (next..next + count).map(|i| entry(1, i, (i % 700) as usize)).collect();
                 next += count;
-                let (sender, answer) = TypeConfig::oneshot();
+                let (sender, receiver) = TypeConfig::oneshot();
                 log.append(entries, IOFlushed::signal(sender)).await.expect("accepted");
-                waiting.push((answer, next - 1));
+                waiting.push((receiver, next - 1));
             }
-            for (answer, last) in waiting {
-                answer.await.expect("the callback is called").expect("the write succeeds");
+            for (receiver, last) in waiting {
+                receiver.await.expect("the callback is called").expect("the write succeeds");
                 report(format!("entry {last}"));
             }
-            if dice.below(10) == 0 {
+            if rng.below(10) == 0 {
                 log.save_vote(&Vote::new(next, 1)).await.expect("the write succeeds");
                 report(format!("vote {next}"));
             }
@@ -122,14 +122,14 @@ fn child_appends() {
 }
 
 #[test]
-fn killed_appends_keep_what_was_acknowledged() {
+fn acknowledged_appends_survive_a_kill() {
     let scratch = scratch();
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    let mut dice = Dice(42);
+    let mut rng = Rng(42);
     let (mut voted, mut torn) = (0, 0);
     for cycle in 0..cycles() {
-        let wait = Duration::from_micros(dice.below(3000));
-        let reported = run_and_kill("child_appends", scratch.path(), 1 + dice.below(60), wait);
+        let wait = Duration::from_micros(rng.below(3000));
+        let reported = run_and_kill("child_appends", scratch.path(), 1 + rng.below(60), wait);
         let acknowledged = numbers(&reported, "entry").into_iter().max().expect("an entry at least");
         voted = numbers(&reported, "vote").into_iter().max().unwrap_or(voted);
         let (mut log, opened) = LogStore::open(log_options(scratch.path()), Begin::Existing)
@@ -161,13 +161,13 @@ fn killed_appends_keep_what_was_acknowledged() {
 
 /// Returns the changes of checkpoint `number`: a few records if it is even, many if it is odd.
 fn changes(number: u64) -> Vec<RecordWrite> {
-    let mut dice = Dice(number);
+    let mut rng = Rng(number);
     let count = if number.is_multiple_of(2) { 20 } else { 2000 };
     let mut changes = Vec::new();
     for _ in 0..count {
-        let key = (dice.below(3000) as u32).to_be_bytes();
-        let length = if dice.below(200) == 0 { 60_000 } else { dice.below(300) };
-        let value = (dice.below(4) > 0).then(|| vec![number as u8 | 1; length as usize].into());
+        let key = (rng.below(3000) as u32).to_be_bytes();
+        let length = if rng.below(200) == 0 { 60_000 } else { rng.below(300) };
+        let value = (rng.below(4) > 0).then(|| vec![number as u8 | 1; length as usize].into());
         changes.push(RecordWrite { key: [&[4_u8][..], &key].concat().into(), value });
     }
     changes
@@ -198,7 +198,7 @@ fn open_checkpoints(directory: &Path) -> SledCheckpoints {
 }
 
 #[test]
-#[ignore = "a child of `killed_checkpoints_are_whole`"]
+#[ignore = "a child of `checkpoints_are_atomic_across_a_kill`"]
 fn child_checkpoints() {
     let store = open_checkpoints(&directory());
     let mut number = store.meta().expect("the read succeeds").map_or(0, |meta| meta.applied.index);
@@ -227,13 +227,13 @@ fn child_checkpoints() {
 }
 
 #[test]
-fn killed_checkpoints_are_whole() {
+fn checkpoints_are_atomic_across_a_kill() {
     let scratch = scratch();
-    let mut dice = Dice(7);
+    let mut rng = Rng(7);
     let (mut model, mut modelled, mut durable) = (BTreeMap::new(), 0, 0);
     for cycle in 0..cycles() {
-        let wait = Duration::from_millis(dice.below(40));
-        let reported = run_and_kill("child_checkpoints", scratch.path(), 1 + dice.below(4), wait);
+        let wait = Duration::from_millis(rng.below(40));
+        let reported = run_and_kill("child_checkpoints", scratch.path(), 1 + rng.below(4), wait);
         durable = numbers(&reported, "checkpoint").into_iter().max().unwrap_or(durable);
         let store = open_checkpoints(scratch.path());
         let found = store.meta().expect("the read succeeds").map_or(0, |meta| meta.applied.index);

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::support::{Dice, append, block_on, entry, id, read_all};
+use crate::support::{Rng, append, block_on, entry, id, read_all};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use quorate_storage::files::Files;
 use quorate_storage::log_store::{Begin, LogError, LogOptions, LogStore, WriterMode};
@@ -39,7 +39,7 @@ fn segment(number: u64) -> PathBuf {
 
 /// Entries, votes, truncations and purges all survive a restart.
 #[test]
-fn what_was_acknowledged_is_there_after_a_restart() {
+fn acknowledged_writes_survive_a_restart() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 2000);
     block_on(log.save_vote(&Vote::new(1, 1))).expect("saved");
@@ -69,7 +69,7 @@ fn what_was_acknowledged_is_there_after_a_restart() {
 }
 
 #[test]
-fn a_commit_index_beyond_what_became_durable_is_forgotten() {
+fn a_commit_index_beyond_the_durable_entries_is_not_stored() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
     append(&mut log, [entry(1, 1, 10)]).expect("the write succeeds");
@@ -83,7 +83,7 @@ fn a_commit_index_beyond_what_became_durable_is_forgotten() {
 }
 
 #[test]
-fn an_append_that_leaves_a_hole_or_overwrites_is_refused_and_changes_nothing() {
+fn a_non_contiguous_append_is_rejected_and_changes_nothing() {
     let mut log = create(&MemoryFiles::new(), 1 << 20);
     append(&mut log, [entry(1, 1, 10), entry(1, 2, 10)]).expect("the write succeeds");
     for bad in [2, 3, 5] {
@@ -115,7 +115,7 @@ fn a_tail_that_contradicts_an_installed_snapshot_is_removed() {
 /// The snapshot ends after the log, or within its uncommitted entries. Raft compares terms first, so in both
 /// cases it would consider the log more up to date than the snapshot.
 #[test]
-fn a_log_of_a_later_term_that_an_installed_snapshot_contradicts_is_removed_whole() {
+fn a_later_term_log_that_conflicts_with_a_snapshot_is_purged() {
     for end in [10, 8] {
         let files = MemoryFiles::new();
         let mut log = create(&files, 1 << 20);
@@ -189,29 +189,29 @@ fn after_a_failed_write_or_sync_every_later_write_fails() {
 /// Simulates a power loss at random points, with a random subset of unsynced sectors surviving. The log must
 /// contain all acknowledged entries, plus at most the batch that was in flight.
 #[test]
-fn power_loss_at_any_point_keeps_what_was_acknowledged() {
-    let mut dice = Dice(1);
+fn acknowledged_writes_survive_power_loss_at_any_point() {
+    let mut rng = Rng(1);
     for round in 0..400 {
         let files = MemoryFiles::new();
         // Use small segments, so that power losses also occur during rotation.
         let mut log = create(&files, 700);
         let mut acknowledged: Vec<Entry> = Vec::new();
-        let steps = dice.below(40);
+        let steps = rng.below(40);
         for _ in 0..steps {
             let next = acknowledged.len() as u64;
             let batch: Vec<Entry> =
-                (next..next + 1 + dice.below(3)).map(|i| entry(1, i, dice.below(700) as usize)).collect();
+                (next..next + 1 + rng.below(3)).map(|i| entry(1, i, rng.below(700) as usize)).collect();
             append(&mut log, batch.clone()).expect("the write succeeds");
             acknowledged.extend(batch);
         }
         // The power loss interrupts the last batch before its sync completes.
         let next = acknowledged.len() as u64;
         let caught: Vec<Entry> =
-            (next..next + 1 + dice.below(4)).map(|i| entry(1, i, dice.below(2000) as usize)).collect();
+            (next..next + 1 + rng.below(4)).map(|i| entry(1, i, rng.below(2000) as usize)).collect();
         files.inject(Fault::SyncFails);
         assert!(append(&mut log, caught.clone()).is_err());
         drop(log);
-        files.crash(|| dice.below(2) == 0);
+        files.crash(|| rng.below(2) == 0);
 
         let mut log = reopen(&files, 700).unwrap_or_else(|error| panic!("round {round}: {error}"));
         let found = read_all(&mut log);
@@ -230,31 +230,31 @@ fn power_loss_at_any_point_keeps_what_was_acknowledged() {
 /// cache, and Raft relies on it, so it must survive a later power loss. The faults hit the syncs of batches,
 /// new segments, seals and recovery itself.
 #[test]
-fn what_a_start_has_found_outlasts_a_power_loss() {
-    let mut dice = Dice(2);
+fn recovered_entries_survive_a_later_power_loss() {
+    let mut rng = Rng(2);
     for round in 0..500 {
         let files = MemoryFiles::new();
         let mut log = create(&files, 700);
         let mut expected: Vec<Entry> = Vec::new();
         let fault = [Fault::KilledBeforeSync, Fault::SyncFails][round % 2];
-        files.inject_at(1 + dice.below(12), fault);
+        files.inject_at(1 + rng.below(12), fault);
         let caught = loop {
             let next = expected.len() as u64;
             let batch: Vec<Entry> =
-                (next..next + 1 + dice.below(3)).map(|i| entry(1, i, dice.below(700) as usize)).collect();
+                (next..next + 1 + rng.below(3)).map(|i| entry(1, i, rng.below(700) as usize)).collect();
             match append(&mut log, batch.clone()) {
                 Ok(()) => expected.extend(batch),
                 Err(_) => break batch,
             }
         };
         drop(log);
-        if dice.below(3) == 0 {
-            files.crash(|| dice.below(2) == 0);
+        if rng.below(3) == 0 {
+            files.crash(|| rng.below(2) == 0);
         }
-        for _ in 0..dice.below(3) {
+        for _ in 0..rng.below(3) {
             files.inject_at(
-                1 + dice.below(2),
-                [Fault::KilledBeforeSync, Fault::SyncFails][dice.below(2) as usize],
+                1 + rng.below(2),
+                [Fault::KilledBeforeSync, Fault::SyncFails][rng.below(2) as usize],
             );
             assert!(reopen(&files, 700).is_err(), "round {round}: recovery must sync");
         }
@@ -265,13 +265,13 @@ fn what_a_start_has_found_outlasts_a_power_loss() {
         let rest = &found[expected.len()..];
         assert!(rest.is_empty() || rest == caught, "round {round}: a batch must be atomic");
         expected = found;
-        for _ in 0..dice.below(3) {
-            let next = entry(2, expected.len() as u64, dice.below(300) as usize);
+        for _ in 0..rng.below(3) {
+            let next = entry(2, expected.len() as u64, rng.below(300) as usize);
             append(&mut log, [next.clone()]).expect("the write succeeds");
             expected.push(next);
         }
         drop(log);
-        files.crash(|| dice.below(2) == 0);
+        files.crash(|| rng.below(2) == 0);
         let mut log = reopen(&files, 700).unwrap_or_else(|error| panic!("round {round}: {error}"));
         assert_eq!(read_all(&mut log), expected, "round {round}");
     }
@@ -301,12 +301,18 @@ fn used(segment: &[u8]) -> usize {
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Opened,
-    Refused,
+    Rejected,
 }
 
 /// Reopens a corrupted log. Asserts that it returns the written entries, missing at most the last `may_miss`,
 /// or fails with an error that names the file and an offset.
-fn judge(files: &MemoryFiles, entries: &[Entry], damaged: &Path, may_miss: usize, what: &str) -> Verdict {
+fn check_reopen(
+    files: &MemoryFiles,
+    entries: &[Entry],
+    damaged: &Path,
+    may_miss: usize,
+    what: &str,
+) -> Verdict {
     match reopen(files, 400) {
         Ok(mut log) => {
             let found = read_all(&mut log);
@@ -325,13 +331,13 @@ fn judge(files: &MemoryFiles, entries: &[Entry], damaged: &Path, may_miss: usize
             let names_next = matches!(error, LogError::Missing { .. });
             assert!(text.contains(name) || names_next, "{what}: {text}");
             assert!(text.contains("offset") || names_next, "{what}: {text}");
-            Verdict::Refused
+            Verdict::Rejected
         }
     }
 }
 
 #[test]
-fn every_flipped_bit_is_refused_or_harmless() {
+fn every_flipped_bit_is_rejected_or_harmless() {
     let (pristine, entries) = small_log();
     let paths = segments_of(&pristine);
     assert!(paths.len() >= 3);
@@ -347,7 +353,7 @@ fn every_flipped_bit_is_refused_or_harmless() {
             files.overwrite(path, bad);
             let what = format!("segment {position} bit {bit} of {}", used * 8);
             // A single flipped bit never looks like a torn write, so no entry may be missing.
-            let verdict = judge(&files, &entries, path, 0, &what);
+            let verdict = check_reopen(&files, &entries, path, 0, &what);
             // Only a flip after the last batch or the seal is harmless.
             assert_eq!(verdict == Verdict::Opened, bit >= used * 8, "{what}");
         }
@@ -355,7 +361,7 @@ fn every_flipped_bit_is_refused_or_harmless() {
 }
 
 #[test]
-fn every_truncation_is_refused_or_harmless() {
+fn every_truncation_is_rejected_or_harmless() {
     let (pristine, entries) = small_log();
     let paths = segments_of(&pristine);
     for (position, path) in paths.iter().enumerate() {
@@ -364,7 +370,7 @@ fn every_truncation_is_refused_or_harmless() {
             let files = copy(&pristine, &paths);
             files.overwrite(path, good[..length].to_vec());
             let what = format!("segment {position} truncated to {length}");
-            let verdict = judge(&files, &entries, path, 0, &what);
+            let verdict = check_reopen(&files, &entries, path, 0, &what);
             // Losing whole pages of trailing zeros is harmless. Any other truncation must be rejected.
             let is_harmless = length >= used(&good) && length % 4096 == 0;
             assert_eq!(verdict == Verdict::Opened, is_harmless, "{what}");
@@ -376,7 +382,7 @@ fn every_truncation_is_refused_or_harmless() {
 }
 
 #[test]
-fn a_torn_end_is_cut_at_every_length_and_only_there() {
+fn only_the_torn_batch_is_truncated_at_any_length() {
     let (pristine, entries) = small_log();
     let paths = segments_of(&pristine);
     let last = paths.last().expect("segments");
@@ -432,7 +438,7 @@ fn log_with_forged_value(forged: &[u8]) -> (MemoryFiles, Vec<Entry>) {
 /// Client data that looks like a batch must not turn a torn write into corruption. It is ignored if the torn
 /// batch's header survives, and otherwise unless both its sequence number and its checksum are valid.
 #[test]
-fn a_torn_batch_is_cut_whatever_looks_like_a_batch_in_its_value() {
+fn a_torn_batch_is_truncated_despite_forged_batches_in_its_payload() {
     // The torn batch is the fifth, after the state record and three entries.
     let whole = forged_batch(1, 6, b"body", true);
     let far = forged_batch(1, 1 << 40, b"body", true);
@@ -466,7 +472,7 @@ fn a_torn_batch_is_cut_whatever_looks_like_a_batch_in_its_value() {
 
 /// A zeroed sector before the last batch is corruption, not a torn write.
 #[test]
-fn a_lost_sector_before_the_last_batch_is_refused() {
+fn a_lost_sector_before_the_last_batch_is_rejected() {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
     for index in 0..60 {

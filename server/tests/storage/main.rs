@@ -14,4 +14,4 @@ mod released;
 mod start;
 mod suite;
 mod support;
-mod world;
+mod tree;

@@ -8,7 +8,7 @@ use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 
 use crate::support::block_on;
-use crate::world::World;
+use crate::tree::TestTree;
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{Checkpointer, SledCheckpoints, WorkMode, abort_on_panic, load_state};
 use quorate_storage::files::DiskFiles;
@@ -62,11 +62,11 @@ fn child_rebuilds() {
 fn a_checkpoint_that_makes_sled_panic_is_rebuilt() {
     let directory = tempfile::tempdir().expect("the directory is created");
     let home = directory.path().join("home");
-    let world = Arc::new(World::new());
-    world.grow(12, 900_000);
+    let tree = Arc::new(TestTree::new());
+    tree.grow(12, 900_000);
     let store = Arc::new(SledCheckpoints::open(&home).expect("opened"));
     let checkpointer = Checkpointer::start(store, WorkMode::Inline).expect("no thread to start");
-    block_on(checkpointer.checkpoint(world)).expect("the write succeeds").expect("something to write");
+    block_on(checkpointer.checkpoint(tree)).expect("the write succeeds").expect("something to write");
     drop(checkpointer);
     let current = std::fs::read_to_string(home.join("CURRENT")).expect("readable");
     let log = home.join(current.split(' ').next().expect("a name")).join("db");

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::support::{Dice, block_on};
-use crate::world::World;
+use crate::support::{Rng, block_on};
+use crate::tree::TestTree;
 use quorate_consensus::restore::restore;
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
 use quorate_runtime::environment::Environment;
@@ -48,16 +48,16 @@ fn start(disk: &Disk, directory: &Path, is_new: bool) -> Result<Opened, StorageE
 
 /// A file system that simulates a process kill after a set number of operations.
 #[derive(Clone)]
-struct Mortal {
+struct KillableFiles {
     files: MemoryFiles,
     left: Arc<AtomicU64>,
     /// Whether directory entries become durable immediately, before the files' contents.
     are_names_first: bool,
 }
 
-struct MortalFile(Arc<dyn File>, Mortal);
+struct KillableFile(Arc<dyn File>, KillableFiles);
 
-impl Mortal {
+impl KillableFiles {
     fn live(&self) -> io::Result<()> {
         let left = self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1));
         left.map(drop).map_err(|_| io::Error::other("killed"))
@@ -71,7 +71,7 @@ impl Mortal {
     }
 }
 
-impl Files for Mortal {
+impl Files for KillableFiles {
     fn create_directory(&self, path: &Path) -> io::Result<()> {
         self.live()?;
         self.files.create_directory(path)
@@ -85,11 +85,11 @@ impl Files for Mortal {
         self.live()?;
         let file = self.files.create(path)?;
         self.named(path)?;
-        Ok(Arc::new(MortalFile(file, self.clone())))
+        Ok(Arc::new(KillableFile(file, self.clone())))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
-        Ok(Arc::new(MortalFile(self.files.open(path)?, self.clone())))
+        Ok(Arc::new(KillableFile(self.files.open(path)?, self.clone())))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -115,7 +115,7 @@ impl Files for Mortal {
     }
 }
 
-impl File for MortalFile {
+impl File for KillableFile {
     fn length(&self) -> io::Result<u64> {
         self.0.length()
     }
@@ -143,18 +143,18 @@ enum End {
 }
 
 #[test]
-fn a_first_start_that_was_cut_short_anywhere_is_made_again() {
+fn a_first_startup_interrupted_at_any_point_can_be_retried() {
     let directory = Path::new("/data");
-    let mut dice = Dice(1);
+    let mut rng = Rng(1);
     for end in [End::Killed, End::PowerLost, End::PowerLostButNames] {
         for operations in 0.. {
             let files = MemoryFiles::new();
             let left = Arc::new(AtomicU64::new(operations));
             let are_names_first = end == End::PowerLostButNames;
-            let mortal = Mortal { files: files.clone(), left, are_names_first };
-            let is_whole = start(&disk(mortal), directory, true).is_ok();
+            let killable = KillableFiles { files: files.clone(), left, are_names_first };
+            let is_whole = start(&disk(killable), directory, true).is_ok();
             if end != End::Killed {
-                files.crash(|| dice.below(2) == 0);
+                files.crash(|| rng.below(2) == 0);
             }
             // The bootstrap may or may not have been recorded before the crash.
             for is_new in [true, true, false] {
@@ -170,7 +170,7 @@ fn a_first_start_that_was_cut_short_anywhere_is_made_again() {
 }
 
 #[test]
-fn a_first_segment_that_has_lost_its_bytes_is_refused_by_a_first_start_too() {
+fn a_first_startup_rejects_an_emptied_first_segment() {
     let directory = Path::new("/data");
     let files = MemoryFiles::new();
     start(&disk(files.clone()), directory, true).map(drop).expect("fresh");
@@ -185,11 +185,11 @@ fn a_first_segment_that_has_lost_its_bytes_is_refused_by_a_first_start_too() {
 #[test]
 fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
     let scratch = tempfile::tempdir().expect("the directory is created");
-    let world = Arc::new(World::new());
-    world.change(300);
+    let tree = Arc::new(TestTree::new());
+    tree.change(300);
     let store = MemoryCheckpoints::new();
     let checkpointer = Checkpointer::start(Arc::new(store.clone()), WorkMode::Inline).expect("no thread");
-    block_on(checkpointer.checkpoint(world.clone())).expect("the write succeeds");
+    block_on(checkpointer.checkpoint(tree.clone())).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(DiskFiles), scratch.path().join("snapshots")).expect("opened");
     let snapshot = files.build(&store).expect("built").path;
 

@@ -10,7 +10,7 @@ use quorate_storage::log_store::{Begin, LogOptions, LogStore, Pace, WriterMode};
 use quorate_storage::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 #[derive(Clone, Default)]
-struct Remembers {
+struct MachineState {
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshot: Option<SnapshotMeta>,
@@ -18,7 +18,7 @@ struct Remembers {
 
 type NoSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, ()>;
 
-impl RaftSnapshotBuilder<TypeConfig> for Remembers {
+impl RaftSnapshotBuilder<TypeConfig> for MachineState {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<NoSnapshot> {
@@ -28,7 +28,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Remembers {
 }
 
 /// A snapshot builder that stores its snapshot in the state machine, as the suite expects.
-struct Builder(std::sync::Arc<std::sync::Mutex<Remembers>>);
+struct Builder(std::sync::Arc<std::sync::Mutex<MachineState>>);
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = ();
@@ -42,7 +42,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 }
 
 #[derive(Default)]
-struct Machine(std::sync::Arc<std::sync::Mutex<Remembers>>);
+struct Machine(std::sync::Arc<std::sync::Mutex<MachineState>>);
 
 impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = ();

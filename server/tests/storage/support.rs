@@ -39,9 +39,9 @@ pub fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> i
 /// Appends entries and waits until they are durable.
 pub async fn appended(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
     let entries: Vec<Entry> = entries.into_iter().collect();
-    let (sender, answer) = TypeConfig::oneshot();
+    let (sender, receiver) = TypeConfig::oneshot();
     log.append(entries, IOFlushed::signal(sender)).await?;
-    answer.await.expect("the callback is called")
+    receiver.await.expect("the callback is called")
 }
 
 pub fn read_all(log: &mut LogStore) -> Vec<Entry> {
@@ -49,9 +49,9 @@ pub fn read_all(log: &mut LogStore) -> Vec<Entry> {
 }
 
 /// A deterministic pseudo-random number generator.
-pub struct Dice(pub u64);
+pub struct Rng(pub u64);
 
-impl Dice {
+impl Rng {
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
         (self.0 >> 33) % bound.max(1)

@@ -5,7 +5,7 @@ static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
 pub const MIB: usize = 1 << 20;
 /// Bytes that a test allocates.
-pub const TAKEN: usize = 128 * MIB;
+pub const ALLOCATED: usize = 128 * MIB;
 
 pub fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("procfs is mounted");
@@ -14,7 +14,7 @@ pub fn resident() -> usize {
 }
 
 pub fn many_small_blocks() -> Vec<Box<[u8]>> {
-    (0..TAKEN / 256).map(|number| vec![number as u8; 256].into()).collect()
+    (0..ALLOCATED / 256).map(|number| vec![number as u8; 256].into()).collect()
 }
 
 /// Frees all but one block per megabyte, so that almost no mimalloc segment becomes empty.
@@ -24,5 +24,5 @@ pub fn free_nearly_all(blocks: &mut Vec<Box<[u8]>>) {
         number += 1;
         number % 4096 == 0
     });
-    assert_eq!(blocks.len(), TAKEN / 256 / 4096);
+    assert_eq!(blocks.len(), ALLOCATED / 256 / 4096);
 }

@@ -74,7 +74,7 @@ pub struct LocalState {
     inner: Mutex<Inner>,
     progress: watch::Sender<Progress>,
     tenants: watch::Sender<Arc<Tenants>>,
-    sleepers: Notify,
+    pending_wakes: Notify,
 }
 
 #[derive(Debug)]
@@ -87,18 +87,18 @@ struct Inner {
     calls: FxHashMap<u64, PendingCall>,
     applied_index: u64,
     /// When the state's logical clock last advanced.
-    timed: Instant,
+    time_advanced_at: Instant,
     gap_seen: bool,
     /// Applied commands that were submitted at this member.
     completed_writes: u64,
     /// Ticket and state digest of the most recent `DigestMark` commands.
     marks: VecDeque<(u64, u128)>,
     /// Outboxes that hold an event but whose readers have not been woken yet. See [`LocalState::run_wakes`].
-    sleepers: VecDeque<Outbox>,
+    pending_wakes: VecDeque<Outbox>,
 }
 
 /// Number of `DigestMark` digests to keep.
-const MARKS: usize = 64;
+const MARKS_MAX: usize = 64;
 
 /// Current sizes, reported as gauges.
 #[derive(Clone, Copy, Debug, Default)]
@@ -138,14 +138,14 @@ impl LocalState {
                 watcher_last: 0,
                 calls: FxHashMap::default(),
                 applied_index,
-                timed: Instant::now(),
+                time_advanced_at: Instant::now(),
                 gap_seen: false,
                 completed_writes: 0,
                 marks: VecDeque::new(),
-                sleepers: VecDeque::new(),
+                pending_wakes: VecDeque::new(),
             }),
             progress: watch::Sender::new(progress),
-            sleepers: Notify::new(),
+            pending_wakes: Notify::new(),
         }
     }
 
@@ -176,7 +176,7 @@ impl LocalState {
     }
 
     /// Updates the watch limits and notifies subscribers if the tenants have changed.
-    fn follow_tenants(&self, inner: &mut Inner) {
+    fn sync_tenants(&self, inner: &mut Inner) {
         if !Arc::ptr_eq(inner.state.tenants(), &self.tenants.borrow()) {
             let tenants = inner.state.tenants().clone();
             inner.watches.limit(&tenants);
@@ -203,9 +203,9 @@ impl LocalState {
         *self.progress.borrow()
     }
 
-    /// Runs `look` on the state. It blocks apply, so keep it short.
-    pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        look(&self.lock().state)
+    /// Runs `inspect` on the state. It blocks apply, so keep it short.
+    pub fn with_state<T>(&self, inspect: impl FnOnce(&State) -> T) -> T {
+        inspect(&self.lock().state)
     }
 
     /// Returns the state digest at the `DigestMark` command with ticket `mark`, if this member applied it
@@ -214,10 +214,10 @@ impl LocalState {
         self.lock().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
     }
 
-    /// Runs `look` on the last applied log index and the state at that index.
-    pub fn with_applied_state<T>(&self, look: impl FnOnce(u64, &State) -> T) -> T {
+    /// Runs `inspect` on the last applied log index and the state at that index.
+    pub fn with_applied_state<T>(&self, inspect: impl FnOnce(u64, &State) -> T) -> T {
         let inner = self.lock();
-        look(inner.applied_index, &inner.state)
+        inspect(inner.applied_index, &inner.state)
     }
 
     /// Runs `change` on the state. Use this only for checkpointing: to freeze the state or drain a frozen
@@ -241,20 +241,20 @@ impl LocalState {
                 observer.command(self.member, index, &inner.state, command, &applied);
             }
             if let Some(session) = inner.publish(self.member, command, applied) {
-                self.read_behind_writes(&mut inner, session);
+                self.run_deferred_reads(&mut inner, session);
             }
         }
-        self.follow_tenants(&mut inner);
+        self.sync_tenants(&mut inner);
         inner.applied_index = index;
         if inner.state.time() > before {
-            inner.timed = Instant::now();
+            inner.time_advanced_at = Instant::now();
         }
         self.observe_entry(&inner);
         let progress = Progress { index, zxid: inner.state.zxid() };
-        let anyone_sleeps = !inner.sleepers.is_empty();
+        let has_pending_wakes = !inner.pending_wakes.is_empty();
         drop(inner);
-        if anyone_sleeps {
-            self.sleepers.notify_one();
+        if has_pending_wakes {
+            self.pending_wakes.notify_one();
         }
         self.progress.send_replace(progress);
     }
@@ -277,8 +277,8 @@ impl LocalState {
             "this member installed a snapshot; reconnect and resume",
         ));
         inner.state = state;
-        self.follow_tenants(&mut inner);
-        inner.timed = Instant::now();
+        self.sync_tenants(&mut inner);
+        inner.time_advanced_at = Instant::now();
         inner.applied_index = applied_index;
         self.observe_entry(&inner);
         let progress = Progress { index: applied_index, zxid: inner.state.zxid() };
@@ -294,7 +294,7 @@ impl LocalState {
     /// Returns the state's logical time and the instant at which it last advanced.
     pub fn time(&self) -> (Timestamp, Instant) {
         let inner = self.lock();
-        (inner.state.time(), inner.timed)
+        (inner.state.time(), inner.time_advanced_at)
     }
 
     /// Returns the current sizes, for gauges.
@@ -328,12 +328,12 @@ impl Inner {
     fn publish(&mut self, member: MemberId, command: &Command, mut applied: Applied) -> Option<SessionId> {
         let changes = std::mem::take(&mut applied.changes);
         if is_broken(Break::WatchesAfterReplies) {
-            let reader = self.answer(member, command, applied);
+            let reader = self.respond(member, command, applied);
             self.fire(&changes);
             reader
         } else {
             self.fire(&changes);
-            self.answer(member, command, applied)
+            self.respond(member, command, applied)
         }
     }
 }

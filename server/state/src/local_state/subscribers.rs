@@ -19,7 +19,7 @@ use quorate_core::watches::WatcherId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use super::{Inner, LocalState, MARKS};
+use super::{Inner, LocalState, MARKS_MAX};
 use crate::sessions::in_flight::InFlight;
 use crate::sessions::outbox::{Outbox, Outgoing};
 
@@ -49,15 +49,15 @@ pub(super) struct Attached {
     pub(super) outbox: Outbox,
     pub(super) in_flight: InFlight,
     /// Reads deferred until earlier writes are applied, in request order.
-    pub(super) reads: VecDeque<WaitingRead>,
+    pub(super) reads: VecDeque<DeferredRead>,
     pub(super) progress: Arc<Notify>,
     pub(super) confirmed_at: watch::Sender<Instant>,
 }
 
 /// A deferred read. It runs right after the session's preceding write is applied, before any other command.
 #[derive(Debug)]
-pub(super) struct WaitingRead {
-    pub(super) behind: WriteNumber,
+pub(super) struct DeferredRead {
+    pub(super) after_write: WriteNumber,
     pub(super) xid: u64,
     pub(super) request: ReadRequest,
 }
@@ -65,7 +65,7 @@ pub(super) struct WaitingRead {
 /// A unary call that waits for its result.
 #[derive(Debug)]
 pub(super) struct PendingCall {
-    pub(super) answer: oneshot::Sender<CallResult>,
+    pub(super) responder: oneshot::Sender<CallResult>,
     pub(super) attaching: Option<Attaching>,
     /// The encoded command, kept for proposing again. Only set for calls with a request id.
     pub(super) command: Option<Bytes>,
@@ -75,7 +75,7 @@ pub(super) struct PendingCall {
 
 /// Maximum number of writes, newest first, for which a resuming client is notified that the reply was
 /// evicted.
-const FORGOTTEN_TOLD: u64 = 64 << 10;
+const EVICTED_REPORTED_MAX: u64 = 64 << 10;
 
 impl LocalState {
     /// Registers a call before it is proposed. The receiver yields the result once this member applies the
@@ -86,10 +86,10 @@ impl LocalState {
         attaching: Option<Attaching>,
         resend: Option<Bytes>,
     ) -> oneshot::Receiver<CallResult> {
-        let (answer, receiver) = oneshot::channel();
+        let (responder, receiver) = oneshot::channel();
         self.lock()
             .calls
-            .insert(ticket, PendingCall { answer, attaching, command: resend, was_resent: false });
+            .insert(ticket, PendingCall { responder, attaching, command: resend, was_resent: false });
         receiver
     }
 
@@ -211,7 +211,7 @@ impl LocalState {
 impl Inner {
     /// Delivers a command's outcome to its local client. Returns the session if its deferred reads can now
     /// run.
-    pub(super) fn answer(
+    pub(super) fn respond(
         &mut self,
         member: MemberId,
         command: &Command,
@@ -219,19 +219,19 @@ impl Inner {
     ) -> Option<SessionId> {
         if let (Operation::DigestMark, Origin::Call { ticket, .. }) = (&command.operation, &command.origin) {
             self.marks.push_back((*ticket, self.state.digest().0));
-            if self.marks.len() > MARKS {
+            if self.marks.len() > MARKS_MAX {
                 self.marks.pop_front();
             }
         }
         let reader = match &command.origin {
             Origin::Session { session, epoch, number, .. } => {
-                self.answer_session(*session, *epoch, *number, applied.answer).then_some(*session)
+                self.complete_write(*session, *epoch, *number, applied.answer).then_some(*session)
             }
             Origin::Call { member: origin, ticket, .. } => {
-                self.follow_attachment(&applied.answer);
+                self.detach_if_moved(&applied.answer);
                 if *origin == member {
                     self.completed_writes += 1;
-                    self.answer_call(*ticket, applied.answer);
+                    self.complete_call(*ticket, applied.answer);
                 }
                 None
             }
@@ -244,7 +244,7 @@ impl Inner {
     }
 
     /// Delivers the outcome of a session's write. Returns whether a deferred read was waiting for this write.
-    fn answer_session(
+    fn complete_write(
         &mut self,
         session: SessionId,
         epoch: AttachEpoch,
@@ -269,10 +269,10 @@ impl Inner {
             Answer::Stale(error) => attached.outbox.close(error),
         }
         attached.progress.notify_one();
-        attached.reads.front().is_some_and(|read| read.behind <= number)
+        attached.reads.front().is_some_and(|read| read.after_write <= number)
     }
 
-    fn answer_call(&mut self, ticket: u64, answer: Answer) {
+    fn complete_call(&mut self, ticket: u64, answer: Answer) {
         let Some(call) = self.calls.remove(&ticket) else { return };
         let result = match answer {
             Answer::Reply(reply) | Answer::Repeat(reply) => Ok(reply),
@@ -295,13 +295,13 @@ impl Inner {
         {
             let attachment = *attachment;
             self.attach(&attachment, attaching);
-            if call.answer.send(result).is_err() {
+            if call.responder.send(result).is_err() {
                 // The caller was cancelled, so nothing else would detach the session.
                 self.detach(attachment.session, None);
             }
             return;
         }
-        let _ = call.answer.send(result);
+        let _ = call.responder.send(result);
     }
 
     fn attach(&mut self, attachment: &Attachment, attaching: Attaching) {
@@ -311,7 +311,8 @@ impl Inner {
         let mut replies = self.state.replies_after(attachment.session, acknowledged);
         // Notify the client of unacknowledged writes whose replies were evicted from the cache.
         let kept_from = replies.first().map_or(attachment.last_applied.0 + 1, |(number, _)| number.0);
-        let forgotten_from = acknowledged.0.saturating_add(1).max(kept_from.saturating_sub(FORGOTTEN_TOLD));
+        let forgotten_from =
+            acknowledged.0.saturating_add(1).max(kept_from.saturating_sub(EVICTED_REPORTED_MAX));
         for number in (forgotten_from..kept_from).map(WriteNumber) {
             let detail = "the write has taken effect; its reply is no longer cached";
             let result = Err(Error::new(ErrorKind::OutcomeUnknown, detail));
@@ -333,7 +334,7 @@ impl Inner {
 
     /// Closes a session's old connection to this member when the session attaches again, on any member. The
     /// leader tracks only the new attachment, so heartbeats on the old connection must not be acknowledged.
-    fn follow_attachment(&mut self, answer: &Answer) {
+    fn detach_if_moved(&mut self, answer: &Answer) {
         if let Answer::Reply(WriteReply { result: Ok(WriteResult::Attached(attachment)), .. }) = answer
             && self.attached.get(&attachment.session).is_some_and(|here| here.epoch < attachment.epoch)
         {
@@ -358,8 +359,8 @@ impl Inner {
             self.detach(session, Some(reason.clone()));
         }
         self.fail_all_calls(reason);
-        for (watcher, hearer) in self.watchers.drain() {
-            hearer.outbox.close(reason.clone());
+        for (watcher, removed) in self.watchers.drain() {
+            removed.outbox.close(reason.clone());
             self.watches.remove_watcher(watcher);
         }
     }
@@ -380,7 +381,7 @@ impl Inner {
             .collect();
         for number in lost {
             if let Some(call) = self.calls.remove(&number) {
-                let _ = call.answer.send(Err(error.clone()));
+                let _ = call.responder.send(Err(error.clone()));
             }
         }
     }

@@ -16,7 +16,7 @@ use quorate_core::state::{Caller, State};
 use quorate_core::watches::{WatcherId, Watches, rearm};
 use quorate_core::znode::Stat;
 
-use super::subscribers::{Attached, WaitingRead};
+use super::subscribers::{Attached, DeferredRead};
 use super::{Inner, LocalState};
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
@@ -28,7 +28,7 @@ const NO_TRANSACTION: Zxid = Zxid(u64::MAX);
 
 /// Number of connections to wake at a time for an event. Waking in small batches keeps each connection's
 /// memory in the CPU cache, and lets the first frames be sent while later ones are still being encoded.
-const WOKEN_AT_ONCE: usize = 16;
+const WAKE_BATCH: usize = 16;
 
 /// A connection that can have watches. Unary watches have no session.
 #[derive(Debug)]
@@ -78,8 +78,8 @@ impl LocalState {
         let Some(attached) = attached else { return true };
         match attached.in_flight.ends() {
             Some(_) if attached.reads.len() >= waiting_max => return false,
-            Some((_, behind)) => {
-                attached.reads.push_back(WaitingRead { behind, xid, request: request.clone() });
+            Some((_, after_write)) => {
+                attached.reads.push_back(DeferredRead { after_write, xid, request: request.clone() });
             }
             None => self.read_all(&mut inner, session, [(xid, request)]),
         }
@@ -87,13 +87,13 @@ impl LocalState {
     }
 
     /// Runs the reads deferred by [`LocalState::read_for_session`] whose preceding writes have been applied.
-    pub(super) fn read_behind_writes(&self, inner: &mut Inner, session: SessionId) {
+    pub(super) fn run_deferred_reads(&self, inner: &mut Inner, session: SessionId) {
         let Some(attached) = inner.attached.get_mut(&session) else { return };
         let due = match attached.in_flight.ends() {
-            Some((first, _)) => attached.reads.partition_point(|read| read.behind < first),
+            Some((first, _)) => attached.reads.partition_point(|read| read.after_write < first),
             None => attached.reads.len(),
         };
-        let due: Vec<WaitingRead> = attached.reads.drain(..due).collect();
+        let due: Vec<DeferredRead> = attached.reads.drain(..due).collect();
         self.read_all(inner, session, due.iter().map(|read| (read.xid, &read.request)));
     }
 
@@ -212,8 +212,8 @@ impl LocalState {
     /// queued.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
         let inner = self.lock();
-        let hearer = inner.watchers.get(&watcher)?;
-        (hearer.outbox.depth() == 0).then(|| Position::after(inner.state.zxid()))
+        let known = inner.watchers.get(&watcher)?;
+        (known.outbox.depth() == 0).then(|| Position::after(inner.state.zxid()))
     }
 
     /// Removes a watcher and its watches.
@@ -251,12 +251,12 @@ impl LocalState {
     pub async fn run_wakes(self: Arc<Self>) {
         loop {
             let woken: Vec<Outbox> = {
-                let sleepers = &mut self.lock().sleepers;
-                let count = sleepers.len().min(WOKEN_AT_ONCE);
-                sleepers.drain(..count).collect()
+                let pending_wakes = &mut self.lock().pending_wakes;
+                let count = pending_wakes.len().min(WAKE_BATCH);
+                pending_wakes.drain(..count).collect()
             };
             if woken.is_empty() {
-                self.sleepers.notified().await;
+                self.pending_wakes.notified().await;
                 continue;
             }
             woken.iter().for_each(Outbox::wake);
@@ -268,20 +268,20 @@ impl LocalState {
 
 impl Inner {
     pub(super) fn fire(&mut self, changes: &[Change]) {
-        let Inner { state, watches, watchers, sleepers, .. } = self;
-        let mut told = 0;
+        let Inner { state, watches, watchers, pending_wakes, .. } = self;
+        let mut notified_count = 0;
         for change in changes {
             watches.trigger(change, &mut |watcher, event, list| {
                 let Some(Watcher { outbox, identities }) = watchers.get(&watcher) else { return };
-                let Some(event) = left_by_roles(state, change, event, identities) else { return };
+                let Some(event) = filter_by_roles(state, change, event, identities) else { return };
                 if !acl::permits(list, Permissions::READ, identities) {
                     return;
                 }
-                told += 1;
-                if told <= WOKEN_AT_ONCE {
+                notified_count += 1;
+                if notified_count <= WAKE_BATCH {
                     outbox.push(Outgoing::Event(event));
                 } else if outbox.push_quietly(Outgoing::Event(event)) == Pushed::First {
-                    sleepers.push_back(outbox.clone());
+                    pending_wakes.push_back(outbox.clone());
                 }
             });
         }
@@ -305,7 +305,7 @@ impl Inner {
         match request {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {
                 quorate_core::path::validate(path)?;
-                self.check_room(watcher, path, *kind)?;
+                self.check_new_watch(watcher, path, *kind)?;
                 if let Some(since) = since
                     && self.replay(outbox, caller, *id, path, *kind, *since, *with_value)?
                 {
@@ -327,8 +327,8 @@ impl Inner {
             }
             _ => {
                 let result = self.state.read(request, caller);
-                if let Some((id, path, kind)) = watch_to_leave(request, &result) {
-                    self.check_room(watcher, path, kind)?;
+                if let Some((id, path, kind)) = watch_to_register(request, &result) {
+                    self.check_new_watch(watcher, path, kind)?;
                     self.watches.add(watcher, id, path, kind, false);
                 }
                 result
@@ -338,7 +338,7 @@ impl Inner {
 
     /// Rejects a watch that would exceed a limit or quota. A watch that is already registered is not counted
     /// again.
-    fn check_room(&self, watcher: WatcherId, path: &str, kind: WatchKind) -> Result<(), Error> {
+    fn check_new_watch(&self, watcher: WatcherId, path: &str, kind: WatchKind) -> Result<(), Error> {
         match self.watches.contains(watcher, path, Some(kind)) {
             true => Ok(()),
             false => self.watches.check_room(watcher, 1).and_then(|()| self.watches.check_quota(path)),
@@ -362,7 +362,7 @@ impl Inner {
         let once = !matches!(kind, WatchKind::Persistent | WatchKind::Recursive);
         for change in self.state.changes_since(since)? {
             for (event, list) in Watches::replay(id, path, kind, with_value, &change) {
-                let event = left_by_roles(&self.state, &change, event, caller.identities);
+                let event = filter_by_roles(&self.state, &change, event, caller.identities);
                 if let Some(event) = event
                     && acl::permits(&list, Permissions::READ, caller.identities)
                 {
@@ -382,7 +382,7 @@ impl Inner {
 
 /// Filters an event by the caller's roles. Returns `None` if they deny reading the event's path. For a change
 /// to an unreadable child, returns the event without the child's stat and value.
-fn left_by_roles(
+fn filter_by_roles(
     state: &State,
     change: &Change,
     event: WatchEvent,
@@ -401,7 +401,7 @@ fn left_by_roles(
 
 /// Returns the watch that a read registers: a data or child watch only on success, an exists watch on a
 /// missing node too.
-fn watch_to_leave<'a>(
+fn watch_to_register<'a>(
     request: &'a ReadRequest,
     result: &Result<ReadResult, Error>,
 ) -> Option<(WatchId, &'a str, WatchKind)> {

@@ -20,13 +20,13 @@ pub struct InFlight {
 type Write = (WriteNumber, Bytes, usize);
 
 /// Maximum bytes that a reply adds per operation, beyond the data in the request.
-const ANSWER_BYTES: usize = 256;
+const REPLY_OVERHEAD: usize = 256;
 
 impl InFlight {
     /// Adds the next write, which contains `operations` operations. Write numbers must be consecutive.
     pub fn push(&mut self, number: WriteNumber, command: Bytes, operations: usize) {
         debug_assert!(self.writes.back().is_none_or(|(last, _, _)| last.next() == number));
-        let weight = command.len() + ANSWER_BYTES * operations;
+        let weight = command.len() + REPLY_OVERHEAD * operations;
         self.weight += weight;
         self.writes.push_back((number, command, weight));
     }
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_applied_write_is_forgotten_with_all_before_it() {
+    fn applying_a_write_removes_it_and_all_earlier_writes() {
         let mut in_flight = InFlight::default();
         for number in 1..=4 {
             in_flight.push(WriteNumber(number), Bytes::from_static(b"xy"), 0);

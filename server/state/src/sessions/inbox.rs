@@ -79,14 +79,14 @@ pub struct Waiting {
     /// The request.
     pub incoming: Incoming,
     /// The permit for the request's bytes. Only large requests have one.
-    _room: Option<OwnedSemaphorePermit>,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 /// The frontend's end of the queue.
 #[derive(Clone, Debug)]
 pub struct InboxSender {
     requests: mpsc::Sender<Waiting>,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
 }
 
 /// The coordinator's end of the queue.
@@ -99,7 +99,7 @@ pub struct Gone;
 /// Creates a connection's inbox.
 pub fn inbox() -> (InboxSender, InboxReceiver) {
     let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
-    (InboxSender { requests, room: Arc::new(Semaphore::new(BYTES_MAX as usize)) }, receiver)
+    (InboxSender { requests, capacity: Arc::new(Semaphore::new(BYTES_MAX as usize)) }, receiver)
 }
 
 impl InboxSender {
@@ -112,17 +112,17 @@ impl InboxSender {
     /// If the future is dropped, the request is not queued.
     pub async fn send(&self, incoming: Incoming) -> Result<(), Gone> {
         let bytes = weight(&incoming);
-        let room = if bytes < LARGE {
+        let capacity = if bytes < LARGE {
             None
         } else {
             // A request larger than the byte limit takes the whole limit.
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_MAX);
             tokio::select! {
-                room = self.room.clone().acquire_many_owned(bytes) => Some(room.map_err(|_| Gone)?),
+                capacity = self.capacity.clone().acquire_many_owned(bytes) => Some(capacity.map_err(|_| Gone)?),
                 () = self.requests.closed() => return Err(Gone),
             }
         };
-        self.requests.send(Waiting { incoming, _room: room }).await.map_err(|_| Gone)
+        self.requests.send(Waiting { incoming, _permit: capacity }).await.map_err(|_| Gone)
     }
 }
 
@@ -131,9 +131,11 @@ fn weight(incoming: &Incoming) -> usize {
     match incoming {
         Incoming::Write { operation, .. } => weight_of_operation(operation),
         Incoming::Read { request, .. } => weight_of_read(request),
-        Incoming::Rearm { watches, .. } => watches.iter().map(|(_, path)| PART + path.len()).sum(),
+        Incoming::Rearm { watches, .. } => {
+            watches.iter().map(|(_, path)| ELEMENT_OVERHEAD + path.len()).sum()
+        }
         Incoming::Identified { identities, .. } => {
-            identities.iter().map(|Identity { scheme, id }| PART + scheme.len() + id.len()).sum()
+            identities.iter().map(|Identity { scheme, id }| ELEMENT_OVERHEAD + scheme.len() + id.len()).sum()
         }
         Incoming::Refused { error, .. } => error.detail.len(),
         Incoming::Heartbeat { .. } => 0,
@@ -141,7 +143,7 @@ fn weight(incoming: &Incoming) -> usize {
 }
 
 /// Estimated overhead in bytes for each element of a request, such as an ACL entry or a multi operation.
-const PART: usize = 128;
+const ELEMENT_OVERHEAD: usize = 128;
 
 fn weight_of_operation(operation: &Operation) -> usize {
     match operation {
@@ -149,7 +151,9 @@ fn weight_of_operation(operation: &Operation) -> usize {
         Operation::SetData { path, data, .. } => path.len() + length(data),
         Operation::SetAcl { path, acl, .. } => path.len() + weight_of_acl(acl),
         Operation::Delete { path, .. } | Operation::DeleteRecursive { path, .. } => path.len(),
-        Operation::Multi(operations) => operations.iter().map(|part| PART + weight_of_part(part)).sum(),
+        Operation::Multi(operations) => {
+            operations.iter().map(|part| ELEMENT_OVERHEAD + weight_of_part(part)).sum()
+        }
         Operation::Refused(error) => error.detail.len(),
         // These operations are small or internal to the cluster.
         Operation::OpenSession { .. }
@@ -183,7 +187,7 @@ fn weight_of_create(create: &Create) -> usize {
 }
 
 fn weight_of_acl(acl: &[AclEntry]) -> usize {
-    acl.iter().map(|entry| PART + entry.scheme.len() + entry.id.len()).sum()
+    acl.iter().map(|entry| ELEMENT_OVERHEAD + entry.scheme.len() + entry.id.len()).sum()
 }
 
 fn length(data: &Option<Bytes>) -> usize {
@@ -192,7 +196,9 @@ fn length(data: &Option<Bytes>) -> usize {
 
 fn weight_of_read(request: &ReadRequest) -> usize {
     match request {
-        ReadRequest::Multi(requests) => requests.iter().map(|request| PART + weight_of_read(request)).sum(),
+        ReadRequest::Multi(requests) => {
+            requests.iter().map(|request| ELEMENT_OVERHEAD + weight_of_read(request)).sum()
+        }
         ReadRequest::List { path, after, .. } => path.len() + after.as_ref().map_or(0, String::len),
         ReadRequest::Ephemerals { prefix: path }
         | ReadRequest::Get { path, .. }
@@ -220,15 +226,15 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_requests_wait_for_room_and_the_room_comes_back() {
+    async fn large_requests_wait_until_capacity_is_released() {
         let (sender, mut receiver) = inbox();
         for _ in 0..7 {
             sender.send(write(1 << 20)).await.expect("the queue has capacity");
         }
-        let patience = std::time::Duration::from_secs(60);
+        let timeout = std::time::Duration::from_secs(60);
         let mut next = std::pin::pin!(sender.send(write(1 << 20)));
         assert!(
-            tokio::time::timeout(patience, &mut next).await.is_err(),
+            tokio::time::timeout(timeout, &mut next).await.is_err(),
             "the eighth request exceeds the 8 MiB limit"
         );
         drop(receiver.recv().await);
@@ -236,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_for_room_hears_of_the_end() {
+    async fn a_blocked_sender_fails_when_the_receiver_is_dropped() {
         let (sender, receiver) = inbox();
         sender.send(write(100 << 20)).await.expect("an empty queue accepts a request of any size");
         let waits = sender.send(write(1 << 20));

@@ -22,12 +22,12 @@ const BYTES_MAX: usize = 64 << 20;
 
 /// Reads are served only while the queue holds fewer bytes than this. Events and replies to writes are always
 /// queued.
-const ROOM_BYTES: usize = 8 << 20;
+const READ_BYTES_MAX: usize = 8 << 20;
 /// Reads are served only while the queue holds fewer messages than this.
-const ROOM_MESSAGES: usize = 32 * 1024;
+const READ_MESSAGES_MAX: usize = 32 * 1024;
 
 /// Maximum total bytes of replies to requests that were admitted but have not completed yet. Together with
-/// [`ROOM_BYTES`], this stays below [`BYTES_MAX`].
+/// [`READ_BYTES_MAX`], this stays below [`BYTES_MAX`].
 pub const PROMISED_BYTES: usize = 48 << 20;
 
 /// The reader stops adding messages to a batch once it holds this many bytes.
@@ -69,7 +69,7 @@ pub enum Pushed {
     /// The queue was empty, so its reader may be asleep.
     First,
     /// Other messages are queued before this one, or a wake-up is already pending.
-    Behind,
+    Queued,
     /// The queue is closed.
     Closed,
 }
@@ -96,7 +96,7 @@ pub struct OutboxSignal {
 struct Shared {
     queue: Mutex<Queue>,
     /// The metric that counts outbox overflows.
-    cut_off: Option<IntCounter>,
+    overflows: Option<IntCounter>,
     ready: Notify,
     /// Notified when the queue is closed.
     closed: Notify,
@@ -119,13 +119,13 @@ enum End {
     /// The client closed the connection gracefully.
     Finished,
     /// The server closes the connection with this error.
-    Because(Error),
+    Failed(Error),
 }
 
-/// Creates a connection's outbox. `cut_off` is incremented if it overflows.
-pub fn outbox(cut_off: Option<&IntCounter>) -> (Outbox, OutboxReader) {
+/// Creates a connection's outbox. `overflows` is incremented if it overflows.
+pub fn outbox(overflows: Option<&IntCounter>) -> (Outbox, OutboxReader) {
     let shared = Arc::new(Shared {
-        cut_off: cut_off.cloned(),
+        overflows: overflows.cloned(),
         queue: Mutex::default(),
         ready: Notify::new(),
         closed: Notify::new(),
@@ -160,18 +160,18 @@ impl Outbox {
         queue.messages.push_back(message);
         if queue.messages.len() > MESSAGES_MAX || queue.bytes > BYTES_MAX {
             queue.messages.clear();
-            queue.closed = Some(End::Because(Error::new(
+            queue.closed = Some(End::Failed(Error::new(
                 ErrorKind::Overloaded,
                 format!(
                     "client reads too slowly: over {MESSAGES_MAX} messages or {BYTES_MAX} bytes are queued"
                 ),
             )));
             drop(queue);
-            self.shared.cut_off.iter().for_each(IntCounter::inc);
+            self.shared.overflows.iter().for_each(IntCounter::inc);
             self.end();
             return Pushed::Closed;
         }
-        if is_first { Pushed::First } else { Pushed::Behind }
+        if is_first { Pushed::First } else { Pushed::Queued }
     }
 
     /// Wakes the reader.
@@ -189,7 +189,7 @@ impl Outbox {
 
     /// Closes the queue. The reader receives the queued messages and then `reason`.
     pub fn close(&self, reason: Error) {
-        self.shared.lock().closed.get_or_insert(End::Because(reason));
+        self.shared.lock().closed.get_or_insert(End::Failed(reason));
         self.end();
     }
 
@@ -208,7 +208,7 @@ impl Outbox {
     /// regardless.
     pub fn has_room(&self) -> bool {
         let queue = self.shared.lock();
-        queue.closed.is_some() || (queue.bytes < ROOM_BYTES && queue.messages.len() < ROOM_MESSAGES)
+        queue.closed.is_some() || (queue.bytes < READ_BYTES_MAX && queue.messages.len() < READ_MESSAGES_MAX)
     }
 
     /// Returns whether the queue has exceeded half of its message or byte limit.
@@ -315,9 +315,9 @@ impl Shared {
         if !queue.messages.is_empty() {
             let mut bytes = 0;
             let fitting = queue.messages.iter().take(max).take_while(|message| {
-                let is_room = bytes < TAKE_BYTES;
+                let fits = bytes < TAKE_BYTES;
                 bytes += weight(message);
-                is_room
+                fits
             });
             let count = fitting.count();
             let taken: Vec<Outgoing> = queue.messages.drain(..count).collect();
@@ -328,7 +328,7 @@ impl Shared {
         match &queue.closed {
             None => None,
             Some(End::Finished) => Some(Ok(Vec::new())),
-            Some(End::Because(reason)) => Some(Err(reason.clone())),
+            Some(End::Failed(reason)) => Some(Err(reason.clone())),
         }
     }
 

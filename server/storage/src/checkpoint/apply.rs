@@ -35,7 +35,7 @@ pub fn plan(
         let upper = database.block_above(&first.key)?;
         let inside = |change: &RecordWrite| upper.as_ref().is_none_or(|(upper, _)| change.key < upper[..]);
         let count = rest.iter().take_while(|change| inside(change)).count();
-        let (here, behind) = rest.split_at(count);
+        let (here, following) = rest.split_at(count);
         let updated = update(database, &first.key, block.as_ref(), here)?;
         bytes += bytes_of(&updated);
         growth += growth_of(block.as_ref(), &updated);
@@ -43,7 +43,7 @@ pub fn plan(
             return Ok(None);
         }
         writes.extend(updated);
-        rest = behind;
+        rest = following;
     }
     Ok(Some(Plan { writes, growth }))
 }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_several_changes_to_a_key_the_last_counts() {
+    fn sort_keeps_the_last_change_to_each_key() {
         let change = |key: &'static [u8], value: &'static [u8]| RecordWrite {
             key: key.into(),
             value: Some(value.into()),

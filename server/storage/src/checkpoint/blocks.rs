@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_hold_what_a_map_would_through_random_changes() {
+    fn blocks_match_a_map_under_random_changes() {
         let mut random = 12345_u64;
         let mut next = |below: u64| {
             random = random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn blocks_neither_grow_large_nor_fall_apart() {
+    fn blocks_neither_grow_too_large_nor_fragment() {
         let write = |number: u32, size: usize| RecordWrite {
             key: number.to_be_bytes().to_vec().into(),
             value: Some(vec![7; size].into()),
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_under_another_key_or_with_a_flipped_bit_is_refused() {
+    fn a_block_with_a_wrong_key_or_flipped_bit_is_rejected() {
         let mut builder = BlockBuilder::default();
         builder.push(b"a", b"1");
         let BlockWrite { key, value } = builder.finish().expect("a block");

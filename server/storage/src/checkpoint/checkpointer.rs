@@ -54,10 +54,10 @@ type Work = Box<dyn FnOnce() + Send>;
 #[derive(Clone)]
 pub struct Checkpointer {
     store: Arc<dyn CheckpointStore>,
-    hand: Arc<Hand>,
+    worker: Arc<Worker>,
 }
 
-enum Hand {
+enum Worker {
     Thread { queue: Option<mpsc::Sender<Work>>, thread: Mutex<Option<JoinHandle<()>>> },
     Inline,
 }
@@ -65,8 +65,8 @@ enum Hand {
 impl Checkpointer {
     /// Creates the checkpointer and, with [`WorkMode::Thread`], starts its thread.
     pub fn start(store: Arc<dyn CheckpointStore>, mode: WorkMode) -> std::io::Result<Checkpointer> {
-        let hand = match mode {
-            WorkMode::Inline => Hand::Inline,
+        let worker = match mode {
+            WorkMode::Inline => Worker::Inline,
             WorkMode::Thread => {
                 let (sender, mut receiver) = mpsc::channel::<Work>(QUEUE);
                 let own = store.clone();
@@ -87,10 +87,10 @@ impl Checkpointer {
                             });
                         }
                     })?;
-                Hand::Thread { queue: Some(sender), thread: Mutex::new(Some(thread)) }
+                Worker::Thread { queue: Some(sender), thread: Mutex::new(Some(thread)) }
             }
         };
-        Ok(Checkpointer { store, hand: Arc::new(hand) })
+        Ok(Checkpointer { store, worker: Arc::new(worker) })
     }
 
     /// Writes a durable checkpoint of the view that `source` freezes. Returns `None` if there is nothing to
@@ -122,17 +122,17 @@ impl Checkpointer {
         work: impl FnOnce(&dyn CheckpointStore) -> T + Send + 'static,
     ) -> Result<T, CheckpointError> {
         let store = self.store.clone();
-        match &*self.hand {
-            Hand::Inline => Ok(work(store.as_ref())),
-            Hand::Thread { queue, .. } => {
-                let (done, answer) = oneshot::channel();
+        match &*self.worker {
+            Worker::Inline => Ok(work(store.as_ref())),
+            Worker::Thread { queue, .. } => {
+                let (done, result) = oneshot::channel();
                 let work: Work = Box::new(move || {
                     // The receiver is gone if the caller was cancelled.
                     drop(done.send(work(store.as_ref())));
                 });
                 let queue = queue.as_ref().ok_or(CheckpointError::Stopped)?;
                 queue.send(work).await.map_err(|_| CheckpointError::Stopped)?;
-                answer.await.map_err(|_| CheckpointError::Stopped)
+                result.await.map_err(|_| CheckpointError::Stopped)
             }
         }
     }
@@ -143,10 +143,10 @@ impl Checkpointer {
     }
 }
 
-impl Drop for Hand {
+impl Drop for Worker {
     /// Waits for the queued jobs to finish, so that the directory is never open twice.
     fn drop(&mut self) {
-        let Hand::Thread { queue, thread } = self else { return };
+        let Worker::Thread { queue, thread } = self else { return };
         queue.take();
         let thread = thread.get_mut().map_or(None, Option::take);
         if let Some(thread) = thread

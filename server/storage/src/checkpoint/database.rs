@@ -22,7 +22,7 @@
 //! garbage collection (replacing a page also collects some), so it is disabled, and writers flush after
 //! [`UNDRAINED_MAX`] bytes.
 //!
-//! Smaller workarounds are explained where they are implemented: [`remove_half_written`], [`open_apart`],
+//! Smaller workarounds are explained where they are implemented: [`remove_half_written`], [`open_on_new_thread`],
 //! [`guarded`], [`collect_garbage`], [`sled_error`], [`Database::block_above`] and `Database::drop`.
 
 use std::fs::File;
@@ -57,7 +57,7 @@ const LOCK_WAIT: Duration = Duration::from_millis(25);
 const HALF_WRITTEN: &str = ".generating";
 
 /// The prefix of an OS error that sled has converted to a string.
-const SYSTEMS_WORD: &str = "Os { code:";
+const OS_ERROR_PREFIX: &str = "Os { code:";
 
 const META: &[u8] = &[0, b'm'];
 /// All keys above this one belong to blocks.
@@ -98,12 +98,12 @@ impl Database {
         remove_half_written(path)?;
         let is_new = !Database::exists(path);
         if !is_new {
-            sync_file(&path.join("db")).inspect_err(|_| distrust_cache(path))?;
+            sync_file(&path.join("db")).inspect_err(|_| evict_page_cache(path))?;
         }
         let config =
             sled::Config::new().path(path).cache_capacity(CACHE).segment_size(SEGMENT).flush_every_ms(None);
         for _ in 0..LOCK_TRIES {
-            match open_apart(path, &config)? {
+            match open_on_new_thread(path, &config)? {
                 Ok(tree) => {
                     if is_new {
                         // sled does not sync its config file, and cannot open the database if that file is
@@ -213,7 +213,7 @@ impl Database {
 
     fn sync_files(&self) -> Result<(), CheckpointError> {
         let synced = self.sync_blobs().and_then(|()| sync_file(&self.path.join("db")));
-        synced.and_then(|()| sync_directory(&self.path)).inspect_err(|_| distrust_cache(&self.path))
+        synced.and_then(|()| sync_directory(&self.path)).inspect_err(|_| evict_page_cache(&self.path))
     }
 
     fn sync_blobs(&self) -> Result<(), CheckpointError> {
@@ -253,7 +253,7 @@ impl Database {
         let done = done.inspect_err(|_| self.is_broken.store(true, Ordering::Relaxed))?;
         done.map_err(|error| sled_error(&self.path, error)).inspect_err(|error| {
             if matches!(error, CheckpointError::Io { .. }) {
-                distrust_cache(&self.path);
+                evict_page_cache(&self.path);
             }
         })
     }
@@ -302,7 +302,7 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
 ///
 /// On the first open, sled allocates 19 MB of zeroed histograms that it never uses. They stay non-resident
 /// only if the allocator knows that the memory is fresh, which is the case on a new thread.
-fn open_apart(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
+fn open_on_new_thread(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
             .name("open-checkpoint".into())
@@ -327,7 +327,7 @@ fn sled_error(path: &Path, error: sled::Error) -> CheckpointError {
         // sled reports corruption as an I/O error without an OS error code. It reports an earlier OS error as
         // a string that contains the code.
         sled::Error::Io(source)
-            if source.raw_os_error().is_some() || source.to_string().starts_with(SYSTEMS_WORD) =>
+            if source.raw_os_error().is_some() || source.to_string().starts_with(OS_ERROR_PREFIX) =>
         {
             CheckpointError::io("access", path)(source)
         }
@@ -343,7 +343,7 @@ fn sync_file(path: &Path) -> Result<(), CheckpointError> {
 ///
 /// After a failed write-back, the kernel keeps the pages and marks them clean. Evicting them ensures that the
 /// next startup verifies the digest against the data that is really on disk.
-fn distrust_cache(path: &Path) {
+fn evict_page_cache(path: &Path) {
     let names = DiskFiles.list(path).unwrap_or_default();
     for file in names.iter().filter_map(|name| File::open(path.join(name)).ok()) {
         #[cfg(target_os = "linux")]
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_sync_the_disk_is_read_and_not_the_cache() {
+    fn a_failed_sync_evicts_the_page_cache() {
         const TMPFS: rustix::fs::FsWord = 0x0102_1994;
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("checkpoint");
@@ -397,11 +397,11 @@ mod tests {
         std::fs::rename(&file, path.join("elsewhere")).expect("renamed");
         // Retry, because the kernel does not evict pages that are in use, which happens while other tests
         // write.
-        let lets_go = (0..1000).any(|_| {
+        let is_evicted = (0..1000).any(|_| {
             database.sync().expect_err("the file is missing");
             is_cached(&path.join("elsewhere")) == Some(false)
         });
-        assert!(lets_go);
+        assert!(is_evicted);
         std::fs::rename(path.join("elsewhere"), &file).expect("renamed");
     }
 }

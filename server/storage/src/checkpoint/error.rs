@@ -81,7 +81,7 @@ impl CheckpointError {
 
     /// Returns whether the write failed for lack of disk space. Optional work such as compaction tolerates
     /// this.
-    pub(super) fn is_lack_of_room(&self) -> bool {
+    pub(super) fn is_out_of_space(&self) -> bool {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let CheckpointError::Io { source, .. } = self else { return false };
         matches!(source.kind(), StorageFull | QuotaExceeded | FileTooLarge)

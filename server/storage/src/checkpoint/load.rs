@@ -5,7 +5,7 @@ use quorate_core::state::{State, StateLoader};
 use super::{CheckpointError, CheckpointMeta, CheckpointStore, try_visit};
 use crate::types::LogId;
 
-/// Loads the durable checkpoint, or returns `None` if none exists. `place` names the store in error messages.
+/// Loads the durable checkpoint, or returns `None` if none exists. `label` names the store in error messages.
 /// For `index_seed`, see [`State::with_index_seed`].
 ///
 /// # Errors
@@ -13,16 +13,16 @@ use crate::types::LogId;
 /// `Damaged` if the records are invalid or do not match the checkpoint's zxid and digest.
 pub fn load_state(
     store: &dyn CheckpointStore,
-    place: &std::path::Path,
+    label: &std::path::Path,
     index_seed: u64,
 ) -> Result<Option<(State, CheckpointMeta)>, CheckpointError> {
     let Some(meta) = store.meta()? else { return Ok(None) };
     let mut loader = StateLoader::with_index_seed(index_seed);
     try_visit(store, |key, value| {
-        loader.push(key, value).map_err(|error| CheckpointError::damaged(place, error.to_string()))
+        loader.push(key, value).map_err(|error| CheckpointError::damaged(label, error.to_string()))
     })?;
-    let state = loader.finish().map_err(|error| CheckpointError::damaged(place, error.to_string()))?;
-    check_state(&state, &meta).map_err(|what| CheckpointError::damaged(place, what))?;
+    let state = loader.finish().map_err(|error| CheckpointError::damaged(label, error.to_string()))?;
+    check_state(&state, &meta).map_err(|what| CheckpointError::damaged(label, what))?;
     Ok(Some((state, meta)))
 }
 
@@ -61,19 +61,19 @@ pub(crate) fn check_state(state: &State, meta: &CheckpointMeta) -> Result<(), St
 
 /// Fails if the log was purged beyond the checkpoint. Starting from that checkpoint, or from an empty state,
 /// would silently skip entries.
-pub fn check_reaches(
+pub fn check_covers_purged(
     meta: Option<&CheckpointMeta>,
     log_purged: Option<LogId>,
-    place: &std::path::Path,
+    label: &std::path::Path,
 ) -> Result<(), CheckpointError> {
     let applied = meta.map(|meta| meta.applied.index);
     match log_purged {
         Some(purged) if applied.is_none_or(|applied| applied < purged.index) => {
-            let stands = applied.map_or("there is no checkpoint".into(), |index| {
+            let position = applied.map_or("there is no checkpoint".into(), |index| {
                 format!("the checkpoint is at entry {index}")
             });
-            let what = format!("the log was purged up to entry {}, but {stands}", purged.index);
-            Err(CheckpointError::damaged(place, what))
+            let what = format!("the log was purged up to entry {}, but {position}", purged.index);
+            Err(CheckpointError::damaged(label, what))
         }
         _ => Ok(()),
     }

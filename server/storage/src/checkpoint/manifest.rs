@@ -108,7 +108,7 @@ mod tests {
     use crate::types::{LeaderId, LogId, StoredMembership};
 
     #[test]
-    fn what_was_written_is_read_and_a_flipped_bit_or_a_cut_is_refused() {
+    fn manifest_round_trips_and_corruption_is_detected() {
         let directory = tempfile::tempdir().expect("a directory");
         assert_eq!(Manifest::read(directory.path()).expect("readable"), None);
         let applied = LogId { leader_id: LeaderId::new(3, 1).to_committed(), index: 77 };

@@ -78,7 +78,7 @@ mod tests {
     use openraft::vote::RaftLeaderIdExt;
 
     #[test]
-    fn a_meta_reads_back_and_every_flipped_bit_is_noticed() {
+    fn metadata_round_trips_and_corruption_is_detected() {
         for rules in [Rules::FIRST, rules::NEWEST] {
             let meta = CheckpointMeta {
                 applied: LogId::new(LeaderId::new_committed(3, 1), 99),

@@ -32,7 +32,7 @@ use quorate_core::record::RecordWrite;
 pub use checkpointer::{CheckpointDone, Checkpointer, FrozenSource, WorkMode};
 pub use error::CheckpointError;
 pub(crate) use load::check_state;
-pub use load::{check_reaches, load_state, store_state};
+pub use load::{check_covers_purged, load_state, store_state};
 pub use manifest::Manifest;
 pub use meta::{CheckpointMeta, MetaError};
 pub use panics::abort_on_panic;

@@ -19,9 +19,9 @@ thread_local! {
 /// Installs a panic hook that prints the panic and aborts the process, except inside [`catch`]. Call this
 /// from `main`.
 pub fn abort_on_panic() {
-    let say = std::panic::take_hook();
+    let default_hook = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        say(panic);
+        default_hook(panic);
         if !IS_CAUGHT.get() {
             std::process::abort();
         }

@@ -232,8 +232,9 @@ impl Merge {
     pub fn open(directory: &Path, runs: &Range<u32>) -> Result<Merge, CheckpointError> {
         let runs: Vec<Run> =
             runs.clone().map(|number| Run::open(directory, number)).collect::<Result<_, _>>()?;
-        let head =
-            |(place, run): (usize, &Run)| Some(Reverse((run.next.as_ref()?.key.clone(), Reverse(place))));
+        let head = |(run_index, run): (usize, &Run)| {
+            Some(Reverse((run.next.as_ref()?.key.clone(), Reverse(run_index))))
+        };
         let heads = runs.iter().enumerate().filter_map(head).collect();
         Ok(Merge { runs, heads })
     }
@@ -254,13 +255,13 @@ impl Merge {
 
     fn pop(&mut self) -> Result<Option<RecordWrite>, CheckpointError> {
         let Some(mut head) = self.heads.peek_mut() else { return Ok(None) };
-        let Reverse((_, Reverse(place))) = &*head;
-        let place = *place;
-        let run = &mut self.runs[place];
+        let Reverse((_, Reverse(run_index))) = &*head;
+        let run_index = *run_index;
+        let run = &mut self.runs[run_index];
         let change = run.next.take();
         run.advance()?;
         match &run.next {
-            Some(next) => *head = Reverse((next.key.clone(), Reverse(place))),
+            Some(next) => *head = Reverse((next.key.clone(), Reverse(run_index))),
             None => drop(PeekMut::pop(head)),
         }
         Ok(change)
@@ -285,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merge_is_sorted_and_the_latest_change_of_a_key_counts() {
+    fn a_merge_is_sorted_and_the_newest_change_wins() {
         let directory = tempfile::tempdir().expect("a directory");
         let runs = [
             vec![write_of(1, Some(1)), write_of(3, Some(1)), write_of(9, Some(1))],

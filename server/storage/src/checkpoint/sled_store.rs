@@ -37,7 +37,7 @@ use crate::files::{self, DiskFiles, Files};
 
 const CURRENT: &str = "CURRENT";
 /// Staged changes are buffered in memory up to this many bytes, then spilled to a run file.
-const GATHER_BYTES: usize = 8 << 20;
+const BUFFER_BYTES: usize = 8 << 20;
 /// A checkpoint that rewrites more bytes of blocks than this is committed as runs. A larger batch would fill
 /// too many of sled's buffers at once (see [`super::database`]).
 const BATCH_BYTES: usize = 2 << 20;
@@ -57,7 +57,7 @@ struct Shared {
     /// The current checkpoint's database, or `None` while idle. Lock order: `open` before `current`.
     open: Mutex<Option<Arc<Database>>>,
     current: Mutex<Current>,
-    gather_bytes: usize,
+    buffer_bytes: usize,
     batch_bytes: usize,
 }
 
@@ -71,7 +71,7 @@ struct Current {
     blocks_bytes: u64,
     /// Incremented by every `begin` and every replacement. Only the latest ticket is valid.
     ticket: u64,
-    gathering: Gathering,
+    staged: Staged,
 }
 
 impl Current {
@@ -81,7 +81,7 @@ impl Current {
 }
 
 #[derive(Default)]
-struct Gathering {
+struct Staged {
     changes: Vec<RecordWrite>,
     bytes: usize,
     /// The number of the next run to write. It follows the runs of earlier checkpoints.
@@ -91,13 +91,13 @@ struct Gathering {
 impl SledCheckpoints {
     /// Opens or creates the store in `directory`, and cleans up after any operation that a crash interrupted.
     pub fn open(directory: &Path) -> Result<SledCheckpoints, CheckpointError> {
-        SledCheckpoints::open_sized(directory, GATHER_BYTES, BATCH_BYTES)
+        SledCheckpoints::open_sized(directory, BUFFER_BYTES, BATCH_BYTES)
     }
 
     /// Like [`SledCheckpoints::open`] with custom size limits, so that tests can exercise large checkpoints.
     pub fn open_sized(
         directory: &Path,
-        gather_bytes: usize,
+        buffer_bytes: usize,
         batch_bytes: usize,
     ) -> Result<SledCheckpoints, CheckpointError> {
         make_directory(directory)?;
@@ -120,13 +120,12 @@ impl SledCheckpoints {
         };
         runs::remove_all_but(directory, &runs)?;
         remove_others(directory, number)?;
-        let current =
-            Current { number, meta, runs, blocks_bytes: 0, ticket: 0, gathering: Gathering::default() };
+        let current = Current { number, meta, runs, blocks_bytes: 0, ticket: 0, staged: Staged::default() };
         let shared = Shared {
             directory: directory.to_path_buf(),
             open: Mutex::new(Some(Arc::new(database))),
             current: Mutex::new(current),
-            gather_bytes,
+            buffer_bytes,
             batch_bytes,
         };
         Ok(SledCheckpoints(Arc::new(shared)))
@@ -153,13 +152,13 @@ impl SledCheckpoints {
         self.0.current()
     }
 
-    fn write(&self, mut gathering: Gathering, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
+    fn write(&self, mut staged: Staged, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let shared = &self.0;
         let before = self.current().runs.clone();
-        if before.is_empty() && gathering.next_run == before.end {
-            sort(&mut gathering.changes);
+        if before.is_empty() && staged.next_run == before.end {
+            sort(&mut staged.changes);
             let database = shared.database()?;
-            if let Some(plan) = plan(&database, &gathering.changes, shared.batch_bytes)? {
+            if let Some(plan) = plan(&database, &staged.changes, shared.batch_bytes)? {
                 database.commit(plan.writes, meta)?;
                 let mut current = self.current();
                 current.meta = Some(meta.clone());
@@ -167,9 +166,9 @@ impl SledCheckpoints {
                 return Ok(());
             }
         }
-        shared.spill(&mut gathering)?;
+        shared.spill(&mut staged)?;
         sync_directory(&shared.directory)?;
-        shared.decide(before.start..gathering.next_run, meta)?;
+        shared.commit_runs(before.start..staged.next_run, meta)?;
         self.compact(meta)
     }
 
@@ -181,7 +180,7 @@ impl SledCheckpoints {
             let current = self.current();
             // Assume a minimum size for the blocks. A small tree's runs mostly hold short-lived change log
             // records.
-            let blocks_min = (RUNS_MAX * self.0.gather_bytes) as u64;
+            let blocks_min = (RUNS_MAX * self.0.buffer_bytes) as u64;
             (current.runs.clone(), current.blocks_bytes.max(blocks_min))
         };
         let bytes = runs::bytes(directory, &runs)?;
@@ -192,10 +191,10 @@ impl SledCheckpoints {
             return Ok(());
         }
         let merged = runs.end..runs.end + 1;
-        if self.0.if_room(bytes, || runs::merge(directory, &runs, merged.start))?.is_none() {
+        if self.0.if_space_available(bytes, || runs::merge(directory, &runs, merged.start))?.is_none() {
             return Ok(());
         }
-        self.0.decide(merged.clone(), meta)?;
+        self.0.commit_runs(merged.clone(), meta)?;
         runs::remove_all_but(directory, &merged)?;
         let bytes = runs::bytes(directory, &merged)?;
         if bytes > blocks_bytes {
@@ -209,7 +208,9 @@ impl SledCheckpoints {
     /// full disk.
     fn apply_runs(&self, runs_bytes: u64, meta: &CheckpointMeta) -> Result<bool, CheckpointError> {
         let bytes = runs_bytes.saturating_add(self.current().blocks_bytes);
-        let Some(applied) = self.0.if_room(bytes, || self.applied(meta))? else { return Ok(false) };
+        let Some(applied) = self.0.if_space_available(bytes, || self.applied(meta))? else {
+            return Ok(false);
+        };
         applied.finish()?;
         Ok(true)
     }
@@ -254,25 +255,25 @@ impl Shared {
     }
 
     /// Takes the changes staged for `ticket`.
-    fn take(&self, ticket: Ticket) -> Result<Gathering, CheckpointError> {
+    fn take(&self, ticket: Ticket) -> Result<Staged, CheckpointError> {
         let mut current = self.current();
         if current.ticket != ticket.0 {
             return Err(CheckpointError::Superseded);
         }
-        Ok(std::mem::take(&mut current.gathering))
+        Ok(std::mem::take(&mut current.staged))
     }
 
-    fn put_back(&self, ticket: Ticket, gathering: Gathering) -> Result<(), CheckpointError> {
+    fn put_back(&self, ticket: Ticket, staged: Staged) -> Result<(), CheckpointError> {
         let mut current = self.current();
         if current.ticket != ticket.0 {
             return Err(CheckpointError::Superseded);
         }
-        current.gathering = gathering;
+        current.staged = staged;
         Ok(())
     }
 
     /// Commits `runs` and `meta` by replacing the manifest atomically and durably.
-    fn decide(&self, runs: Range<u32>, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
+    fn commit_runs(&self, runs: Range<u32>, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let checkpoint = self.current().number;
         Manifest { checkpoint, runs: runs.clone(), meta: meta.clone() }.write(&self.directory)?;
         let mut current = self.current();
@@ -283,7 +284,7 @@ impl Shared {
 
     /// Runs optional `work` that needs up to `bytes` of disk space, or returns `None` if space is short.
     /// Twice that amount must be free, because the log needs space too.
-    fn if_room<T>(
+    fn if_space_available<T>(
         &self,
         bytes: u64,
         work: impl FnOnce() -> Result<T, CheckpointError>,
@@ -302,7 +303,7 @@ impl Shared {
             return Ok(None);
         }
         match work() {
-            Err(error) if error.is_lack_of_room() => {
+            Err(error) if error.is_out_of_space() => {
                 waits(&error);
                 Ok(None)
             }
@@ -310,12 +311,12 @@ impl Shared {
         }
     }
 
-    fn spill(&self, gathering: &mut Gathering) -> Result<(), CheckpointError> {
-        sort(&mut gathering.changes);
-        runs::write(&self.directory, gathering.next_run, &gathering.changes)?;
-        gathering.next_run += 1;
-        gathering.changes = Vec::new();
-        gathering.bytes = 0;
+    fn spill(&self, staged: &mut Staged) -> Result<(), CheckpointError> {
+        sort(&mut staged.changes);
+        runs::write(&self.directory, staged.next_run, &staged.changes)?;
+        staged.next_run += 1;
+        staged.changes = Vec::new();
+        staged.bytes = 0;
         Ok(())
     }
 }
@@ -328,23 +329,23 @@ impl CheckpointStore for SledCheckpoints {
     fn begin(&self) -> Result<Ticket, CheckpointError> {
         let mut current = self.current();
         current.ticket += 1;
-        current.gathering = Gathering { next_run: current.runs.end, ..Gathering::default() };
+        current.staged = Staged { next_run: current.runs.end, ..Staged::default() };
         Ok(Ticket(current.ticket))
     }
 
     fn stage(&self, ticket: Ticket, writes: Vec<RecordWrite>) -> Result<(), CheckpointError> {
-        let mut gathering = self.0.take(ticket)?;
-        gathering.bytes += writes.iter().map(cost).sum::<usize>();
-        gathering.changes.extend(writes);
-        if gathering.bytes >= self.0.gather_bytes {
-            self.0.spill(&mut gathering)?;
+        let mut staged = self.0.take(ticket)?;
+        staged.bytes += writes.iter().map(cost).sum::<usize>();
+        staged.changes.extend(writes);
+        if staged.bytes >= self.0.buffer_bytes {
+            self.0.spill(&mut staged)?;
         }
-        self.0.put_back(ticket, gathering)
+        self.0.put_back(ticket, staged)
     }
 
     fn commit(&self, ticket: Ticket, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
-        let gathering = self.0.take(ticket)?;
-        self.write(gathering, meta)
+        let staged = self.0.take(ticket)?;
+        self.write(staged, meta)
     }
 
     fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
@@ -449,7 +450,7 @@ impl Replacement for SledReplacement {
             let mut open = self.shared.open();
             let mut current = self.shared.current();
             current.ticket += 1;
-            current.gathering = Gathering::default();
+            current.staged = Staged::default();
             let number = std::mem::replace(&mut current.number, self.number);
             current.meta = Some(meta);
             (current.runs, current.blocks_bytes) = (0..0, self.bytes);
@@ -617,11 +618,11 @@ mod tests {
     }
 
     #[test]
-    fn runs_stay_over_the_blocks_until_they_are_as_large_and_are_read_all_along() {
+    fn runs_are_readable_before_and_after_merging_and_compaction() {
         let directory = tempfile::tempdir().expect("a directory");
         let open = || SledCheckpoints::open_sized(directory.path(), 1000, 1000).expect("opens");
         let mut model = BTreeMap::new();
-        let (mut most_runs, mut times_merged, mut times_applied) = (0, 0, 0);
+        let (mut runs_max, mut times_merged, mut times_applied) = (0, 0, 0);
         let mut store = open();
         for round in 1..=120_u8 {
             let before = store.current().runs.clone();
@@ -629,7 +630,7 @@ mod tests {
             note(&mut model, &changes);
             checkpoint(&store, changes, round.into());
             let runs = store.current().runs.clone();
-            most_runs = most_runs.max(runs.len());
+            runs_max = runs_max.max(runs.len());
             times_merged += usize::from(runs.len() == 1 && before.len() > 1);
             times_applied += usize::from(runs.is_empty() && !before.is_empty());
             if round.is_multiple_of(8) {
@@ -643,13 +644,13 @@ mod tests {
             assert_eq!(contents(&store), model, "round {round}");
         }
         assert!(
-            most_runs > RUNS_MAX / 2 && times_merged > 1 && times_applied > 1,
-            "{most_runs} runs, merged {times_merged} times, applied {times_applied} times"
+            runs_max > RUNS_MAX / 2 && times_merged > 1 && times_applied > 1,
+            "{runs_max} runs, merged {times_merged} times, applied {times_applied} times"
         );
     }
 
     #[test]
-    fn a_small_tree_that_changes_much_stays_in_few_runs_and_gets_no_new_blocks() {
+    fn runs_of_a_small_busy_tree_are_merged_but_not_compacted() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = SledCheckpoints::open_sized(directory.path(), 30_000, 1000).expect("opens");
         let mut model = BTreeMap::new();
@@ -664,7 +665,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_that_a_crash_interrupted_while_they_were_applied_are_read_and_applied_again() {
+    fn a_compaction_interrupted_by_a_crash_is_repeated() {
         let directory = tempfile::tempdir().expect("a directory");
         let open = || SledCheckpoints::open_sized(directory.path(), 1000, 1000).expect("opens");
         let mut model = BTreeMap::new();
@@ -701,7 +702,7 @@ mod tests {
 
     /// Overwriting blocks in place could lose the only copy of their records in a power loss.
     #[test]
-    fn applying_runs_leaves_the_blocks_below_them_as_they_are() {
+    fn compaction_does_not_overwrite_the_old_blocks() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = SledCheckpoints::open_sized(directory.path(), 1000, 50_000).expect("opens");
         let all = |value| (0..250).map(|key| change(key, Some(value))).collect::<Vec<_>>();
@@ -722,22 +723,23 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_room_and_can_wait_is_no_failure() {
+    fn optional_work_is_skipped_when_the_disk_is_full() {
         let directory = tempfile::tempdir().expect("a directory");
         let store = SledCheckpoints::open(directory.path()).expect("opens");
-        let refused = |kind: io::ErrorKind| {
+        let rejected = |kind: io::ErrorKind| {
             let error = CheckpointError::io("write", directory.path())(kind.into());
-            store.0.if_room(1, || Err::<(), _>(error))
+            store.0.if_space_available(1, || Err::<(), _>(error))
         };
-        assert!(matches!(refused(io::ErrorKind::StorageFull), Ok(None)));
-        assert!(refused(io::ErrorKind::Other).is_err(), "other I/O errors are returned");
-        let asked = store.0.if_room(u64::MAX, || -> Result<(), _> { panic!("the work must not start") });
+        assert!(matches!(rejected(io::ErrorKind::StorageFull), Ok(None)));
+        assert!(rejected(io::ErrorKind::Other).is_err(), "other I/O errors are returned");
+        let asked =
+            store.0.if_space_available(u64::MAX, || -> Result<(), _> { panic!("the work must not start") });
         assert!(matches!(asked, Ok(None)));
-        assert!(matches!(store.0.if_room(1, || Ok(7)), Ok(Some(7))));
+        assert!(matches!(store.0.if_space_available(1, || Ok(7)), Ok(Some(7))));
     }
 
     #[test]
-    fn a_manifest_of_a_checkpoint_that_was_replaced_means_nothing() {
+    fn the_manifest_of_a_replaced_checkpoint_is_ignored() {
         let directory = tempfile::tempdir().expect("a directory");
         let open = || SledCheckpoints::open_sized(directory.path(), 1000, 1000).expect("opens");
         let store = open();

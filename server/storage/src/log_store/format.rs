@@ -58,7 +58,7 @@ pub struct SegmentHeader {
 #[derive(Debug, PartialEq, Eq)]
 pub enum SegmentHeaderRead {
     /// The header is valid.
-    Whole(SegmentHeader),
+    Valid(SegmentHeader),
     /// The header has an unsupported format version.
     UnknownVersion(u32),
     /// The header is truncated or corrupt.
@@ -87,7 +87,7 @@ impl SegmentHeader {
             return SegmentHeaderRead::Damaged;
         }
         match u32_at(bytes, 8) {
-            VERSION => SegmentHeaderRead::Whole(SegmentHeader {
+            VERSION => SegmentHeaderRead::Valid(SegmentHeader {
                 number: u64_at(bytes, 16),
                 first_sequence: u64_at(bytes, 24),
             }),
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_of_another_segment_is_not_ours() {
+    fn a_batch_from_another_segment_is_rejected() {
         let mut batch = Batch::new();
         batch.add(&Control::Sealed).expect("fits");
         let bytes = batch.finish(1, 1).expect("fits");
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_of_an_entry_is_noticed() {
+    fn a_flipped_bit_in_an_entry_is_detected() {
         let mut batch = Batch::new();
         let length = batch.add_entry(&entry(7, b"abc")).expect("fits");
         let good = batch.bytes[BATCH_HEADER..BATCH_HEADER + length].to_vec();

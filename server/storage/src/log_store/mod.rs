@@ -37,7 +37,7 @@ use prometheus::Histogram;
 use tokio::sync::{mpsc, oneshot};
 
 pub use error::LogError;
-pub use reader::{LogFigures, LogReader};
+pub use reader::{LogReader, LogStats};
 
 use self::format::SegmentHeader;
 use self::state::State;
@@ -132,11 +132,11 @@ pub struct LogOpened {
 /// A member's log. Implements openraft's [`RaftLogStorage`].
 pub struct LogStore {
     view: Arc<Mutex<View>>,
-    hand: Hand,
+    worker: Worker,
 }
 
 /// A handle for submitting jobs to the writer.
-enum Hand {
+enum Worker {
     Thread { queue: Option<mpsc::Sender<Job>>, thread: Option<JoinHandle<()>> },
     Inline(Box<Mutex<Writer>>),
     Task(mpsc::Sender<Job>),
@@ -177,12 +177,12 @@ impl LogStore {
         let view = Arc::new(Mutex::new(view));
         let mode = options.writer.clone();
         let writer = Writer::new(options, view.clone(), active, state, next_sequence);
-        let hand = match mode {
-            WriterMode::Inline => Hand::Inline(Box::new(Mutex::new(writer))),
+        let worker = match mode {
+            WriterMode::Inline => Worker::Inline(Box::new(Mutex::new(writer))),
             WriterMode::Task(Pace { spawn, pause }) => {
                 let (sender, receiver) = mpsc::channel(QUEUE);
                 spawn(Box::pin(writer.run_paced(receiver, pause)));
-                Hand::Task(sender)
+                Worker::Task(sender)
             }
             WriterMode::Thread => {
                 let (sender, receiver) = mpsc::channel(QUEUE);
@@ -190,10 +190,10 @@ impl LogStore {
                     .name("quorate-log".into())
                     .spawn(move || writer.run(receiver))
                     .map_err(LogError::io("start the writer of", &directory))?;
-                Hand::Thread { queue: Some(sender), thread: Some(thread) }
+                Worker::Thread { queue: Some(sender), thread: Some(thread) }
             }
         };
-        Ok((LogStore { view, hand }, opened))
+        Ok((LogStore { view, worker }, opened))
     }
 
     /// Returns a reader for the log's entries and statistics.
@@ -204,9 +204,9 @@ impl LogStore {
     /// Persists the commit index, which is otherwise written with the next append. Call this on graceful
     /// shutdown, so that the next startup applies all committed entries.
     pub async fn flush(&mut self) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         self.send(Job::Flush { done }, |_| Ok(())).await?;
-        answer.await.unwrap_or_else(|_| Err(writer_gone()))
+        result.await.unwrap_or_else(|_| Err(writer_gone()))
     }
 
     /// Reconciles the log with a checkpoint at `applied`. Call this before Raft starts, to recover from a
@@ -248,19 +248,19 @@ impl LogStore {
     ///
     /// If the future is dropped, either both steps have happened or neither has.
     async fn send(&mut self, job: Job, accept: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
-        let queue = match &self.hand {
-            Hand::Thread { queue, .. } => queue.as_ref(),
-            Hand::Task(queue) => Some(queue),
-            Hand::Inline(_) => None,
+        let queue = match &self.worker {
+            Worker::Thread { queue, .. } => queue.as_ref(),
+            Worker::Task(queue) => Some(queue),
+            Worker::Inline(_) => None,
         };
-        match &self.hand {
-            Hand::Thread { .. } | Hand::Task(_) => {
+        match &self.worker {
+            Worker::Thread { .. } | Worker::Task(_) => {
                 let queue = queue.ok_or_else(writer_gone)?;
-                let place = queue.reserve().await.map_err(|_| writer_gone())?;
+                let permit = queue.reserve().await.map_err(|_| writer_gone())?;
                 self.accept(accept)?;
-                place.send(job);
+                permit.send(job);
             }
-            Hand::Inline(writer) => {
+            Worker::Inline(writer) => {
                 self.accept(accept)?;
                 let mut writer = writer.lock().expect("the writer does not panic");
                 writer.process(&mut vec![job]);
@@ -281,7 +281,7 @@ impl LogStore {
 impl Drop for LogStore {
     /// Waits for the queued jobs to be written, so that the directory is never open twice.
     fn drop(&mut self) {
-        if let Hand::Thread { queue, thread } = &mut self.hand {
+        if let Worker::Thread { queue, thread } = &mut self.worker {
             queue.take();
             if thread.take().map(JoinHandle::join).is_some_and(|ended| ended.is_err()) {
                 tracing::error!("the log's writer panicked");
@@ -303,9 +303,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         self.send(Job::Vote { vote: *vote, done }, |_| Ok(())).await?;
-        answer.await.unwrap_or_else(|_| Err(writer_gone()))
+        result.await.unwrap_or_else(|_| Err(writer_gone()))
     }
 
     /// Updates the commit index in memory. It is persisted with the next batch. Losing it is safe, because

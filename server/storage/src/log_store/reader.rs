@@ -36,7 +36,7 @@ pub struct LogReader {
 
 /// Log statistics, used for status, metrics and checkpoint scheduling.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogFigures {
+pub struct LogStats {
     /// The number of entries that have not been purged.
     pub entries: u64,
     /// The id of the last purged entry.
@@ -53,10 +53,10 @@ pub struct LogFigures {
 
 impl LogReader {
     /// Returns the log's current statistics.
-    pub fn figures(&self) -> LogFigures {
+    pub fn figures(&self) -> LogStats {
         let view = lock(&self.view);
         let last = view.state.next_index().unwrap_or(0);
-        LogFigures {
+        LogStats {
             entries: last.saturating_sub(view.state.first_index()),
             purged: view.state.purged,
             committed: view.state.committed.map(|id| id.index),
@@ -109,15 +109,15 @@ impl LogReader {
 
 fn read_from_segment(
     segment: &Segment,
-    places: &[(Segment, Location)],
+    locations: &[(Segment, Location)],
     entries: &mut Vec<Entry>,
 ) -> Result<(), LogError> {
-    let (Some((_, first)), Some((_, last))) = (places.first(), places.last()) else { return Ok(()) };
+    let (Some((_, first)), Some((_, last))) = (locations.first(), locations.last()) else { return Ok(()) };
     let length = (last.offset + last.length - first.offset) as usize;
     let bytes = files::read_exactly(segment.file.as_ref(), u64::from(first.offset), length)
         .map_err(LogError::io("read", &segment.path))?;
     let bytes = Bytes::from(bytes);
-    for (_, location) in places {
+    for (_, location) in locations {
         let start = (location.offset - first.offset) as usize;
         let record = bytes.slice(start..start + location.length as usize);
         let entry = format::decode_entry(&record)

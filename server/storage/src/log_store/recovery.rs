@@ -68,7 +68,7 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
                 return Err(LogError::Missing { path, what });
             }
             if is_before_last {
-                tail::write_again(segment, replay.last_write..replay.end)?;
+                tail::rewrite(segment, replay.last_write..replay.end)?;
                 segment.sync()?;
             }
             position += 1;
@@ -76,22 +76,22 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         }
         let tail = tail::classify(segment, replay.end, replay.next_sequence)?;
         if !is_last {
-            let newcomer = &segments[position + 1];
-            if position + 2 < segments.len() || tail::batch_headers(newcomer, 0, 2)?.len() > 1 {
+            let next_segment = &segments[position + 1];
+            if position + 2 < segments.len() || tail::batch_headers(next_segment, 0, 2)?.len() > 1 {
                 let what = "the segment is not sealed, but the next segment has been written to";
                 return Err(LogError::damaged(&segments[position].path, replay.end, what));
             }
             files
-                .remove(&newcomer.path)
+                .remove(&next_segment.path)
                 .and_then(|()| files.sync_directory(directory))
-                .map_err(LogError::io("remove", &newcomer.path))?;
+                .map_err(LogError::io("remove", &next_segment.path))?;
             segments.truncate(position + 1);
         }
         let segment = &segments[position];
         if let Tail::Torn = tail {
             cut = Some((segment.path.clone(), replay.end));
         }
-        tail::write_again(segment, replay.last_write..replay.end)?;
+        tail::rewrite(segment, replay.last_write..replay.end)?;
         tail::clear(segment, replay.end)?;
         segment.sync()?;
         break;
@@ -129,18 +129,18 @@ fn read_header(segment: &Segment) -> Result<SegmentHeader, LogError> {
     let mut bytes = [0; SEGMENT_HEADER];
     segment.file.read_at(0, &mut bytes).map_err(LogError::io("read", &segment.path))?;
     match SegmentHeader::decode(&bytes) {
-        SegmentHeaderRead::Whole(header) if header.number != segment.number => {
+        SegmentHeaderRead::Valid(header) if header.number != segment.number => {
             let what = format!(
                 "the header has segment number {}, which does not match the file name",
                 header.number
             );
             Err(LogError::damaged(&segment.path, 0, what))
         }
-        SegmentHeaderRead::Whole(_) if !segment.length.is_multiple_of(PAGE) => {
+        SegmentHeaderRead::Valid(_) if !segment.length.is_multiple_of(PAGE) => {
             let what = format!("the file is truncated: its length must be a multiple of {PAGE} bytes");
             Err(LogError::damaged(&segment.path, segment.length, what))
         }
-        SegmentHeaderRead::Whole(header) => Ok(header),
+        SegmentHeaderRead::Valid(header) => Ok(header),
         SegmentHeaderRead::UnknownVersion(version) => {
             Err(LogError::UnknownFormat { path: segment.path.clone(), version })
         }

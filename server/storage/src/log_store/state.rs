@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_keeps_what_is_before_it() {
+    fn truncation_keeps_earlier_entries() {
         let mut state = State { purged: Some(id(1, 3)), last: Some(id(2, 9)), ..State::default() };
         assert_eq!(state.truncate(Some(id(2, 9))), Ok(None));
         assert_eq!(state.truncate(Some(id(1, 5))), Ok(Some(6)));

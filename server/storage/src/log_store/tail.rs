@@ -47,12 +47,12 @@ pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogE
     let mut window = Window::new(segment.file.as_ref(), segment.length);
     let bytes = window.bytes(end, BATCH_HEADER).map_err(LogError::io("read", &segment.path))?;
     let header = BatchHeader::decode(bytes, segment.number);
-    let behind = match header {
+    let following = match header {
         Some(batch) => batch_headers(segment, end + batch.span() as u64, 1)?.first().copied(),
-        None => whole_batch_behind(segment, end, sequence)?,
+        None => valid_batch_after(segment, end, sequence)?,
     };
-    if let Some(behind) = behind {
-        return damaged(format!("an invalid batch is followed by another batch at offset {behind}"));
+    if let Some(following) = following {
+        return damaged(format!("an invalid batch is followed by another batch at offset {following}"));
     }
     let header_end = end + BATCH_HEADER as u64;
     if last_byte_set(segment, header_end)?.is_none() {
@@ -90,7 +90,7 @@ pub fn clear(segment: &Segment, end: u64) -> Result<(), LogError> {
 
 /// Rewrites `range` with its current contents, so that the next sync persists it even if an earlier sync
 /// failed. A power loss during the rewrite cannot change data that was already durable.
-pub fn write_again(segment: &Segment, range: Range<u64>) -> Result<(), LogError> {
+pub fn rewrite(segment: &Segment, range: Range<u64>) -> Result<(), LogError> {
     let mut offset = range.start;
     while offset < range.end {
         let count = (range.end - offset).min(STEP as u64) as usize;
@@ -119,7 +119,7 @@ pub fn batch_headers(segment: &Segment, from: u64, limit: usize) -> Result<Vec<u
 
 /// Returns the offset of a valid batch after the invalid batch `sequence` at `end`. Its sequence number must
 /// be higher than `sequence`, by no more than the number of batches that fit in between.
-fn whole_batch_behind(segment: &Segment, end: u64, sequence: u64) -> Result<Option<u64>, LogError> {
+fn valid_batch_after(segment: &Segment, end: u64, sequence: u64) -> Result<Option<u64>, LogError> {
     let read_error = |error| LogError::io("read", &segment.path)(error);
     let mut headers = Window::new(segment.file.as_ref(), segment.length);
     let mut bodies = Window::new(segment.file.as_ref(), segment.length);

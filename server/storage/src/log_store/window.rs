@@ -26,8 +26,8 @@ impl<'a> Window<'a> {
         let end = (offset + count as u64).min(self.length);
         let offset = offset.min(end);
         if offset < self.start || end > self.start + self.buffer.len() as u64 {
-            let wanted = ((end - offset) as usize).max(STEP).min((self.length - offset) as usize);
-            self.buffer.resize(wanted, 0);
+            let requested = ((end - offset) as usize).max(STEP).min((self.length - offset) as usize);
+            self.buffer.resize(requested, 0);
             let read = self.file.read_at(offset, &mut self.buffer)?;
             self.buffer.truncate(read);
             self.start = offset;

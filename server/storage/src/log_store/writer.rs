@@ -74,7 +74,7 @@ impl Job {
 
 /// An update to apply to the readers' view once a batch is durable.
 enum Effect {
-    Placed(u64, Location),
+    Located(u64, Location),
     Written(u64),
     Voted(Vote),
     TruncatedFrom(Option<u64>),
@@ -195,7 +195,7 @@ impl Writer {
         let mut view = lock(&self.view);
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Placed(index, location) => view.locations.push(index, location),
+                Effect::Located(index, location) => view.locations.push(index, location),
                 Effect::Written(index) => view.written(index),
                 Effect::Voted(vote) => view.state.vote = Some(vote),
                 Effect::PurgedBelow(index) => view.locations.forget_below(index),
@@ -228,8 +228,10 @@ impl Writer {
                         self.active.segment.highest_index =
                             self.active.segment.highest_index.max(Some(index));
                         let segment = self.active.segment.number as u32;
-                        self.effects
-                            .push(Effect::Placed(index, Location { segment, offset: offset as u32, length }));
+                        self.effects.push(Effect::Located(
+                            index,
+                            Location { segment, offset: offset as u32, length },
+                        ));
                     }
                     if let Some(last) = entries.last() {
                         self.effects.push(Effect::Written(last.log_id.index));

@@ -82,7 +82,7 @@ impl SnapshotStore {
         let temporary = files::temporary_name(&path);
         if let Err(error) = self.write_whole(checkpoints, &meta, &temporary) {
             // Free the disk space now, because the next attempt may use a different file name.
-            if let Err(left) = self.remove_if_there(&temporary) {
+            if let Err(left) = self.remove_if_exists(&temporary) {
                 tracing::warn!("failed to remove an incomplete snapshot: {left}");
             }
             return Err(error);
@@ -126,11 +126,11 @@ impl SnapshotStore {
     }
 
     fn has(&self, path: &Path) -> Result<bool, CheckpointError> {
-        let wanted = path.file_name().and_then(|name| name.to_str());
-        Ok(self.names()?.iter().any(|name| Some(name.as_str()) == wanted))
+        let requested = path.file_name().and_then(|name| name.to_str());
+        Ok(self.names()?.iter().any(|name| Some(name.as_str()) == requested))
     }
 
-    fn remove_if_there(&self, path: &Path) -> Result<(), CheckpointError> {
+    fn remove_if_exists(&self, path: &Path) -> Result<(), CheckpointError> {
         if self.has(path)? { self.remove(path) } else { Ok(()) }
     }
 
@@ -155,7 +155,7 @@ impl SnapshotStore {
         meta: &CheckpointMeta,
         path: &Path,
     ) -> Result<(), CheckpointError> {
-        self.remove_if_there(path)?;
+        self.remove_if_exists(path)?;
         let file = self.files.create(path).map_err(CheckpointError::io("create", path))?;
         let mut offset = 0;
         let mut put = |bytes: &[u8]| {

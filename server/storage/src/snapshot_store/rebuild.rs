@@ -11,7 +11,7 @@ use quorate_core::state::State;
 
 use super::{SnapshotReceiver, SnapshotStore};
 use crate::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints, check_reaches, load_state,
+    CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints, check_covers_purged, load_state,
 };
 use crate::types::LogId;
 
@@ -45,8 +45,9 @@ pub fn open_or_rebuild(
         Err(error @ (CheckpointError::Damaged { .. } | CheckpointError::DamagedFile { .. })) => error,
         Err(error) => return Err(error),
     };
-    let file =
-        snapshots.newest()?.filter(|file| check_reaches(Some(&file.meta), log_purged, directory).is_ok());
+    let file = snapshots
+        .newest()?
+        .filter(|file| check_covers_purged(Some(&file.meta), log_purged, directory).is_ok());
     if file.is_none() && log_purged.is_some() {
         return Err(error);
     }
@@ -76,6 +77,6 @@ fn open(
 ) -> Result<OpenedCheckpoint, CheckpointError> {
     let store = checkpoints(directory)?;
     let loaded = load_state(store.as_ref(), directory, index_seed)?;
-    check_reaches(loaded.as_ref().map(|(_, meta)| meta), log_purged, directory)?;
+    check_covers_purged(loaded.as_ref().map(|(_, meta)| meta), log_purged, directory)?;
     Ok(OpenedCheckpoint { store, loaded })
 }

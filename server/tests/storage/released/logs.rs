@@ -31,9 +31,9 @@ struct Log {
 
 impl Log {
     /// Reads all segments in a directory.
-    fn read(folder: &Path) -> Log {
+    fn read(directory: &Path) -> Log {
         let mut log = Log::default();
-        let files = fs::read_dir(folder).expect("a log").map(|file| file.expect("readable").path());
+        let files = fs::read_dir(directory).expect("a log").map(|file| file.expect("readable").path());
         for path in files.collect::<BTreeSet<_>>() {
             log.read_segment(&Bytes::from(fs::read(&path).expect("readable")));
         }
@@ -41,7 +41,7 @@ impl Log {
     }
 
     fn read_segment(&mut self, bytes: &Bytes) {
-        let SegmentHeaderRead::Whole(header) = SegmentHeader::decode(bytes) else { panic!("no header") };
+        let SegmentHeaderRead::Valid(header) = SegmentHeader::decode(bytes) else { panic!("no header") };
         assert_eq!(header.encode()[..], bytes[..SEGMENT_HEADER]);
         self.segments += 1;
         let mut offset = SEGMENT_HEADER;
@@ -124,21 +124,21 @@ impl Log {
 }
 
 /// Parses the log index and digest from the output of `quorate cluster digest -o json`.
-fn told(line: &str) -> (u64, String) {
-    let told: serde_json::Value = serde_json::from_str(line).expect("JSON");
-    let digest = told["digests"][0]["digest"].as_str().expect("a digest");
-    (told["applied_index"].as_u64().expect("an index"), digest.to_owned())
+fn recorded(line: &str) -> (u64, String) {
+    let recorded: serde_json::Value = serde_json::from_str(line).expect("JSON");
+    let digest = recorded["digests"][0]["digest"].as_str().expect("a digest");
+    (recorded["applied_index"].as_u64().expect("an index"), digest.to_owned())
 }
 
 #[test]
-fn released_logs_are_read_written_and_applied_as_they_were() {
+fn released_logs_round_trip_and_replay_to_the_same_digest() {
     for release in RELEASES {
         let mut kinds = BTreeSet::new();
-        let mut check = |archive: &str, folder: &str, line: &str| {
-            let place = unpack(release, archive, folder);
-            let log = Log::read(&place.path().join(folder));
-            let (index, digest) = told(line);
-            assert_eq!(format!("{:032x}", log.replay(index).digest().0), digest, "{release} {folder}");
+        let mut check = |archive: &str, directory: &str, line: &str| {
+            let temporary = unpack(release, archive, directory);
+            let log = Log::read(&temporary.path().join(directory));
+            let (index, digest) = recorded(line);
+            assert_eq!(format!("{:032x}", log.replay(index).digest().0), digest, "{release} {directory}");
             let last = log.entries.values().next_back().expect("entries").log_id;
             let vote = log.vote.expect("a vote");
             assert_eq!(

@@ -18,11 +18,11 @@ fn released(release: &str, file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../jepsen-tests/released").join(release).join(file)
 }
 
-/// Extracts the directory `folder` from a release's fixture archive.
-fn unpack(release: &str, archive: &str, folder: &str) -> TempDir {
-    let place = tempfile::tempdir().expect("a temporary directory");
+/// Extracts the directory `directory` from a release's fixture archive.
+fn unpack(release: &str, archive: &str, directory: &str) -> TempDir {
+    let temporary = tempfile::tempdir().expect("a temporary directory");
     let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(released(release, archive)).arg("-C").arg(place.path()).arg(folder);
+    tar.arg("-xzf").arg(released(release, archive)).arg("-C").arg(temporary.path()).arg(directory);
     assert!(tar.status().expect("tar runs").success(), "{tar:?}");
-    place
+    temporary
 }

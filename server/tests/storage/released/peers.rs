@@ -60,7 +60,7 @@ fn messages(release: &str) -> Vec<Message> {
 }
 
 #[test]
-fn messages_of_released_members_are_read_and_written_as_they_were() {
+fn released_peer_messages_round_trip() {
     for release in RELEASES {
         let mut kinds = BTreeSet::new();
         for message in messages(release) {
@@ -79,7 +79,7 @@ fn messages_of_released_members_are_read_and_written_as_they_were() {
 
 /// Covers messages that healthy members rarely send. The variant numbers are those of release b77a135.
 #[test]
-fn messages_that_no_recorder_meets_are_written_as_they_were() {
+fn rare_peer_messages_keep_their_encoding() {
     let envelope = Envelope { cluster: 1, from: 2, to: 3 };
     let differs = PeerRequest::Differs { mark: 4, majority: 5 };
     assert_eq!(encode(&envelope, &differs)[..], [1, 2, 3, 9, 4, 5]);

@@ -8,7 +8,7 @@ use quorate_storage::checkpoint::CheckpointMeta;
 use super::{RELEASES, released};
 
 #[test]
-fn the_meta_of_a_released_checkpoint_is_read_and_written_as_it_was() {
+fn released_checkpoint_metadata_round_trips() {
     for release in RELEASES {
         let file = fs::read(released(release, "snapshot")).expect("readable");
         let header = &file[..HEADER + meta_length(&file).expect("a header")];

@@ -13,20 +13,20 @@ use quorate_core::znode::CreateMode;
 use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, FrozenSource};
 use quorate_storage::types::StoredMembership;
 
-use crate::support::{Dice, id};
+use crate::support::{Rng, id};
 
-pub struct World(Mutex<Inner>);
+pub struct TestTree(Mutex<Inner>);
 
 struct Inner {
     state: State,
     applied: u64,
     nodes: u64,
-    dice: Dice,
+    rng: Rng,
 }
 
-impl World {
-    pub fn new() -> World {
-        World(Mutex::new(Inner { state: State::new(), applied: 0, nodes: 0, dice: Dice(5) }))
+impl TestTree {
+    pub fn new() -> TestTree {
+        TestTree(Mutex::new(Inner { state: State::new(), applied: 0, nodes: 0, rng: Rng(5) }))
     }
 
     /// Applies `commands` random commands: creates, updates (some large) and deletes.
@@ -57,10 +57,10 @@ impl World {
 
 impl Inner {
     fn step(&mut self) {
-        let choice = self.dice.below(10);
-        let some = self.dice.below(self.nodes.max(1));
-        let large = self.dice.below(40) == 0;
-        let length = self.dice.below(if large { 200_000 } else { 300 }) as usize;
+        let choice = self.rng.below(10);
+        let some = self.rng.below(self.nodes.max(1));
+        let large = self.rng.below(40) == 0;
+        let length = self.rng.below(if large { 200_000 } else { 300 }) as usize;
         let path = format!("/n{some:08}");
         match choice {
             0..5 => self.create(length),
@@ -100,7 +100,7 @@ impl Inner {
     }
 }
 
-impl FrozenSource for World {
+impl FrozenSource for TestTree {
     fn begin(&self) -> Option<CheckpointMeta> {
         let mut inner = self.0.lock().expect("not poisoned");
         inner.state.freeze();

@@ -3,20 +3,20 @@
 
 mod memory;
 
-use memory::{MIB, TAKEN, free_nearly_all, many_small_blocks, resident};
+use memory::{ALLOCATED, MIB, free_nearly_all, many_small_blocks, resident};
 
 #[test]
-fn what_a_living_thread_freed_goes_back_when_asked_although_some_of_it_lives_on() {
+fn fragmented_memory_is_released_on_request() {
     let before = resident();
     let mut blocks = many_small_blocks();
-    assert!(resident() > before + TAKEN);
+    assert!(resident() > before + ALLOCATED);
     free_nearly_all(&mut blocks);
     quorate_allocator::give_back();
     let after = resident();
     assert!(
-        after < before + TAKEN / 4,
+        after < before + ALLOCATED / 4,
         "{} of {} MiB are still resident",
         (after - before) / MIB,
-        TAKEN / MIB
+        ALLOCATED / MIB
     );
 }

@@ -2,10 +2,10 @@
 
 mod memory;
 
-use memory::{MIB, TAKEN, free_nearly_all, many_small_blocks, resident};
+use memory::{ALLOCATED, MIB, free_nearly_all, many_small_blocks, resident};
 
 #[test]
-fn what_an_ended_thread_freed_goes_back_although_some_of_it_lives_on() {
+fn fragmented_memory_is_released_when_its_thread_exits() {
     quorate_allocator::configure();
     let before = resident();
     let thread = std::thread::spawn(|| {
@@ -15,12 +15,12 @@ fn what_an_ended_thread_freed_goes_back_although_some_of_it_lives_on() {
         (blocks, peak)
     });
     let (_survivors, peak) = thread.join().expect("the thread does not panic");
-    assert!(peak > before + TAKEN, "resident memory only grew from {before} to {peak} bytes");
+    assert!(peak > before + ALLOCATED, "resident memory only grew from {before} to {peak} bytes");
     let after = resident();
     assert!(
-        after < before + TAKEN / 2,
+        after < before + ALLOCATED / 2,
         "{} of {} MiB are still resident",
         (after - before) / MIB,
-        TAKEN / MIB
+        ALLOCATED / MIB
     );
 }
