@@ -43,7 +43,7 @@ fn disk(files: impl Files) -> Disk {
 }
 
 fn start(disk: &Disk, directory: &Path, is_new: bool) -> Result<Opened, StorageError> {
-    startup::open(&config(directory), disk, is_new, &Metrics::new(), 0)
+    startup::open(&config(directory).replica, disk, is_new, &Metrics::new(), 0)
 }
 
 /// A file system that simulates a process kill after a set number of operations.
@@ -194,7 +194,8 @@ fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
     let snapshot = files.build(&store).expect("built").path;
 
     let home = scratch.path().join("home");
-    let restored = restore(&config(&home), &snapshot, &Environment::system()).expect("the data is valid");
+    let restored =
+        restore(&config(&home).replica, &snapshot, &Environment::system()).expect("the data is valid");
     let opened = start(&Disk::machine(), &home, false).expect("the data is valid");
     assert_eq!((opened.state.counts().znodes, opened.applied_index), (restored.znodes, 1));
     drop(opened);
