@@ -1,7 +1,9 @@
-//! What `quorate backup` needs of a member: the log as it was applied, and a place to say how far a backup reaches.
+//! The server side of `quorate backup`: serves snapshots and the applied log, and records each backup's
+//! progress.
 //!
-//! Only committed entries leave here, so nothing that was archived is ever undone. A backup's reach is a node below
-//! `/quorate/backups`: every member can show it, and the alarm of one that stands still outlives its maker.
+//! Only committed entries are served, so nothing that was archived is ever rolled back. A backup's progress
+//! is stored in a node below `/quorate/backups`, so every member can report it, and a stalled backup raises
+//! an alert even after its process has died.
 
 use std::time::Duration;
 
@@ -21,45 +23,45 @@ use tokio::time::sleep;
 use quorate_coordination::Coordinator;
 
 const ROOT: &str = "/quorate/backups";
-/// Backups that a cluster knows of.
+/// Maximum number of backups that a cluster tracks.
 const BACKUPS_MAX: usize = 100;
-/// The longest place in bytes.
+/// Maximum length of a backup's location, in bytes.
 const PLACE_MAX: usize = 1024;
-/// Changes of so long go into one part.
+/// How long to wait for further entries, so that they are sent in one batch.
 const GATHER: Duration = Duration::from_millis(200);
 
-/// The next entries of the log.
+/// A batch of consecutive log entries.
 #[derive(Clone, Debug)]
 pub struct LogPart {
-    /// Index and commands of each that has some.
+    /// The index and encoded commands of each entry that contains commands.
     pub entries: Vec<(u64, Bytes)>,
-    /// All up to here are in this part or before it.
+    /// The last log index that this batch covers.
     pub through: u64,
-    /// The state there; `None` if this member is further already.
+    /// A summary of the state at `through`, or `None` if this member has already applied later entries.
     pub mark: Option<LogMark>,
 }
 
-/// The state at a place of the log.
+/// A summary of the state at one log index.
 #[derive(Clone, Copy, Debug)]
 pub struct LogMark {
     /// The last transaction.
     pub zxid: Zxid,
-    /// Its time.
+    /// The time of the last transaction.
     pub time: Timestamp,
-    /// The digest of its content.
+    /// The digest of the state.
     pub digest: u128,
-    /// The rules in force.
+    /// The cluster version.
     pub rules: Rules,
 }
 
-/// How far a backup reaches: what its node holds.
+/// A backup's progress, stored as JSON in its node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Reach {
-    /// Everything until then is in it, in milliseconds since the Unix epoch.
+    /// The backup contains all changes up to this time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// The last transaction in it.
+    /// The last transaction in the backup.
     pub zxid: u64,
-    /// Where it is kept, for people.
+    /// Where the backup is stored. For display only.
     pub place: String,
 }
 
@@ -83,13 +85,13 @@ impl Backups {
         self.coordinator.replica().snapshot().await
     }
 
-    /// The entries from `first` on, once some have applied here.
+    /// Returns a batch of log entries starting at index `first`. Waits until this member has applied `first`.
     ///
     /// # Errors
-    /// `WatchGap` if this member's log begins later; `Unavailable` when it stops.
+    /// `WatchGap` if this member has purged `first` from its log; `Unavailable` if it is stopping.
     ///
     /// # Cancel safety
-    /// Nothing is lost.
+    /// Cancel safe: the call consumes nothing.
     pub async fn log_part(&self, first: u64) -> Result<LogPart, Error> {
         if self.coordinator.local().progress_now().index < first {
             self.coordinator.local().wait_applied(first).await?;
@@ -103,10 +105,10 @@ impl Backups {
         Ok(LogPart { entries, through, mark: (through == applied).then_some(mark) })
     }
 
-    /// Notes how far a backup reaches.
+    /// Records the progress of the backup `name`.
     ///
     /// # Errors
-    /// `BadArguments` for a name that is no label, or a place that is too long.
+    /// `BadArguments` if the name is not a valid label or the location is too long.
     pub async fn report_backup(&self, name: &str, reach: &Reach) -> Result<(), Error> {
         check_label("backup.name", name)?;
         if reach.place.len() > PLACE_MAX {
@@ -115,7 +117,9 @@ impl Backups {
         }
         let known = self.backups();
         if known.len() >= BACKUPS_MAX && known.iter().all(|(known, _)| known != name) {
-            let detail = format!("backup.name: {BACKUPS_MAX} others are known; delete old ones below {ROOT}");
+            let detail = format!(
+                "backup.name: the limit of {BACKUPS_MAX} backups is reached; delete old ones below {ROOT}"
+            );
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         let data =
@@ -127,7 +131,7 @@ impl Backups {
             outcome => return outcome,
         }
         self.coordinator.make_nodes([("/quorate".to_owned(), CreateMode::Persistent)], &superuser()).await?;
-        // Others may see how far it is, but not say so.
+        // Any client may read the progress, but only the superuser may change it.
         let acl =
             vec![AclEntry { permissions: Permissions::READ, scheme: "world".into(), id: "anyone".into() }];
         for (path, data) in [(ROOT.to_owned(), None), (path, data)] {
@@ -140,7 +144,7 @@ impl Backups {
         Ok(())
     }
 
-    /// The backups that the cluster knows of, as far as this member has applied.
+    /// Returns the name and progress of every backup, from this member's local state.
     pub fn backups(&self) -> Vec<(String, Reach)> {
         let list = ReadRequest::List {
             path: ROOT.to_owned(),

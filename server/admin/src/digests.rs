@@ -1,7 +1,8 @@
-//! Compares the members' digests at one place of the log.
+//! Compares the members' state digests at the same log index.
 //!
-//! A mark goes through the log, and each member notes its digest when it applies the mark. Equal logs must
-//! give equal digests, so a member that differs from the majority has a damaged state.
+//! A `DigestMark` command is replicated through the log, and each member records its digest when it applies
+//! the mark. Equal logs must produce equal digests, so a member that differs from the majority has a corrupt
+//! state.
 
 use std::time::Duration;
 
@@ -18,17 +19,17 @@ use quorate_runtime::metrics::Metrics;
 /// All members' digests at one mark.
 #[derive(Clone, Debug)]
 pub struct Comparison {
-    /// Where, as this member applied it.
+    /// This member's applied index when the comparison finished.
     pub applied_index: u64,
     /// The last transaction at the mark.
     pub zxid: Zxid,
     /// The ticket of the call that set the mark.
     pub mark: u64,
-    /// In id order; why there is none for those that did not answer.
+    /// Each member's digest, or the reason why it sent none, in id order.
     pub members: Vec<(MemberId, Result<MemberDigest, String>)>,
 }
 
-/// The outcomes of comparisons, the operators' too.
+/// Metrics on digest comparisons, both periodic and requested by operators.
 #[derive(Debug)]
 pub(super) struct Meters {
     outcomes: IntCounterVec,
@@ -39,18 +40,18 @@ impl Meters {
     pub fn new(metrics: &Metrics) -> Meters {
         let outcomes = Opts::new(
             "quorate_digest_comparisons_total",
-            "Comparisons of all members' data that this member has made: equal, different, or incomplete.",
+            "Digest comparisons run by this member, by outcome: equal, different or incomplete.",
         );
         let outcomes = metrics.add(IntCounterVec::new(outcomes, &["outcome"]));
         for outcome in ["equal", "different", "incomplete"] {
-            // From 0, or Prometheus would see no increase when the first one comes.
+            // Export each series at 0, or Prometheus would miss its first increase.
             outcomes.with_label_values(&[outcome]).inc_by(0);
         }
         Meters {
             outcomes,
             last: metrics.add(IntGauge::new(
                 "quorate_digest_comparison_timestamp_seconds",
-                "When this member last found the data of all members equal.",
+                "Unix time of this member's last comparison in which all digests were equal.",
             )),
         }
     }
@@ -69,14 +70,14 @@ impl Meters {
 }
 
 impl Comparison {
-    /// Whether some of those that answered have other data than the others.
+    /// Returns whether the members that responded have different digests.
     pub fn differ(&self) -> bool {
         let mut digests = self.members.iter().filter_map(|(_, digest)| Some(digest.as_ref().ok()?.digest));
         let first = digests.next();
         digests.any(|digest| Some(digest) != first)
     }
 
-    /// Whether all answered and agree.
+    /// Returns whether all members responded with the same digest.
     pub fn agree(&self) -> bool {
         let Some((_, Ok(first))) = self.members.first() else { return false };
         self.members.iter().all(|(_, digest)| {
@@ -88,7 +89,8 @@ impl Comparison {
 }
 
 impl Comparison {
-    /// The digest that more than half of all members have, and the members that have another one.
+    /// Returns the majority's digest and the members that differ from it, or `None` if no digest has a
+    /// majority.
     pub fn minority(&self) -> Option<(u128, Vec<MemberId>)> {
         let digests = || {
             self.members.iter().filter_map(|(member, digest)| Some((*member, digest.as_ref().ok()?.digest)))
@@ -101,11 +103,11 @@ impl Comparison {
     }
 }
 
-/// How often the leader compares.
+/// How often the leader compares digests.
 const COMPARE: Duration = Duration::from_secs(60);
-/// How long a member may take that computes its digest again, or lags.
+/// Response timeout that leaves a member time to recompute its digest or to catch up.
 pub const THOROUGH: Duration = Duration::from_secs(60);
-/// How long one may take to tell the digest that it has, while somebody waits.
+/// Response timeout for interactive requests, in which members return their stored digest.
 pub const QUICK: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {
@@ -116,15 +118,15 @@ impl ClusterAdmin {
             if let Some(leader) = self.coordinator.as_leader()
                 && let Err(error) = self.fenced(leader).stop_damaged().await
             {
-                tracing::debug!(%error, "digests could not be compared; trying again");
+                tracing::debug!(%error, "failed to compare digests; will retry");
             }
         }
     }
 
-    /// Compares digests once, and stops the members whose state is not the majority's.
+    /// Compares digests once, and stops the members whose digest differs from the majority's.
     ///
     /// # Errors
-    /// Nothing could be compared.
+    /// The digest mark could not be committed.
     pub async fn stop_damaged(&self) -> Result<(), Error> {
         let compared = self.compare_digests(false, THOROUGH).await?;
         if let Some((majority, others)) = compared.minority()
@@ -135,7 +137,8 @@ impl ClusterAdmin {
         Ok(())
     }
 
-    /// Compares the digests of all members that answer in time.
+    /// Commits a digest mark and collects each member's digest at it. With `recompute`, members also hash
+    /// their whole state again.
     pub async fn compare_digests(&self, recompute: bool, patience: Duration) -> Result<Comparison, Error> {
         let ticket = self.coordinator.next_ticket();
         let reply = self.coordinator.call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;
@@ -163,7 +166,7 @@ mod tests {
     fn the_minority_is_named_only_against_a_majority() {
         assert_eq!(compared(&[7, 7, 9]).minority(), Some((7, vec![MemberId(3)])));
         assert_eq!(compared(&[7, 7, 7]).minority(), Some((7, Vec::new())));
-        assert_eq!(compared(&[7, 8, 9]).minority(), None, "nobody knows who is right");
+        assert_eq!(compared(&[7, 8, 9]).minority(), None, "no digest has a majority");
         assert!(compared(&[7, 7, 7]).agree() && !compared(&[7, 7, 9]).agree());
         assert!(compared(&[7, 7, 9]).differ() && !compared(&[7, 7]).differ());
     }

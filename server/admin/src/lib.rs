@@ -1,4 +1,4 @@
-//! Cluster administration: what operators do to a cluster, and what they see of it.
+//! Cluster administration: operator commands, periodic maintenance, backups, auditing and health monitoring.
 //!
 //! - [`membership`], [`operators`], [`upgrade`]: change members and leader, close sessions, raise the cluster version;
 //! - [`digests`], [`publication`], [`resource_guard`]: periodic maintenance;

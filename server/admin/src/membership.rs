@@ -1,4 +1,5 @@
-//! The membership as frontends read and change it. Consensus validates and replicates each change.
+//! Reads and changes the cluster membership for frontends. The consensus layer validates and replicates each
+//! change.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,7 +53,7 @@ impl ClusterAdmin {
     /// Replaces member `old` by `new`, even if it is healthy.
     ///
     /// # Errors
-    /// Those of [`ClusterAdmin::change_membership`].
+    /// The same as [`ClusterAdmin::change_membership`].
     pub async fn replace_healthy(&self, old: u64, new: u64, address: MemberAddress) -> Result<(), Error> {
         self.coordinator.replica().replace_healthy(old, new, address).await
     }

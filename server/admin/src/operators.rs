@@ -1,4 +1,4 @@
-//! What operators do to a running cluster: let another member lead, and end sessions.
+//! Operator commands for a running cluster: transferring leadership, and inspecting and closing sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,14 +13,15 @@ use crate::ClusterAdmin;
 use quorate_consensus::membership::MembershipChange;
 pub use quorate_consensus::session_details::SessionFacts;
 
-/// An election takes less than one of them.
+/// How long to wait for the target of a leadership transfer to be elected.
 const ELECTION: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {
-    /// Lets a member lead, or the follower that has the most of the log. Returns who is to lead, and the term.
+    /// Transfers leadership to member `to`, or by default to the most up-to-date follower. Returns the
+    /// target's id and the term.
     ///
     /// # Errors
-    /// Why the leadership stays where it is.
+    /// The reason why leadership could not be transferred.
     pub async fn transfer(&self, to: Option<u64>) -> Result<(u64, u64), Error> {
         let replica = self.coordinator.replica();
         let to = match to {
@@ -37,15 +38,15 @@ impl ClusterAdmin {
         Ok((to, term))
     }
 
-    /// Returns what the members together know of these sessions, beside the state.
+    /// Collects from all members the details of these sessions that are not part of the replicated state.
     pub async fn session_facts(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
         self.coordinator.replica().ask_sessions(sessions).await
     }
 
-    /// Ends a session, whosoever it is. Returns the transaction.
+    /// Closes any client's session without its password, and returns the zxid of the close.
     ///
     /// # Errors
-    /// As any write's.
+    /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn end_session(&self, session: SessionId) -> Result<Zxid, Error> {
         let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
         let reply = self.coordinator.write(vec![Identity::superuser()], operation, None).await?;

@@ -7,10 +7,10 @@
 //! version=11
 //! ```
 //!
-//! The format is ZooKeeper's: host, port for members, port for gRPC clients, role, and the address for ZooKeeper
-//! clients, if the member has one. `version` is the log index of the membership in
-//! hexadecimal; an older version never replaces a newer one. `used` lists every id that ever belonged to a
-//! member, because ids are never used again.
+//! The format is ZooKeeper's: host, peer port, gRPC client port, role, and the address for ZooKeeper clients,
+//! if the member has one. `version` is the log index of the membership in hexadecimal; an older version never
+//! replaces a newer one. `used` lists every id that has ever belonged to a member, because ids are never
+//! reused.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,11 +22,11 @@ use quorate_core::state::published_version;
 use crate::ClusterAdmin;
 use quorate_consensus::membership::used_ids;
 
-/// How often the leader compares.
+/// How often the leader checks that the published membership is up to date.
 const LOOK: Duration = Duration::from_millis(500);
 
 impl ClusterAdmin {
-    /// Publishes the membership while this member leads, for as long as it lives.
+    /// Keeps the published membership up to date whenever this member is the leader.
     pub async fn run_publication(self) {
         self.coordinator.while_leader(|leader| self.fenced(leader).keep_members_published()).await;
     }
@@ -38,7 +38,7 @@ impl ClusterAdmin {
             if self.wanted(&published, &nothing_said) != published
                 && let Err(error) = self.publish_members(&nothing_said).await
             {
-                tracing::debug!(%error, "the membership could not be published; trying again");
+                tracing::debug!(%error, "failed to publish the membership; will retry");
             }
         }
     }
@@ -50,28 +50,29 @@ impl ClusterAdmin {
     /// Publishes the membership now, with the given addresses for ZooKeeper clients.
     ///
     /// # Errors
-    /// As any write's.
+    /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn publish_members(&self, clients: &BTreeMap<u64, String>) -> Result<(), Error> {
         loop {
-            // What was published before counts: a new leader may still be applying it.
+            // The new text builds on the previous one, which a new leader may not have applied yet.
             self.coordinator.replica().read_barrier().await?;
             let published = self.published();
             let wanted = self.wanted(&published, clients);
-            // What is newer stays, whatever is written here.
+            // The state machine keeps the newer version, so writing an older one would have no effect.
             let is_newer = published_version(published.as_bytes()) > published_version(wanted.as_bytes());
             if wanted == published || is_newer {
                 return Ok(());
             }
             let operation = Operation::PublishConfig { text: wanted.into() };
-            // The leader may publish the same members at the same time, and not know what is said here:
-            // it is looked at again.
+            // The leader may concurrently publish the same membership without these client addresses, so loop
+            // to verify the result.
             self.coordinator.write(Vec::new(), operation, None).await?.result?;
         }
     }
 
     fn wanted(&self, published: &str, clients: &BTreeMap<u64, String>) -> String {
         let told = self.coordinator.replica().zookeeper_doors();
-        // What is not agreed on may be undone, but a published id counts as used for ever.
+        // Publish only the committed membership: an uncommitted one may be rolled back, but a published id
+        // stays used forever.
         let (members, version) = self.coordinator.replica().agreed_members();
         let mut used: BTreeSet<u64> = used_ids(published);
         used.extend(members.iter().map(|member| member.id.0));
@@ -79,7 +80,8 @@ impl ClusterAdmin {
         for member in members {
             let role = if member.is_voter { "participant" } else { "observer" };
             let (id, address) = (member.id.0, &member.address);
-            // Of one host there is one name in a line; a member with two keeps the gRPC one whole.
+            // A line has one host field. If the gRPC host differs from the peer host, write the full gRPC
+            // address.
             let client = match (address.peer.rsplit_once(':'), address.client.rsplit_once(':')) {
                 (Some((host, _)), Some((other, port))) if host == other => port,
                 _ => &address.client,
@@ -87,7 +89,7 @@ impl ClusterAdmin {
             text.push_str(&format!("server.{id}={}:{client}:{role}", address.peer));
             let known = clients.get(&id).map(String::as_str).or(clients_of(published, id));
             let told = told.get(&id).map(String::as_str);
-            // The words of who added it stay, as long as the port is right.
+            // Keep the address as the operator wrote it, unless the member reports a different port.
             let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
             let is_right = told.is_none_or(|told| known.and_then(port) == port(told));
             if let Some(clients) = if is_right { known } else { told } {
@@ -102,7 +104,7 @@ impl ClusterAdmin {
     }
 }
 
-/// Where a published membership says that a member's ZooKeeper clients connect.
+/// Returns a member's address for ZooKeeper clients from the published membership.
 fn clients_of(published: &str, id: u64) -> Option<&str> {
     let prefix = format!("server.{id}=");
     let line = published.lines().find_map(|line| line.strip_prefix(&prefix))?;

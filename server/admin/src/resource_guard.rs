@@ -1,11 +1,12 @@
-//! Keeps some disk space and memory free: below the reserve the leader hands over, and refuses growth if it still leads.
+//! Keeps a reserve of disk space and memory. Below the reserve, the leader tries to transfer leadership, and
+//! rejects writes that grow the tree for as long as it remains leader.
 //!
-//! A tree that outgrows the memory would have every member killed, and killed again at each start.
+//! A tree that outgrows the memory would get every member OOM-killed, again after each restart.
 //!
-//! On a full disk an append fails, and a failed append stops the member. So writes that make the tree larger
-//! are refused earlier, with a typed error. Reads, deletes and ends of sessions continue. A refusal takes a
-//! few dozen bytes of the log, which checkpoints purge. If the reserve shrinks all the same, nothing is
-//! written at all.
+//! On a full disk a log append fails, which stops the member. Writes that grow the tree are therefore
+//! rejected earlier, with a typed error. Reads, deletes and session closes continue. A rejection takes a few
+//! dozen bytes of log, which checkpoints purge. If free space still falls to a quarter of the reserve, all
+//! writes are rejected.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,16 +17,16 @@ use crate::ClusterAdmin;
 use quorate_consensus::Room;
 use quorate_runtime::memory::{self, Memory};
 
-/// How often free space is looked at.
+/// How often free disk space and memory are checked.
 const LOOK: Duration = Duration::from_secs(1);
-/// A leader without room that still leads, or leads again, tries to hand over after this time. So the
-/// leadership does not move all the time if all members are low on space.
+/// Minimum time between this member's attempts to transfer leadership, so that leadership does not flap when
+/// all members are low on space.
 const AGAIN: Duration = Duration::from_secs(60);
-/// Below this part of the reserve nothing is written any more.
+/// All writes are rejected when free space falls below the reserve divided by this number.
 const LAST_PART: u64 = 4;
 
 impl ClusterAdmin {
-    /// Guards the reserves for as long as the member lives.
+    /// Monitors free disk space and memory, and enforces the reserves, until the member stops.
     pub async fn run_room_guard(self, directory: PathBuf, reserve_bytes: u64) {
         let mut before = Room::Enough;
         let mut handed_over: Option<Instant> = None;
@@ -35,7 +36,7 @@ impl ClusterAdmin {
             let free = match rustix::fs::statvfs(&directory) {
                 Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
                 Err(error) => {
-                    tracing::warn!(%error, directory = %directory.display(), "free disk space cannot be read");
+                    tracing::warn!(%error, directory = %directory.display(), "failed to read free disk space");
                     u64::MAX
                 }
             };
@@ -46,23 +47,23 @@ impl ClusterAdmin {
             };
             if room != before {
                 match room {
-                    Room::Enough => tracing::info!("there is enough disk and memory again"),
+                    Room::Enough => tracing::info!("free disk space and memory are sufficient again"),
                     Room::LittleMemory => tracing::error!(
-                        "memory is nearly used up: writes that make the tree larger are refused while this member leads; \
-                         delete data, or give it more"
+                        "memory is nearly used up: writes that grow the tree are rejected while this member is the leader; \
+                         delete data or add memory"
                     ),
                     Room::LittleDisk | Room::NoDisk => tracing::error!(
                         free_mb = free >> 20,
                         reserve_mb = reserve_bytes >> 20,
                         directory = %directory.display(),
-                        "free disk is below the reserve: {} refused while this member leads; make room",
-                        if room == Room::LittleDisk { "writes that make the tree larger are" } else { "all writes are" }
+                        "free disk is below the reserve: {} rejected while this member is the leader; free up disk space",
+                        if room == Room::LittleDisk { "writes that grow the tree are" } else { "all writes are" }
                     ),
                 }
             }
             self.coordinator.replica().set_room(room);
-            // Check whether this member leads: it may have been elected since, or could not hand over
-            // before.
+            // Check leadership on every pass: this member may have been elected since the last one, or an
+            // earlier transfer may have failed.
             let leads =
                 self.coordinator.replica().leadership().borrow().leader == Some(self.coordinator.member());
             if room != Room::Enough && leads && handed_over.is_none_or(|at| at.elapsed() >= AGAIN) {
@@ -95,6 +96,6 @@ mod tests {
         assert_eq!(room(399, 400), Room::LittleDisk);
         assert_eq!(room(100, 400), Room::LittleDisk);
         assert_eq!(room(99, 400), Room::NoDisk);
-        assert_eq!(room(0, 0), Room::Enough, "no reserve, no guard");
+        assert_eq!(room(0, 0), Room::Enough, "a reserve of 0 disables the guard");
     }
 }

@@ -1,6 +1,6 @@
-//! Raising the rules: once every member can follow newer ones, and the operator says so.
+//! Upgrades the cluster version at the operator's request, once every member supports the new version.
 //!
-//! A new cluster has nothing to go back to, so its first leader raises it by itself.
+//! A new cluster has no older release to roll back to, so its first leader upgrades it automatically.
 
 use std::time::Duration;
 
@@ -19,24 +19,25 @@ const OWN_ID_SINCE: Rules = Rules(2);
 /// The retry interval of a new cluster's first upgrade.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// The rules, and who can follow which.
+/// The result of an upgrade or dry run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Upgrade {
-    /// In force before.
+    /// The cluster version before the call.
     pub before: Rules,
-    /// In force now.
+    /// The cluster version after the call.
     pub now: Rules,
-    /// The newest that any member knows.
+    /// The newest cluster version that any member supports.
     pub newest: Rules,
-    /// Each member, in id order, and why the rules cannot be raised with it.
+    /// Each member in id order, with the reason why it blocks the upgrade, if it does.
     pub members: Vec<(MemberRules, Option<String>)>,
 }
 
 impl ClusterAdmin {
-    /// Raises the rules to the newest that any member knows, if all can follow them. A dry run only tells.
+    /// Upgrades to the newest cluster version that any member supports, provided that all members support it.
+    /// A dry run only reports whether that is possible.
     ///
     /// # Errors
-    /// As any write's.
+    /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn upgrade(&self, is_dry_run: bool) -> Result<Upgrade, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
         let before = self.coordinator.local().with_state(|state| state.rules());
@@ -58,13 +59,14 @@ impl ClusterAdmin {
         })
     }
 
-    /// Raises the rules of a new cluster as far as all its members can follow, while this member leads.
+    /// Upgrades a new cluster to the newest version that all its members support. Acts only while this member
+    /// is the leader.
     pub async fn run_first_upgrade(self) {
         self.coordinator.while_leader(|leader| self.fenced(leader).upgrade_new_cluster()).await;
     }
 
-    /// Does not wait for unreachable members: starts are recorded only after this upgrade, and until then an old copy
-    /// of a data directory cannot be detected.
+    /// Retries the first upgrade until it succeeds. Does not wait for unreachable members: boot counters are
+    /// recorded only after this upgrade, and without them a rolled-back data directory cannot be detected.
     async fn upgrade_new_cluster(self) {
         while self.coordinator.is_unraised() {
             let members = self.coordinator.replica().rules_of_members().await;
@@ -72,7 +74,7 @@ impl ClusterAdmin {
             if let Some(common) = common.filter(|common| *common > Rules::FIRST)
                 && let Err(error) = self.raise(common).await
             {
-                tracing::debug!(%error, "the new cluster's rules could not be raised; trying again");
+                tracing::debug!(%error, "failed to set the new cluster's version; will retry");
             }
             sleep(LOOK).await;
         }
@@ -80,26 +82,28 @@ impl ClusterAdmin {
 
     async fn raise(&self, rules: Rules) -> Result<(), Error> {
         let Some(release) = rules.release() else {
-            let reason = format!("this member does not know rules {rules}; ask one that does");
+            let reason = format!(
+                "this member does not support cluster version {rules}; send the request to a member that does"
+            );
             return Err(Error::new(ErrorKind::Unavailable, reason));
         };
         let cluster = self.coordinator.replica().cluster();
         let operation = Operation::Upgrade { rules: rules.0, release: release.into(), cluster };
         self.coordinator.write(Vec::new(), operation, None).await?.result?;
-        tracing::info!(%rules, release, "the cluster follows newer rules; older releases cannot take part any more");
+        tracing::info!(%rules, release, "upgraded the cluster version; older releases can no longer join");
         Ok(())
     }
 }
 
-/// Why the rules cannot be raised to `newest` with this member, and what to do.
+/// Returns why `member` blocks an upgrade to `newest` and how to fix that, or `None` if it is ready.
 fn problem(member: &MemberRules, newest: Rules, release: &str) -> Option<String> {
     let MemberId(id) = member.member;
     match member.newest {
         None => {
-            Some(format!("member {id} does not answer: start it, or remove it (quorate cluster remove {id})"))
+            Some(format!("member {id} is unreachable: start it, or remove it (quorate cluster remove {id})"))
         }
         Some(known) if known < newest => Some(format!(
-            "member {id} runs release {}, which follows rules up to {known}: install release {release} there",
+            "member {id} runs release {}, which supports cluster versions up to {known}: install release {release} there",
             member.release
         )),
         Some(_) => None,
@@ -118,11 +122,12 @@ mod tests {
             newest: newest.map(Rules),
         };
         assert_eq!(problem(&member(Some(2)), Rules(2), "0.2.0"), None);
-        let behind = problem(&member(Some(1)), Rules(2), "0.2.0").expect("it cannot follow");
+        let behind = problem(&member(Some(1)), Rules(2), "0.2.0").expect("an old release blocks the upgrade");
         assert!(
             behind.contains("member 3 runs release 0.1.0") && behind.ends_with("install release 0.2.0 there")
         );
-        let silent = problem(&member(None), Rules(2), "0.2.0").expect("nothing is known");
-        assert!(silent.contains("member 3 does not answer"), "{silent}");
+        let silent =
+            problem(&member(None), Rules(2), "0.2.0").expect("an unreachable member blocks the upgrade");
+        assert!(silent.contains("member 3 is unreachable"), "{silent}");
     }
 }

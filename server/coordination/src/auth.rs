@@ -1,7 +1,7 @@
 //! Turns a caller's credentials into identities.
 //!
-//! `digest` takes `user:password`. A caller that proves the configured super digest is the superuser. A
-//! credential cannot prove `ip`: each frontend knows the address of its client.
+//! The `digest` scheme takes `user:password`. A caller whose digest equals the configured super digest is the
+//! superuser. The `ip` scheme takes no credential: each frontend supplies its client's address.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ use quorate_core::roles;
 
 use quorate_transport::security::socket::Caller;
 
-/// A credential's digest: shows nothing when printed.
+/// The digest of a credential. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretDigest(pub String);
 
@@ -21,11 +21,11 @@ impl std::fmt::Debug for SecretDigest {
     }
 }
 
-/// Most identities of one caller. Each of its writes carries all of them through the log.
+/// Maximum identities per caller. Every write of the caller carries all of them in its log entry.
 const IDENTITIES_MAX: usize = 64;
-/// Most bytes of a credential.
+/// Maximum size of a credential, in bytes.
 const CREDENTIAL_BYTES_MAX: usize = 64 << 10;
-/// An error shows this many letters of an unknown scheme.
+/// Errors truncate the name of an unknown scheme to this many characters.
 const SCHEME_TOLD: usize = 32;
 
 /// Turns credentials into identities.
@@ -36,12 +36,13 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// With the superuser's digest, and further identities of the superuser.
+    /// Creates an authenticator. `super_digest` and each identity in `supers` grant superuser rights.
     pub fn new(super_digest: Option<SecretDigest>, supers: Vec<Identity>) -> Authenticator {
         Authenticator { super_digest, supers }
     }
 
-    /// What a connection proves by itself: its address, and its certificate's names.
+    /// Returns the identities that a connection has without credentials: its IP address and the names in its
+    /// client certificate.
     pub fn welcome(&self, caller: &Caller) -> Vec<Identity> {
         let mut identities = ip_identity(caller.address.map(|address| address.ip()));
         identities.extend_from_slice(&caller.proved);
@@ -51,7 +52,7 @@ impl Authenticator {
         identities
     }
 
-    /// The identities that a credential proves.
+    /// Authenticates a credential and returns the resulting identities.
     ///
     /// # Errors
     /// `AuthFailed` for an unknown scheme, or a credential that is malformed or too long.
@@ -59,7 +60,7 @@ impl Authenticator {
         let failed = |detail: String| Err(Error::new(ErrorKind::AuthFailed, detail));
         if scheme != "digest" {
             let scheme: String = scheme.chars().take(SCHEME_TOLD).collect();
-            return failed(format!("scheme {scheme:?}: only \"digest\" can be proved"));
+            return failed(format!("unsupported scheme {scheme:?}: use \"digest\""));
         }
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return failed(format!(
@@ -71,7 +72,7 @@ impl Authenticator {
             return failed("credential: must be user:password in UTF-8".into());
         };
         if id.len() > ID_BYTES_MAX {
-            return failed(format!("bytes of the identity proved: {}, at most {ID_BYTES_MAX}", id.len()));
+            return failed(format!("bytes of authenticated identity: {}, at most {ID_BYTES_MAX}", id.len()));
         }
         let mut identities = Vec::new();
         if self.super_digest.as_ref().is_some_and(|digest| digest.0 == id) {
@@ -82,10 +83,10 @@ impl Authenticator {
     }
 }
 
-/// Adds the identities that a caller has proved to those that it already has.
+/// Adds newly authenticated identities to the caller's `known` identities, skipping duplicates.
 ///
 /// # Errors
-/// `TooLarge` if there would be too many. Then none is added.
+/// `TooLarge` if the total would exceed the limit. In that case `known` is unchanged.
 pub fn gather(known: &mut Vec<Identity>, proved: &[Identity]) -> Result<(), Error> {
     let further: Vec<_> = proved.iter().filter(|identity| !known.contains(identity)).cloned().collect();
     check_count("identities", known.len() + further.len())?;
@@ -93,7 +94,7 @@ pub fn gather(known: &mut Vec<Identity>, proved: &[Identity]) -> Result<(), Erro
     Ok(())
 }
 
-/// Refuses more credentials, or identities, than one caller may have.
+/// Rejects a number of credentials or identities that exceeds the per-caller limit.
 pub fn check_count(what: &str, count: usize) -> Result<(), Error> {
     if count > IDENTITIES_MAX {
         let detail = format!("{what} of a caller: {count}, at most {IDENTITIES_MAX}");
@@ -102,7 +103,7 @@ pub fn check_count(what: &str, count: usize) -> Result<(), Error> {
     Ok(())
 }
 
-/// The identity that every connection has from its address.
+/// Returns the `ip` identity for a client address, or nothing if the address is unknown.
 pub fn ip_identity(address: Option<IpAddr>) -> Vec<Identity> {
     let Some(address) = address else { return Vec::new() };
     vec![Identity { scheme: "ip".into(), id: address.to_canonical().to_string() }]
@@ -114,22 +115,22 @@ mod tests {
 
     fn refusal(scheme: &str, credential: &str) -> Error {
         let proved = Authenticator::default().prove(scheme, credential.as_bytes());
-        proved.expect_err("nothing is proved")
+        proved.expect_err("authentication must fail")
     }
 
     #[test]
     fn what_is_proved_is_no_longer_than_what_an_acl_may_name() {
         let user = |bytes| "u".repeat(bytes);
-        // A colon and the digest's 28 letters.
+        // The id adds a colon and the 28 characters of the digest.
         let longest = user(ID_BYTES_MAX - 29);
-        let proved = Authenticator::default().prove("digest", longest.as_bytes()).expect("proved");
+        let proved = Authenticator::default().prove("digest", longest.as_bytes()).expect("authenticated");
         assert_eq!(proved[0].id.len(), ID_BYTES_MAX);
         for credential in [user(ID_BYTES_MAX - 28), user(1 << 20), format!("u:{}", user(1 << 20))] {
             let error = refusal("digest", &credential);
             assert_eq!(error.kind, ErrorKind::AuthFailed);
             assert!(error.detail.contains("at most"), "{error}");
         }
-        assert!(refusal(&user(1 << 20), "u:p").detail.len() < 100, "it does not come back whole");
+        assert!(refusal(&user(1 << 20), "u:p").detail.len() < 100, "the error must truncate the scheme");
     }
 
     #[test]
@@ -137,7 +138,7 @@ mod tests {
         let identity = |index: usize| Identity { scheme: "digest".into(), id: index.to_string() };
         let mut known = Vec::new();
         for index in (0..IDENTITIES_MAX).chain(0..IDENTITIES_MAX) {
-            gather(&mut known, &[identity(index)]).expect("there is room");
+            gather(&mut known, &[identity(index)]).expect("within the limit");
         }
         let error = gather(&mut known, &[identity(0), identity(IDENTITIES_MAX)]).expect_err("one too many");
         assert_eq!((error.kind, known.len()), (ErrorKind::TooLarge, IDENTITIES_MAX));

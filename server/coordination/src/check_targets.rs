@@ -1,11 +1,12 @@
 //! The addresses that the cluster's health checks may connect to.
 //!
-//! Anyone who may register an instance chooses where its checks connect, and learns from its health whether
-//! something answers there. So unless the operator names networks, checks do not connect to addresses that
-//! only the members' own machines should reach.
+//! A client that registers an instance chooses the address of its health check, and the reported health
+//! reveals whether that address responds. To prevent server-side request forgery, checks by default avoid
+//! addresses that only the members' own hosts should reach. The operator can configure a list of networks
+//! instead.
 //!
-//! frontends/grpc/prober checks the address when it connects, after the name look-up, because instances can
-//! also be written as plain znodes. The `Registry` service refuses a forbidden address at once.
+//! The prober validates the address when it connects, after DNS resolution, because instances can also be
+//! written as plain znodes. The `Registry` service also rejects a forbidden address at registration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
@@ -14,22 +15,23 @@ use std::sync::Arc;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::Instance;
 
-/// Where some clouds tell a machine its secrets, beside the link-local addresses of others.
+/// The IPv6 address of the EC2 instance metadata service. It is not link-local, so it needs its own rule.
 const METADATA_SERVICE: Ipv6Addr = Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254);
 
-/// What checks may connect to. Cheap to clone.
+/// The allowlist of health check targets. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CheckTargets {
-    /// These networks only; none: no checks at all.
+    /// Only these networks. An empty list disables health checks.
     Networks(Arc<[Network]>),
-    /// All but loopback, link-local, unspecified, multicast and broadcast addresses.
+    /// The default: every address except loopback, link-local, unspecified, multicast and broadcast
+    /// addresses.
     Usual {
-        /// Loopback too, because only clients on this machine can register instances.
+        /// Also allows loopback. Set when only clients on this host can register instances.
         with_loopback: bool,
     },
 }
 
-/// A network: the addresses that share its first bits.
+/// An IP network in CIDR form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     address: IpAddr,
@@ -55,7 +57,7 @@ impl Network {
 impl FromStr for Network {
     type Err = String;
 
-    /// `10.0.0.0/8`, `fd00::/8`, or one address.
+    /// Parses CIDR notation (`10.0.0.0/8`, `fd00::/8`) or a single address.
     fn from_str(text: &str) -> Result<Network, String> {
         let (address, prefix) = match text.split_once('/') {
             Some((address, prefix)) => (address, Some(prefix)),
@@ -73,18 +75,18 @@ impl FromStr for Network {
 }
 
 impl CheckTargets {
-    /// Networks with commas between; an empty text is none.
+    /// Parses a comma-separated list of networks. An empty string allows no targets.
     ///
     /// # Errors
-    /// What is no network.
+    /// A message that names the first invalid network.
     pub fn parse(text: &str) -> Result<CheckTargets, String> {
         let parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
         Ok(CheckTargets::Networks(parts.map(str::parse).collect::<Result<_, _>>()?))
     }
 
-    /// Whether checks may connect there.
+    /// Returns whether health checks may connect to `address`.
     pub fn allow(&self, address: IpAddr) -> bool {
-        // An IPv4 address in IPv6's clothes is that address.
+        // Treat an IPv4-mapped IPv6 address as the IPv4 address.
         let address = address.to_canonical();
         match self {
             CheckTargets::Networks(networks) => networks.iter().any(|network| network.contains(address)),
@@ -96,8 +98,8 @@ impl CheckTargets {
         }
     }
 
-    /// Refuses an instance that is to be checked where checks may not go. Of a host name nothing is
-    /// known before it is looked up.
+    /// Rejects an instance whose health check would connect to a forbidden address. Host names pass here,
+    /// because they can only be validated after DNS resolution.
     ///
     /// # Errors
     /// `BadArguments`, naming the field.
@@ -194,15 +196,15 @@ mod tests {
     fn a_refusal_names_the_field() {
         let usual = CheckTargets::Usual { with_loopback: false };
         let mut instance = Instance::new("a", "169.254.169.254", 80);
-        usual.check(&instance).expect("nobody connects to it");
+        usual.check(&instance).expect("an instance without a check may have any address");
         instance.check = Some(Check::new(CheckKind::Http { path: "/latest/meta-data".into() }));
-        let refused = usual.check(&instance).expect_err("not there");
+        let refused = usual.check(&instance).expect_err("the address is forbidden");
         assert_eq!(refused.kind, ErrorKind::BadArguments);
         let expected = "instance.address: 169.254.169.254 is not among this cluster's check_targets";
         assert_eq!(refused.detail, expected);
         instance.address = "10.0.0.1".into();
-        usual.check(&instance).expect("a usual target");
-        let none = CheckTargets::parse("").expect("valid").check(&instance).expect_err("none at all");
+        usual.check(&instance).expect("allowed by default");
+        let none = CheckTargets::parse("").expect("valid").check(&instance).expect_err("checks are disabled");
         assert_eq!(none.detail, "instance.check: this cluster's check_targets allow no checks");
     }
 }

@@ -1,15 +1,15 @@
 //! Opens and resumes sessions, and serves the requests of a session in order.
 //!
-//! A connection serves nothing until its Attach command has applied on this member. Then one task takes the
-//! session's requests from its inbox, in order:
-//! - writes do not wait for each other, up to a limit of count and bytes;
-//! - a read of one node, no fresher than the session, is handed to the local state, which does it between the writes
-//!   before and behind it. So it holds up nothing;
-//! - any other read waits until the session's earlier writes have applied here, and later writes wait for the read.
-//!   Neighbouring reads share one wait and one barrier;
-//! - reads wait while the client has not taken earlier answers.
+//! A connection serves no requests until its `Attach` command has been applied on this member. One task then
+//! takes the session's requests from its inbox, in order:
+//! - Writes are pipelined, up to a limit on their number and size.
+//! - A single-node read with session consistency is passed to the local state, which runs it between the
+//!   session's preceding and following writes. It does not block the pipeline.
+//! - Any other read waits until the session's earlier writes have been applied locally, and later writes wait
+//!   for the read. Consecutive reads share one wait and one read barrier.
+//! - Reads pause while the outbox is full of responses that the client has not consumed.
 //!
-//! So a client's pipelined requests take effect in the order sent, and their answers leave in that order.
+//! As a result, pipelined requests take effect and get their responses in the order in which they were sent.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,49 +32,50 @@ use quorate_state::local_state::Attaching;
 use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, Waiting, inbox};
 use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, PROMISED_BYTES, outbox};
 
-/// Requests taken from an inbox at once.
+/// Maximum number of requests taken from an inbox in one batch.
 const TAKE_MAX: usize = 512;
-/// How long a resuming client waits for this member to catch up with what it has seen.
+/// How long a connecting client waits for this member to apply the last zxid that the client has seen.
 const CATCH_UP: Duration = Duration::from_millis(500);
 
-/// A client for whom many answers wait must take some within this.
+/// A client whose outbox is full is disconnected if it consumes no response for this long.
 const TAKES_NOTHING: Duration = Duration::from_secs(10);
 
-/// What a client asks for when it connects.
+/// The parameters of a client's connect request.
 #[derive(Clone, Debug)]
 pub struct Connect {
-    /// Resume this session, or open a new one.
+    /// The id and password of the session to resume, or `None` to open a new session.
     pub resume: Option<(SessionId, [u8; 16])>,
-    /// The timeout asked for.
+    /// The requested session timeout, in milliseconds.
     pub timeout_ms: u32,
     /// The last transaction that the client has seen.
     pub last_zxid_seen: Zxid,
-    /// The client holds all replies up to here.
+    /// The client has received the replies to all writes up to this number.
     pub acknowledged: WriteNumber,
-    /// Proved so far.
+    /// The identities that the client has authenticated so far.
     pub identities: Vec<Identity>,
 }
 
-/// A connection that owns a session. Dropping it detaches the session, which lives on.
+/// A connection that owns a session. Dropping it detaches the session but does not close it.
 #[derive(Debug)]
 pub struct Connection {
     /// The session's id, password and timeout, for the client.
     pub attachment: Attachment,
-    /// The last transaction applied here when the session was attached.
+    /// The last transaction that this member had applied when the session was attached.
     pub zxid: Zxid,
-    /// The frontend puts requests here.
+    /// The queue to which the frontend sends the client's requests.
     pub inbox: InboxSender,
-    /// The frontend takes replies and events from here.
+    /// The queue from which the frontend receives replies and watch events.
     pub outbox: OutboxReader,
-    /// The leader keeps the session for at least its timeout after this moment. Closed when the session detaches.
+    /// The leader keeps the session alive for at least its timeout after this instant. The channel closes
+    /// when the session detaches.
     pub confirmed_at: watch::Receiver<Instant>,
-    /// Lets the frontend end the connection.
+    /// A handle to the outbox, with which the frontend can close the connection.
     pub closer: Outbox,
-    /// Ends the session's task and detaches it.
+    /// Stops the session's task and detaches the session when dropped.
     pub guard: ConnectionGuard,
 }
 
-/// Ends a connection's task and detaches its session when dropped.
+/// Stops a connection's task and detaches its session when dropped.
 #[derive(Debug)]
 pub struct ConnectionGuard {
     coordinator: Coordinator,
@@ -93,8 +94,8 @@ impl Coordinator {
     /// Opens or resumes a session on a new connection.
     ///
     /// # Errors
-    /// `MemberBehind` if the client has seen more than this member; `SessionExpired` for an unknown
-    /// session or a wrong password; `Unavailable` without a quorum.
+    /// `MemberBehind` if the client has seen a later zxid than this member has applied; `SessionExpired` for
+    /// an unknown session or a wrong password; `Unavailable` without a quorum.
     pub async fn connect(&self, connect: Connect) -> Result<Connection, Error> {
         self.ensure_serving().await?;
         self.wait_zxid(connect.last_zxid_seen, CATCH_UP).await?;
@@ -106,7 +107,8 @@ impl Coordinator {
         };
         let (outbox, outbox_reader) = outbox(Some(&self.shared.metrics.clients_cut_off));
         let progress = Arc::new(Notify::new());
-        // The leader starts the session's timer when it applies the attach, which is later than this.
+        // This instant is a safe lower bound: the leader starts the session's timer later, when it applies
+        // the attach.
         let (confirmations, confirmed_at) = watch::channel(Instant::now());
         let attaching = Attaching {
             confirmed_at: confirmations,
@@ -120,7 +122,9 @@ impl Coordinator {
             .await?;
         let attachment = match reply.result? {
             WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) => attachment,
-            other => return Err(Error::new(ErrorKind::Internal, format!("attach answered {other:?}"))),
+            other => {
+                return Err(Error::new(ErrorKind::Internal, format!("unexpected attach result {other:?}")));
+            }
         };
         let (inbox, requests) = inbox();
         let closer = outbox.clone();
@@ -143,7 +147,8 @@ impl Coordinator {
         Ok(Connection { attachment, zxid, inbox, outbox: outbox_reader, confirmed_at, closer, guard })
     }
 
-    /// Opens a session that no connection owns yet, exactly once for this request id.
+    /// Opens a session without attaching it to a connection, and returns its id and password. Retries with
+    /// the same request id return the same session.
     pub async fn open_session_once(
         &self,
         timeout_ms: u32,
@@ -154,37 +159,41 @@ impl Coordinator {
         let operation = Operation::OpenSession { timeout_ms, member: self.shared.member };
         match self.call(self.next_ticket(), identities, operation, Some(request), None).await?.result? {
             WriteResult::SessionOpened(attachment) => Ok((attachment.session, attachment.password)),
-            other => Err(Error::new(ErrorKind::Internal, format!("open session answered {other:?}"))),
+            other => Err(Error::new(
+                ErrorKind::Internal,
+                format!("unexpected result of opening a session: {other:?}"),
+            )),
         }
     }
 
-    /// Ends a session, for a caller that knows its password. Returns the transaction.
+    /// Closes a session, authorized by its password, and returns the zxid of the close.
     pub async fn close_session(&self, session: SessionId, password: [u8; 16]) -> Result<Zxid, Error> {
         let reason = CloseReason::ByPassword(password);
         let reply = self.write(Vec::new(), Operation::CloseSession { session, reason }, None).await?;
         reply.result.map(|_| reply.zxid)
     }
 
-    /// Ends a session without waiting. If the command is lost, the session ends by its timeout.
+    /// Proposes to close a session without waiting for the result. If the proposal is lost, the session
+    /// expires.
     pub fn abandon_session(&self, session: SessionId, password: [u8; 16]) {
         let reason = CloseReason::ByPassword(password);
         if let Err(error) = self.propose_for_nobody(Operation::CloseSession { session, reason }) {
-            tracing::debug!(%session, %error, "an abandoned session is left to its timeout");
+            tracing::debug!(%session, %error, "failed to close an abandoned session; it will expire");
         }
     }
 
-    /// Counts a session's client as alive, whatever else it waits for.
+    /// Records that the session's client is alive, even if its requests are still waiting.
     pub fn touch(&self, session: SessionId, epoch: AttachEpoch) {
         self.shared.heartbeats.touch(session, epoch);
     }
 
-    /// Answers a client's heartbeat once the leader has received it, after all events queued until then. It
-    /// does not wait for requests.
+    /// Queues a client's heartbeat. The response is sent once the leader has received the heartbeat, after
+    /// all watch events queued until then. It does not wait for pending requests.
     pub fn heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
         self.shared.heartbeats.expect_answer(session, epoch, sequence);
     }
 
-    /// Keeps a session alive that has no connection, such as a lease's. Returns its timeout.
+    /// Renews a session that has no connection, such as a lease, and returns its timeout in milliseconds.
     ///
     /// # Errors
     /// `SessionExpired` for an unknown session or a wrong password; `Unavailable` without a quorum.
@@ -203,13 +212,13 @@ impl Coordinator {
         }
         self.shared.local.wait_applied(touched.index).await?;
         if self.shared.local.with_state(|state| state.session(session).is_none()) {
-            return Err(Error::new(ErrorKind::SessionExpired, "the session has just ended"));
+            return Err(Error::new(ErrorKind::SessionExpired, "the session has expired or was closed"));
         }
         Ok(known.timeout_ms)
     }
 }
 
-/// One connected session's requests, in order.
+/// Serves the requests of one attached session, in order.
 struct SessionLoop {
     coordinator: Coordinator,
     id: (SessionId, AttachEpoch),
@@ -220,12 +229,12 @@ struct SessionLoop {
     submitted: WriteNumber,
 }
 
-/// The connection has lost its session. The outbox tells the frontend why.
+/// Signals that the connection has lost its session. The frontend gets the reason from the outbox.
 struct Ended;
 
 impl SessionLoop {
     async fn run(mut self, requests: InboxReceiver) {
-        // The client has closed its side. Its earlier requests are still answered.
+        // After the client has half-closed the connection, still respond to its earlier requests.
         if self.serve(requests).await.is_ok() && self.wait_in_flight(0, 0).await.is_ok() {
             self.outbox.finish();
         }
@@ -235,13 +244,13 @@ impl SessionLoop {
         let (coordinator, (session, epoch), slice) = (self.coordinator.clone(), self.id, self.timeout / 3);
         let mut taken = Vec::new();
         while requests.recv_many(&mut taken, TAKE_MAX).await > 0 {
-            // The client no longer takes answers, so it is not served.
+            // Stop serving a client that no longer receives responses.
             if self.outbox.is_closed() {
                 return Err(Ended);
             }
             coordinator.touch(session, epoch);
-            // Later requests wait for these, heartbeats too, so the client counts as alive until they are
-            // served.
+            // The client's heartbeats may be queued after this batch, so keep touching the session until the
+            // batch has been served.
             let mut serving = std::pin::pin!(self.serve_some(&mut taken));
             loop {
                 match timeout(slice, &mut serving).await {
@@ -302,7 +311,7 @@ impl SessionLoop {
         operation: Operation,
     ) -> Result<(), Ended> {
         if number <= self.submitted {
-            return Ok(()); // sent again on a resumed connection: answered from the reply table
+            return Ok(()); // resent after a reconnect: the reply comes from the reply cache
         }
         if number != self.submitted.next() {
             self.outbox.close(Error::new(
@@ -323,7 +332,8 @@ impl SessionLoop {
         if accepted { Ok(()) } else { Err(Ended) }
     }
 
-    /// Serves neighbouring reads after the session's earlier writes and one shared barrier.
+    /// Serves a run of consecutive reads, ordered after the session's earlier writes and sharing one read
+    /// barrier.
     async fn serve_reads(&mut self, reads: &mut Vec<(u64, ReadRequest, Consistency)>) -> Result<(), Ended> {
         if reads.is_empty() {
             return Ok(());
@@ -348,7 +358,7 @@ impl SessionLoop {
             fresh = self.coordinator.wait_fresh(Consistency::AtLeast(zxid)).await;
         }
         if let (Err(_), Serving::Stale(reason)) = (&fresh, self.coordinator.serving()) {
-            // The client sends the reads again to the member that it moves to.
+            // Disconnect, so that the client retries the reads on another member.
             return Err(self.end(reason.into()));
         }
         let local = &self.coordinator.shared.local;
@@ -374,15 +384,15 @@ impl SessionLoop {
                 }
             }
             if matches!(request, ReadRequest::AddWatch { since: Some(_), .. }) {
-                // The whole change log may have been looked through: others have their turn.
+                // Replaying missed events may have scanned the whole change log, so yield to other tasks.
                 tokio::task::yield_now().await;
             }
         }
         Ok(())
     }
 
-    /// Waits while many answers wait for the client, because reads are answered faster than a network can
-    /// send the answers. A client that takes none for some time is disconnected.
+    /// Waits until the outbox has capacity. Reads complete faster than the network can send their responses,
+    /// so they need this backpressure. Disconnects a client that consumes nothing for [`TAKES_NOTHING`].
     async fn wait_room(&self) -> Result<(), Ended> {
         let mut taken = Instant::now();
         while !self.outbox.has_room() {
@@ -391,7 +401,10 @@ impl SessionLoop {
                 Err(_) if taken.elapsed() < TAKES_NOTHING => {}
                 Err(_) => self.outbox.close(Error::new(
                     ErrorKind::Overloaded,
-                    format!("client reads too slowly: it took nothing for {} s", TAKES_NOTHING.as_secs()),
+                    format!(
+                        "client reads too slowly: no response was consumed for {} s",
+                        TAKES_NOTHING.as_secs()
+                    ),
                 )),
             }
             if self.outbox.is_closed() {
@@ -411,7 +424,8 @@ impl SessionLoop {
         self.outbox.push(Outgoing::Read { xid, reply: ReadReply { zxid, result } });
     }
 
-    /// Waits until at most this many writes, with at most this weight, are under way.
+    /// Waits until the session's in-flight writes number at most `count_max` and weigh at most `weight_max`
+    /// bytes.
     async fn wait_in_flight(&self, count_max: usize, weight_max: usize) -> Result<(), Ended> {
         let (session, epoch) = self.id;
         loop {
@@ -424,7 +438,7 @@ impl SessionLoop {
     }
 }
 
-/// Whether a read can be done at the moment between two writes of its session.
+/// Returns whether a read can run between two pipelined writes of its session, without draining the pipeline.
 fn is_between_writes(request: &ReadRequest, consistency: Consistency) -> bool {
     let is_of_one_node =
         matches!(request, ReadRequest::Get { .. } | ReadRequest::Exists { .. } | ReadRequest::GetAcl { .. });

@@ -1,6 +1,6 @@
-//! When the leader last heard of each session, and which of them have been silent for their timeout.
+//! The leader's session timers: when each session was last touched, and which sessions have timed out.
 //!
-//! [`crate::heartbeat`] brings the news, and [`crate::expiry`] ends the silent ones.
+//! [`crate::heartbeat`] delivers the touches, and [`crate::expiry`] closes the sessions that have timed out.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,10 +14,10 @@ use tokio::time::Instant;
 use crate::next_due::Calm;
 use quorate_consensus::SessionTouches;
 
-/// A session's end that has not applied, perhaps for want of a quorum, is proposed again after this time.
+/// An expiry that has not been applied after this time, for example without a quorum, is proposed again.
 const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
 
-/// When each session will have been silent for its timeout. Meaningful on the leader only.
+/// The expiry deadline of every session. Only the leader's copy is meaningful.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     timers: Mutex<Timers>,
@@ -26,25 +26,25 @@ pub struct Deadlines {
 #[derive(Debug, Default)]
 struct Timers {
     heard: BTreeMap<SessionId, Heard>,
-    /// Heartbeats leave it as it is, for they only move deadlines later.
+    /// Heartbeats do not invalidate this, because they only postpone deadlines.
     calm: Calm,
 }
 
-/// A session whose end is to be proposed.
+/// A timed-out session whose expiry the leader must propose.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Ending {
     pub session: SessionId,
     pub epoch: AttachEpoch,
-    /// It was not proposed before.
+    /// Whether this is the first proposal rather than a retry.
     pub is_new: bool,
 }
 
-/// What the leader knows of a session.
+/// The leader's timer for one session.
 #[derive(Clone, Copy, Debug)]
 struct Heard {
     epoch: AttachEpoch,
     since: Instant,
-    /// When its end was last proposed. Later heartbeats come too late.
+    /// When the session's expiry was last proposed. Once this is set, heartbeats no longer renew the session.
     ending: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl SessionTouches for Deadlines {
         let heard = &mut self.lock().heard;
         let mut ending = Vec::new();
         for (session, epoch) in sessions {
-            // Only a session that is already counted: others start with a full timeout anyway.
+            // Skip sessions without a timer: they get a full timeout when the next scan finds them.
             if let Some(entry) = heard.get_mut(session)
                 && entry.epoch <= *epoch
             {
@@ -74,14 +74,16 @@ impl SessionTouches for Deadlines {
 }
 
 impl Deadlines {
-    /// Whether a session is to be ended. `sessions` are all that the state of this log index has, in id order.
+    /// Returns whether any session has timed out. `sessions` must be all sessions at log index `index`, in id
+    /// order.
     pub(super) fn any_silent(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> bool {
         let mut any = false;
         self.lock().visit_silent(index, sessions, |_, _| any = true);
         any
     }
 
-    /// Returns the sessions that are to be ended. From here on no heartbeat of theirs is answered.
+    /// Marks the timed-out sessions as expiring and returns them. Their heartbeats get no response from now
+    /// on.
     pub(super) fn end_silent(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> Vec<Ending> {
         let (now, mut endings) = (Instant::now(), Vec::new());
         self.lock().visit_silent(index, sessions, |session, heard| {
@@ -91,15 +93,15 @@ impl Deadlines {
         endings
     }
 
-    /// Starts all timers again, in the same term. Sessions whose end was already proposed may still end, so
-    /// their heartbeats stay unanswered.
+    /// Restarts all timers within the same term. Sessions whose expiry was already proposed may still expire,
+    /// so their heartbeats continue to get no response.
     pub(super) fn restart(&self) {
         let mut timers = self.lock();
         timers.heard.retain(|_, heard| heard.ending.is_some());
         timers.calm = Calm::default();
     }
 
-    /// Forgets everything, for a new term.
+    /// Discards all timers at the start of a new term.
     pub(super) fn clear(&self) {
         *self.lock() = Timers::default();
     }
@@ -110,8 +112,8 @@ impl Deadlines {
 }
 
 impl Timers {
-    /// Visits the sessions that have been silent for their timeout, except those whose end was just proposed. Starts
-    /// the timers of new sessions, and forgets those that have gone.
+    /// Calls `visit` for each timed-out session, unless its expiry was proposed recently. Also starts timers
+    /// for new sessions and drops the timers of closed ones.
     fn visit_silent(
         &mut self,
         index: u64,
@@ -130,7 +132,7 @@ impl Timers {
                 visit(session.session, heard);
             }
         };
-        // Both are in id order, so one walk compares them.
+        // The timers and the sessions are both sorted by id, so they can be merged in one pass.
         let (mut sessions, mut new) = (sessions.peekable(), Vec::new());
         self.heard.retain(|id, heard| {
             new.extend(std::iter::from_fn(|| sessions.next_if(|next| next.session < *id)));
@@ -160,7 +162,7 @@ mod tests {
 
     use super::*;
 
-    /// Sessions of ten seconds, by id and epoch.
+    /// Builds sessions with a 10 s timeout from `(id, epoch)` pairs.
     fn sessions(all: &[(u64, u64)]) -> impl Iterator<Item = SessionView> {
         all.iter().map(|(id, epoch)| SessionView {
             session: SessionId(*id),
@@ -190,8 +192,8 @@ mod tests {
         assert_eq!(ids(&deadlines.end_silent(1, sessions(&[(1, 1)]))), [1]);
         deadlines.restart();
         let heard = (SessionId(1), AttachEpoch(1));
-        assert_eq!(deadlines.touch(&[heard]), [heard], "its heartbeat is not answered");
-        assert!(!silent(), "its end was just proposed");
+        assert_eq!(deadlines.touch(&[heard]), [heard], "an expiring session is not renewed");
+        assert!(!silent(), "the expiry was just proposed");
         sleep(PROPOSE_AGAIN).await;
         assert!(silent());
     }
@@ -204,7 +206,7 @@ mod tests {
         deadlines.touch(&[(SessionId(7), AttachEpoch(1))]);
         let later = [(1, 1), (2, 1), (4, 2), (5, 1), (6, 1), (7, 1), (8, 1)];
         assert!(!deadlines.any_silent(2, sessions(&later)));
-        assert_eq!(deadlines.silence(SessionId(3)), None, "it has gone");
+        assert_eq!(deadlines.silence(SessionId(3)), None, "a closed session has no timer");
         sleep(Duration::from_secs(6)).await;
         assert_eq!(ids(&deadlines.end_silent(2, sessions(&later))), [2, 6]);
         sleep(Duration::from_secs(6)).await;

@@ -1,12 +1,12 @@
-//! The leader's timers: end silent sessions, and remove TTL and container nodes.
+//! The leader's timers, which expire sessions, TTL nodes and container nodes.
 //!
-//! A timer only *proposes* the end of a session or the removal of a node. Apply checks the proposal again,
-//! and only then does it take effect. Timers run on the monotonic clock:
-//! - a new leader starts the timers of all sessions again once it has confirmed its leadership, and so does a
-//!   leader that had lost its quorum. So neither ends a session early;
-//! - every member counts the age of TTL and container nodes from when it first saw them in their present
-//!   form, so that a new leader continues the count. A member that restarts counts from 0: a node may live
-//!   longer than its TTL, never shorter.
+//! A timer only *proposes* an expiry. The state machine validates the proposal again when it applies it.
+//! Timers use the monotonic clock:
+//! - A new leader restarts all session timers once it has confirmed its leadership, and so does a leader that
+//!   regains its quorum. No session therefore expires early.
+//! - Every member measures the age of TTL and container nodes from when it first saw their current version,
+//!   so that a new leader continues the count. A restarted member counts from 0: a node may outlive its TTL,
+//!   but never expires early.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,28 +23,29 @@ use crate::next_due::Calm;
 
 /// How often sessions are checked. An expiry is at most this late.
 const SESSION_TICK: Duration = Duration::from_millis(200);
-/// A leader that gets no answer from a quorum within this time has lost it. Then no session may be ended.
+/// A leader that gets no response from a quorum within this time assumes that it has lost the quorum, and
+/// expires nothing.
 const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
 const TTL_TICK: Duration = Duration::from_secs(1);
-/// How often other members check nodes. A node that changed just before a leader change may live this much
-/// longer.
+/// How often followers scan nodes. A node that changed just before a leader change may live this much longer.
 const FOLLOWER_TICK: Duration = Duration::from_secs(10);
 /// How often containers are checked.
 const CONTAINER_TICK: Duration = Duration::from_secs(60);
 /// A container that never had a child is removed after this time.
 const CONTAINER_UNUSED: Duration = Duration::from_secs(300);
-/// Most containers, and most TTL nodes, removed in one check, so that they do not fill the queue.
+/// Maximum number of containers, and of TTL nodes, removed per scan, so that the removals do not fill the
+/// proposal queue.
 const NODES_A_LOOK: usize = 3_000;
 
-/// Since when each TTL and container node has been as it is, as far as this member has seen.
+/// Tracks how long this member has seen each TTL and container node unchanged.
 #[derive(Debug, Default)]
 struct NodeAges {
     seen: BTreeMap<String, Seen>,
     calm: Calm,
 }
 
-/// A node as this member first saw it since its last change.
+/// A version of a node, and when this member first saw it.
 #[derive(Debug)]
 struct Seen {
     changed: (Zxid, Zxid),
@@ -52,7 +53,8 @@ struct Seen {
 }
 
 impl NodeAges {
-    /// Notes the nodes that the state of this log index has; which of them may go.
+    /// Updates the ages from the `nodes` that exist at log index `index`, and returns the nodes that are due
+    /// for removal.
     fn look(
         &mut self,
         index: u64,
@@ -94,8 +96,8 @@ impl NodeAges {
 }
 
 impl Coordinator {
-    /// Runs the timers for as long as this member lives: it ends sessions and removes nodes while it leads,
-    /// and looks at the nodes always.
+    /// Runs the expiry timers until the member stops. Every member tracks node ages, but only the leader
+    /// expires sessions and nodes.
     pub async fn run_expiry(self) {
         let mut leadership = self.shared.replica.leadership();
         let mut term_served = None;
@@ -114,7 +116,7 @@ impl Coordinator {
             if !leads {
                 term_served = None;
             } else if term_served != Some(current.term) {
-                // A barrier of our own term: from here on every answered heartbeat comes to us.
+                // After a read barrier in this term, every acknowledged heartbeat goes through this member.
                 if self.shared.replica.read_barrier().await.is_err() {
                     continue;
                 }
@@ -145,7 +147,7 @@ impl Coordinator {
         }
     }
 
-    /// Ends the sessions that were silent for their timeout, if a quorum answers now.
+    /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
     async fn expire_sessions(&self, term: u64) {
         let (local, deadlines) = (&self.shared.local, &self.shared.deadlines);
         if !local.with_applied_state(|index, state| deadlines.any_silent(index, state.sessions())) {
@@ -158,28 +160,28 @@ impl Coordinator {
             }
             return;
         }
-        // Heartbeats that waited for the same quorum arrive now, some batches later.
+        // Let heartbeats that were waiting for the same quorum arrive first; they may be a few batches later.
         sleep(SESSION_TICK).await;
         let endings = local.with_applied_state(|index, state| deadlines.end_silent(index, state.sessions()));
         for Ending { session, .. } in endings.iter().filter(|ending| ending.is_new) {
-            tracing::info!(%session, "session was silent for its timeout; ending it");
+            tracing::info!(%session, "session timed out; expiring it");
             self.shared.metrics.sessions_expired.inc();
         }
         for Ending { session, epoch, .. } in endings {
             let reason = CloseReason::Expired { epoch };
             if self.propose_for_house(term, Operation::CloseSession { session, reason }).is_err() {
-                return; // overloaded: they are proposed again
+                return; // overloaded: a later scan retries
             }
         }
     }
 
-    /// Whether a quorum answers now: without one nothing is to be ended.
+    /// Returns whether a quorum currently responds. Nothing may be expired without one.
     async fn has_quorum(&self) -> bool {
         is_broken(Break::ExpireByLocalClock)
             || matches!(timeout(QUORUM_PATIENCE, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
     }
 
-    /// Removes nodes that are due; whether that was all of them.
+    /// Proposes the removal of due nodes. Returns `false` if some are left for a later scan.
     async fn expire_nodes(&self, term: u64, due: Vec<ExpirableNode>, with_containers: bool) -> bool {
         let is_container = |node: &ExpirableNode| matches!(node.kind, Expirable::Container { .. });
         let (mut containers, mut with_ttl): (Vec<_>, Vec<_>) = due.into_iter().partition(is_container);
@@ -199,7 +201,7 @@ impl Coordinator {
             let ExpirableNode { path, czxid, mzxid, pzxid, .. } = node;
             let operation = Operation::ExpireNode { path, czxid, mzxid, pzxid };
             if self.propose_for_house(term, operation).is_err() {
-                return false; // overloaded: they are proposed again
+                return false; // overloaded: a later scan retries
             }
         }
         is_all
@@ -226,14 +228,14 @@ mod tests {
     async fn a_ttl_nodes_age_is_what_this_member_has_seen_of_it_since_its_last_change() {
         let (mut ages, begin) = (NodeAges::default(), Instant::now());
         let grain = Duration::from_millis(1);
-        // Whatever its time says, and the log's: both come from clocks.
+        // The age ignores the node's mtime and the log's time, because both come from wall clocks.
         assert!(ages.look(1, with_ttl(1), begin).is_empty());
         assert!(ages.look(1, with_ttl(1), begin + TTL).is_empty());
         assert_eq!(ages.look(1, with_ttl(1), begin + TTL + grain), with_ttl(1));
-        assert!(ages.look(2, with_ttl(2), begin + TTL + grain).is_empty(), "changed");
+        assert!(ages.look(2, with_ttl(2), begin + TTL + grain).is_empty(), "a change resets the age");
         assert_eq!(ages.look(2, with_ttl(2), begin + 2 * (TTL + grain)), with_ttl(2));
         ages.look(3, Vec::new(), begin + 3 * TTL);
-        assert!(ages.look(4, with_ttl(2), begin + 3 * TTL).is_empty(), "new here");
+        assert!(ages.look(4, with_ttl(2), begin + 3 * TTL).is_empty(), "a reappearing node starts at age 0");
     }
 
     #[tokio::test(start_paused = true)]

@@ -9,23 +9,26 @@ use tokio::time::timeout;
 
 use crate::Coordinator;
 
-/// How long a change of roles waits for that.
+/// How long a write to roles or links waits for the first upgrade of a new cluster.
 const RAISED: Duration = Duration::from_secs(5);
 
 impl Coordinator {
-    /// Guards a write to roles or links while apply does not: the first rules let every client write there.
+    /// Authorizes a write to roles or links at cluster version 1, where the state machine lets every client
+    /// write there.
     ///
-    /// In a new cluster the write waits for newer rules, so that a role is in force when its write is answered.
+    /// In a new cluster the write waits for the first upgrade, so that a role is enforced by the time its
+    /// write returns.
     ///
     /// # Errors
-    /// `Unavailable` if they do not come; `NoAuth` in a cluster that waits for its operator's upgrade.
+    /// `Unavailable` if the first upgrade does not complete in time; `NoAuth` if the caller is not an admin
+    /// and the operator has not upgraded the cluster yet.
     pub(super) async fn guard_roles(&self, identities: &[Identity]) -> Result<(), Error> {
         let mut applied = self.shared.local.progress();
         let raised = async { while self.is_unraised() && applied.changed().await.is_ok() {} };
         timeout(RAISED, raised).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
-                "a new cluster takes roles and links once it has elected its first leader",
+                "cannot change roles or links until the new cluster has elected its first leader; try again",
             )
         })?;
         match self.shared.local.with_state(|state| state.rules().knows_roles()) {

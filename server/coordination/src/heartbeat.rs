@@ -1,9 +1,9 @@
-//! Heartbeats: each member gathers them and passes them to the leader. It answers them only when the leader
-//! has received them *and then* completed a quorum round.
+//! Session heartbeats. Each member batches them and forwards them to the leader. It responds to the client
+//! only after the leader has received the batch *and then* completed a quorum round.
 //!
-//! So an answered heartbeat proves that the leader that counts this session's timeout still led after it
-//! received the heartbeat. The client's deadline, counted from the *sending* of its last answered heartbeat,
-//! therefore always ends before the leader's.
+//! A heartbeat response therefore proves that the member that times the session was still the leader after it
+//! received the heartbeat. The client counts its timeout from when it *sent* its last acknowledged heartbeat,
+//! so the client's deadline always comes before the leader's.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
@@ -15,14 +15,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::Coordinator;
 
-/// How long heartbeats are gathered before they travel together.
+/// How long heartbeats are collected into one batch.
 const GATHER: Duration = Duration::from_millis(25);
-/// Pause after a round that found no leader.
+/// Backoff after a batch failed to reach a leader.
 const RETRY: Duration = Duration::from_millis(100);
-/// Most heartbeats that may wait. Further ones are dropped, and clients send again.
+/// Maximum number of heartbeats awaiting a response. Further ones get none, and their clients send new ones.
 const WAITING_MAX: usize = 200_000;
 
-/// What waits for the next round.
+/// The touches and heartbeats queued for the next batch.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats {
     waiting: Mutex<Waiting>,
@@ -36,13 +36,13 @@ struct Waiting {
 }
 
 impl Heartbeats {
-    /// Notes that a session's client is alive. Any request counts.
+    /// Records that a session's client is alive. Any request counts as a sign of life.
     pub(super) fn touch(&self, session: SessionId, epoch: AttachEpoch) {
         self.lock().touched.insert((session, epoch));
         self.ready.notify_one();
     }
 
-    /// Notes a heartbeat, to be answered after the round.
+    /// Queues a heartbeat whose response is sent after the leader has confirmed the batch.
     pub(super) fn expect_answer(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
         let mut waiting = self.lock();
         waiting.touched.insert((session, epoch));
@@ -63,7 +63,7 @@ impl Heartbeats {
 }
 
 impl Coordinator {
-    /// Brings gathered heartbeats to the leader, for as long as the member lives.
+    /// Forwards batches of heartbeats to the leader until the member stops.
     pub async fn run_heartbeats(self) {
         loop {
             self.shared.heartbeats.ready.notified().await;
@@ -74,14 +74,15 @@ impl Coordinator {
             let sent_at = Instant::now();
             match self.shared.replica.touch(sessions.clone()).await {
                 Ok(touched) => {
-                    // An end that the leader knew of has ended the attachment once it has applied here.
+                    // Catch up with the leader first, so that any session it has already closed is detached
+                    // here too.
                     if self.shared.local.wait_applied(touched.index).await.is_err() {
                         return;
                     }
                     sessions.retain(|session| touched.ending.binary_search(session).is_err());
                     self.shared.local.confirm_sessions(&sessions, sent_at);
                     for (session, epoch, sequence) in waiting.to_answer {
-                        // A session that is being ended gets no answer. If it continues, its client sends
+                        // An expiring session gets no response. If the session survives, its client sends
                         // another heartbeat.
                         if touched.ending.binary_search(&(session, epoch)).is_err() {
                             self.shared.local.answer_heartbeat(session, epoch, sequence);

@@ -5,7 +5,7 @@
 //! every write through that handle is appended to the log in that term or not at all. It is never forwarded to another
 //! leader and never resent.
 //!
-//! [`write`](crate::write) applies the fence, and replica/proposer enforces it.
+//! [`write`](mod@crate::write) attaches the term, and the proposer in [`quorate_consensus`] enforces it.
 
 use std::time::Duration;
 

@@ -4,10 +4,10 @@
 //! - [`write`](mod@write): turns a request into a command and tracks it until it has applied here;
 //! - [`read`]: waits until this member's state is fresh enough; [`view`]: local reads without a wait;
 //! - [`watcher`]: watches without a session; [`locks`]: lists locks and elections;
-//! - [`serving`]: what a stale member does with its clients;
+//! - [`serving`]: moves clients away from a stale member;
 //! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions and nodes;
-//! - [`leader`]: fences leader-only work by term; [`system_nodes`]: nodes that the server maintains;
-//! - [`auth`]: turns credentials into identities; [`limits`], [`check_targets`]: what a request may contain.
+//! - `leader`: fences leader-only work by term; `system_nodes`: nodes that the server maintains;
+//! - [`auth`]: turns credentials into identities; [`limits`], [`check_targets`]: validate requests.
 
 pub mod auth;
 pub mod check_targets;
@@ -42,7 +42,7 @@ use quorate_consensus::Replica;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
 
-/// The handle that every frontend has. Cheap to clone.
+/// The entry point through which frontends use sessions, reads, writes and watches. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     shared: Arc<Shared>,
@@ -63,8 +63,8 @@ struct Shared {
     is_ready: watch::Sender<bool>,
     /// Allows one long read of the tree at a time.
     long_read: Semaphore,
-    /// The last ticket given; starts at a random point so that a restarted member never answers
-    /// a call of its former life.
+    /// The last ticket issued. It starts at a random value, so that a restarted member does not mistake a
+    /// call from before the restart for a new one.
     ticket: AtomicU64,
 }
 
@@ -95,12 +95,12 @@ impl Coordinator {
         Coordinator { shared: Arc::new(shared), fence: None }
     }
 
-    /// This member.
+    /// Returns this member's id.
     pub fn member(&self) -> MemberId {
         self.shared.member
     }
 
-    /// The admission limits.
+    /// Returns the admission limits.
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
     }
@@ -115,7 +115,7 @@ impl Coordinator {
         &self.shared.local
     }
 
-    /// The member's meters.
+    /// Returns this member's metrics.
     pub fn metrics(&self) -> &Metrics {
         &self.shared.metrics
     }

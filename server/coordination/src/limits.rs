@@ -1,47 +1,49 @@
 //! Limits that a member checks before a request reaches the log.
 //!
-//! Whatever is in the log must load again, so every size that matters is checked here, with an error that
-//! names the field and the limit. Limits that apply itself needs are replicated settings in the core.
+//! Every log entry must be loadable after a restart, so all relevant sizes are validated here, with an error
+//! that names the field and the limit. Limits that the state machine enforces are replicated settings in
+//! [`quorate_core`].
 
 use quorate_core::command::{Create, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
 
 use crate::check_targets::CheckTargets;
 
-/// The limits of one member; the same on all members of a well-kept cluster.
+/// One member's admission limits. All members should be configured with the same values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of one znode's data.
+    /// Maximum size of a znode's data, in bytes.
     pub znode_bytes: usize,
-    /// Bytes of one request or transaction, encoded.
+    /// Maximum encoded size of a request or transaction, in bytes.
     pub request_bytes: usize,
-    /// Operations of one transaction.
+    /// Maximum number of operations in a transaction.
     pub transaction_operations: usize,
-    /// Bytes of a path.
+    /// Maximum length of a path, in bytes.
     pub path_bytes: usize,
-    /// Elements of a path.
+    /// Maximum number of components in a path.
     pub path_depth: usize,
-    /// Entries of an ACL.
+    /// Maximum number of entries in an ACL.
     pub acl_entries: usize,
     /// Shortest session timeout granted.
     pub session_timeout_min_ms: u32,
     /// Longest session timeout granted.
     pub session_timeout_max_ms: u32,
-    /// Writes of one session that may be under way.
+    /// Maximum number of in-flight writes per session.
     pub session_writes: usize,
-    /// Their bytes, and those of their answers.
+    /// Maximum size of a session's in-flight writes and their replies, in bytes.
     pub session_write_bytes: usize,
-    /// What health checks may connect to.
+    /// The addresses that health checks may connect to.
     pub check_targets: CheckTargets,
-    /// Whether administration needs a role. Writes to roles, links and quotas then need one under any rules.
+    /// Whether administration requires a role. If so, writes to roles, links and quotas require one at every
+    /// cluster version.
     pub needs_roles: bool,
 }
 
-/// Most bytes that the parent's counter adds to a path: ten digits and a sign.
+/// Maximum length of a sequential node's suffix: ten digits and a sign.
 const COUNTER_BYTES: usize = 11;
 
-/// Most nodes that one recursive delete may allow. Nothing interrupts a transaction, so it must not take
-/// long.
+/// Upper bound on the node limit of a recursive delete. A transaction cannot be interrupted, so it must be
+/// short.
 const DELETE_LIMIT_MAX: u32 = 100_000;
 
 impl Default for Limits {
@@ -69,7 +71,7 @@ impl Limits {
         asked.clamp(self.session_timeout_min_ms, self.session_timeout_max_ms)
     }
 
-    /// Refuses a write that exceeds a limit.
+    /// Rejects a write that exceeds a limit.
     ///
     /// # Errors
     /// `TooLarge` or `BadArguments`, naming the field and the limit.
@@ -101,7 +103,7 @@ impl Limits {
         }
     }
 
-    /// Refuses a transaction with too many operations. Frontends ask before they decode them.
+    /// Rejects a transaction with too many operations. Frontends call this before they decode the operations.
     pub fn check_operations(&self, count: usize) -> Result<(), Error> {
         if count > self.transaction_operations {
             return Err(over("operations of a transaction", count, self.transaction_operations));
@@ -109,7 +111,7 @@ impl Limits {
         Ok(())
     }
 
-    /// Refuses a path that exceeds a limit. The core checks whether it is valid.
+    /// Rejects a path that is too long or too deep. The state machine validates its syntax.
     pub fn check_path(&self, path: &str) -> Result<(), Error> {
         self.check_path_length(path.len())?;
         let depth = path.bytes().filter(|byte| *byte == b'/').count();
@@ -119,7 +121,7 @@ impl Limits {
         Ok(())
     }
 
-    /// Refuses an encoded command beyond the limit.
+    /// Rejects an encoded command that exceeds the request size limit.
     pub fn check_encoded(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.request_bytes {
             return Err(over("bytes of request", bytes, self.request_bytes));
@@ -142,7 +144,7 @@ impl Limits {
     fn check_create(&self, create: &Create) -> Result<(), Error> {
         self.check_path(&create.path)?;
         if create.mode.is_sequential() {
-            // Later requests name the node with its number.
+            // The path must still be within the limit once the sequence number is appended.
             self.check_path_length(create.path.len() + COUNTER_BYTES)?;
         }
         self.check_acl(create.acl.len())?;

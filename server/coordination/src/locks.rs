@@ -1,6 +1,6 @@
-//! Locks and elections as people look at them: who holds one, who waits, and since when.
+//! Describes locks and elections for operators: the holder, the waiters, and when each joined the queue.
 //!
-//! Reads this member's copy of the state, so it answers without a quorum, too.
+//! Reads this member's local state, so it also works without a quorum.
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
@@ -12,49 +12,50 @@ use quorate_core::request::ReadRequest;
 
 use crate::Coordinator;
 
-/// Contenders of one lock that are described; the others are counted.
+/// Maximum number of contenders described per lock. Further contenders are only counted.
 const SHOWN_MAX: usize = 20;
-/// Children of a lock's node that are looked through. Anybody may make more, and name one as a contender.
+/// A lock node with more children is not scanned. Clients can create any number of children below one.
 const CHILDREN_MAX: i32 = 10_000;
 
 /// One lock, or one election.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lock {
-    /// Its node.
+    /// The path of the lock's node.
     pub path: String,
-    /// The holder, then those who wait, in their order: the first of them.
+    /// The holder followed by the waiters in queue order, truncated to the first 20.
     pub queue: Vec<Contender>,
-    /// How many wait behind the holder; `None` if the node has too many children to look through.
+    /// The number of waiters, or `None` if the node has too many children to scan.
     pub waiting: Option<usize>,
 }
 
-/// One that holds a lock or waits for it.
+/// The holder of a lock, or a waiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Contender {
-    /// Its node's name.
+    /// The name of the contender's node.
     pub name: String,
-    /// What the caller may know of it, if it may READ the node.
+    /// The contender's details, or `None` if the caller lacks READ permission on its node.
     pub known: Option<Known>,
 }
 
-/// What a contender's node says.
+/// The details stored in a contender's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Known {
-    /// Its fencing token, once it holds the lock.
+    /// The fencing token that the contender has while it holds the lock.
     pub token: Zxid,
-    /// When it came.
+    /// When the contender joined the queue.
     pub since: Timestamp,
-    /// Its session.
+    /// The session that owns the contender's node.
     pub session: SessionId,
-    /// What it says of itself.
+    /// The data that the contender stored to describe itself.
     pub data: Option<Bytes>,
 }
 
 impl Coordinator {
-    /// Some locks in path order, behind `after`, that the caller may READ; and whether more follow.
+    /// Returns a page of the locks that the caller may READ, in path order starting after `after`, and
+    /// whether more follow.
     ///
     /// # Errors
-    /// As any read's.
+    /// The same as [`Coordinator::read`].
     pub async fn locks(
         &self,
         identities: &[Identity],
@@ -69,7 +70,7 @@ impl Coordinator {
             }
             match self.lock(identities, &path).await {
                 Ok(lock) if !lock.queue.is_empty() || lock.waiting.is_none() => found.push(lock),
-                // Given up meanwhile, or not for this caller.
+                // Skip a lock that was released in the meantime, or that the caller may not read.
                 Ok(_) => {}
                 Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NoAuth) => {}
                 Err(error) => return Err(error),
@@ -78,10 +79,10 @@ impl Coordinator {
         Ok((found, false))
     }
 
-    /// Who holds the lock at a node, and who waits for it.
+    /// Returns the holder and the waiters of the lock at `path`.
     ///
     /// # Errors
-    /// As any read's.
+    /// The same as [`Coordinator::read`].
     pub async fn lock(&self, identities: &[Identity], path: &str) -> Result<Lock, Error> {
         let exists = ReadRequest::Exists { path: path.into(), watch: None };
         if let ReadResult::Exists(stat) = self.look(identities, &exists).await?
@@ -98,7 +99,7 @@ impl Coordinator {
             watch: None,
         };
         let ReadResult::Children { children, .. } = self.look(identities, &list).await? else {
-            return Err(Error::new(ErrorKind::Internal, "a list answered something else"));
+            return Err(Error::new(ErrorKind::Internal, "unexpected result of a list request"));
         };
         let mut queue: Vec<(u32, String)> = children
             .into_iter()

@@ -1,10 +1,10 @@
-//! Reads on any member, as fresh as the client asks.
+//! Serves reads on any member, at the consistency level that the client requests:
 //!
 //! - linearizable: after one read barrier, which all waiting reads share;
-//! - session: after the session's own writes (connection.rs takes care of this);
+//! - session: after the session's own writes (see [`crate::connection`]);
 //! - at least zxid N: once this member has applied N.
 //!
-//! replica/barrier runs the barrier, and local_state reads.
+//! [`quorate_consensus`] runs the read barrier, and [`quorate_state::local_state`] executes the read.
 
 use std::time::Duration;
 
@@ -22,17 +22,17 @@ use quorate_runtime::traces::TARGET;
 
 /// How long a read waits for this member to reach the zxid that the client names.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long readiness waits for a quorum.
+/// How long a readiness check waits for a quorum.
 const READY_PATIENCE: Duration = Duration::from_millis(1500);
-/// No timer waits for less.
+/// The resolution of tokio's timers. Shorter pauses yield instead of sleeping.
 const TIMER_GRAIN: Duration = Duration::from_millis(1);
 
 impl Coordinator {
-    /// A read without a session.
+    /// Executes a read without a session.
     ///
     /// # Errors
-    /// The rules' refusals inside the reply; `Unavailable` or `MemberBehind` if the freshness
-    /// asked for could not be had in time.
+    /// `Unavailable` or `MemberBehind` if the requested consistency could not be reached in time. Errors of
+    /// the state machine, such as `NoNode`, are inside the reply.
     pub async fn read(
         &self,
         identities: &[Identity],
@@ -45,15 +45,15 @@ impl Coordinator {
         Ok(self.in_turn(request, || self.shared.local.read(identities, request)).await)
     }
 
-    /// Looks into this member's copy of the state, which answers without a quorum, too.
+    /// Reads this member's local state, which may be stale. Works without a quorum.
     ///
     /// # Errors
-    /// As any read's.
+    /// The same as [`Coordinator::read`], and the error inside its reply.
     pub async fn look(&self, identities: &[Identity], request: &ReadRequest) -> Result<ReadResult, Error> {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
-    /// Reads. What looks through a whole subtree is done [one at a time](Self::one_at_a_time).
+    /// Runs `read`. Requests that scan a whole subtree are [throttled](Self::one_at_a_time).
     pub(super) async fn in_turn<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
         match request {
             ReadRequest::CountDescendants { .. } => self.one_at_a_time(read).await,
@@ -61,8 +61,8 @@ impl Coordinator {
         }
     }
 
-    /// Does a long read when no other is under way. Then everything else, applies above all, has the state for
-    /// as long as that took.
+    /// Runs long reads one at a time. After each, pauses for as long as it took, so that applies and other
+    /// reads get the state lock at least half of the time.
     pub(super) async fn one_at_a_time<T>(&self, read: impl FnOnce() -> T) -> T {
         let _turn = self.shared.long_read.acquire().await;
         let began = Instant::now();
@@ -74,10 +74,10 @@ impl Coordinator {
         found
     }
 
-    /// Whether this member can serve now: a leader is known and a quorum answers.
+    /// Checks that this member can serve requests: a leader is known and a quorum responds.
     ///
     /// # Errors
-    /// Why not.
+    /// `Overloaded` if writes are being rejected; `Unavailable` if no quorum responds in time.
     pub async fn wait_ready(&self) -> Result<(), Error> {
         if let Some(why) = self.shared.replica.refusal() {
             return Err(Error::new(ErrorKind::Overloaded, why));
@@ -88,10 +88,11 @@ impl Coordinator {
         })
     }
 
-    /// Waits until this member may answer a read of this consistency.
+    /// Waits until this member's state is fresh enough for a read at `consistency`.
     pub async fn wait_fresh(&self, consistency: Consistency) -> Result<(), Error> {
         match consistency {
-            // A new member's empty tree is no state that the cluster ever had.
+            // A member that has applied nothing must not serve its empty tree, which was never the cluster's
+            // state.
             Consistency::Session if self.shared.local.progress_now().index == 0 => {
                 self.ensure_serving().await
             }
@@ -108,7 +109,7 @@ impl Coordinator {
             Consistency::AtLeast(zxid) => tokio::select! {
                 biased;
                 result = self.wait_zxid(zxid, FRESHNESS_TIMEOUT) => result,
-                // A stale member is not worth waiting for.
+                // Stop waiting as soon as this member is stale, because it is unlikely to catch up.
                 _ = async { if self.ensure_serving().await.is_ok() { self.until_stale().await; } } => {
                     self.wait_zxid(zxid, Duration::ZERO).await
                 }
@@ -132,11 +133,11 @@ impl Coordinator {
     }
 }
 
-/// What a request needs beyond what its sender asked for: a sync is always a barrier.
+/// Returns the consistency that a request needs, given the requested one. A sync is always linearizable.
 pub(super) fn needed(request: &ReadRequest, asked: Consistency) -> Consistency {
     match request {
         ReadRequest::Sync { .. } => Consistency::Linearizable,
-        // Watches and identities are this connection's own: nothing to be fresh about.
+        // Watches and identities are local to the connection, so they cannot be stale.
         ReadRequest::RemoveWatch { .. } | ReadRequest::CheckWatch { .. } | ReadRequest::WhoAmI => {
             Consistency::Session
         }
@@ -144,7 +145,7 @@ pub(super) fn needed(request: &ReadRequest, asked: Consistency) -> Consistency {
     }
 }
 
-/// Refuses paths beyond the admission limits.
+/// Rejects a read whose paths, or number of sub-requests, exceed the admission limits.
 pub(super) fn check_paths(coordinator: &Coordinator, request: &ReadRequest) -> Result<(), Error> {
     let limits = &coordinator.shared.limits;
     match request {

@@ -1,5 +1,5 @@
-//! Applies the [serving state](quorate_consensus::serving) to clients: a stale member ends whatever they wait for
-//! with a retryable error, so that they move to another member.
+//! Applies the [serving state](quorate_consensus::serving) to clients. A stale member fails their pending
+//! requests and watches with a retryable error, so that they move to another member.
 
 use std::time::Duration;
 
@@ -28,7 +28,8 @@ impl Coordinator {
         self.shared.replica.data_age()
     }
 
-    /// Returns at once on a current member. Waits while the member is starting, and briefly if it is stale.
+    /// Returns immediately if this member is up to date. Waits while the member is starting, and briefly if
+    /// it is stale.
     ///
     /// # Errors
     /// `Unavailable`, with the reason why this member is stale.
@@ -48,7 +49,7 @@ impl Coordinator {
         }
     }
 
-    /// Resolves when this member is current.
+    /// Resolves when this member is up to date.
     pub async fn until_current(&self) {
         self.wait_serving(|state| state == Serving::Current).await;
     }

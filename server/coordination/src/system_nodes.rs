@@ -12,14 +12,14 @@ use quorate_core::znode::CreateMode;
 use crate::Coordinator;
 
 impl Coordinator {
-    /// Reads what stands here, as the superuser.
+    /// Reads the local state as the superuser, without waiting for freshness.
     pub fn peek(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
         let identities = [Identity::superuser()];
         let caller = Caller { identities: &identities, session: None };
         self.shared.local.with_state(|state| state.read(request, &caller))
     }
 
-    /// Creates nodes, each below the one before; those that exist stay as they are.
+    /// Creates a chain of nodes, each a child of the previous one. Existing nodes are left unchanged.
     pub async fn make_nodes(
         &self,
         nodes: impl IntoIterator<Item = (String, CreateMode)>,
@@ -32,7 +32,8 @@ impl Coordinator {
                 Ok(_) => forbidden = None,
                 Err(error) => match error.kind {
                     ErrorKind::NodeExists => forbidden = None,
-                    // Said of a node that exists, too, whose parent may not be written.
+                    // `NoAuth` is also returned for an existing node whose parent is not writable, so
+                    // continue.
                     ErrorKind::NoAuth => forbidden = Some((path, error)),
                     ErrorKind::NoNode => return Err(forbidden.map_or(error, |(_, forbidden)| forbidden)),
                     _ => return Err(error),
@@ -53,7 +54,7 @@ impl Coordinator {
     /// newer report through another member, so the write is conditional on the node's version.
     ///
     /// # Errors
-    /// `NoNode` if the node does not exist; those of any write.
+    /// `NoNode` if the node does not exist; otherwise the same as [`Coordinator::write`].
     pub async fn set_status_node(
         &self,
         path: &str,
@@ -72,7 +73,7 @@ impl Coordinator {
             }
             let set = Operation::SetData { path: path.to_owned(), data: data.clone(), version: stat.version };
             match self.write(identities.to_vec(), set, None).await?.result {
-                // The conflicting write is applied here by now.
+                // The conflicting write has been applied locally by now, so the retry sees it.
                 Err(error) if error.kind == ErrorKind::BadVersion => is_retry = true,
                 result => return result.map(drop),
             }

@@ -9,7 +9,7 @@ use quorate_state::local_state::Sizes;
 use crate::Coordinator;
 
 impl Coordinator {
-    /// Runs `read` on the state. Apply waits meanwhile, so keep it short.
+    /// Runs `read` on the state. This blocks applies, so `read` must be short.
     pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.shared.local.with_state(read)
     }

@@ -9,7 +9,7 @@ use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
 
 use crate::Coordinator;
 
-/// Receives the events of its watches. Dropping it removes them.
+/// Receives the events of a set of watches. Dropping the watcher removes the watches.
 pub struct Watcher {
     coordinator: Coordinator,
     id: WatcherId,
@@ -27,7 +27,7 @@ impl Watcher {
     /// Adds a watch, and returns the last transaction applied before it.
     ///
     /// # Errors
-    /// Those of the `AddWatch` request.
+    /// The same as an `AddWatch` request.
     pub fn add(&self, request: &ReadRequest) -> Result<Zxid, Error> {
         self.coordinator.local().watch(self.id, request)
     }
@@ -35,7 +35,7 @@ impl Watcher {
     /// Waits for events, and returns up to `limit` of them.
     ///
     /// # Errors
-    /// Why the member ended the watcher: it was too slow, or the member is stale or stopping.
+    /// The reason why the member closed the watcher: it was too slow, or the member is stale or stopping.
     pub async fn take(&mut self, limit: usize) -> Result<Vec<Outgoing>, Error> {
         self.reader.take(limit).await
     }

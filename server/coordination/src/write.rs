@@ -1,12 +1,12 @@
-//! Turns a request into a command, and proposes it until it has applied here or no longer can.
+//! Turns a request into a command, and proposes it until it is applied locally or can no longer be.
 //!
-//! The local state keeps a session's writes until they apply. [`Coordinator::run_resends`] proposes them
-//! again, in order, after a leader change, a refused gap or a silence. That is safe because apply checks each
-//! write's number. A write without a session is proposed again only if it has a request id; otherwise a
-//! leader change makes its outcome unknown, and the answer says so. A write through a fenced handle (`leader`) is
-//! neither forwarded nor resent.
+//! The local state keeps a session's writes until they are applied. [`Coordinator::run_resends`] proposes
+//! them again, in order, after a leader change, a gap in the write numbers or a period without progress. This
+//! is safe because the state machine deduplicates by write number. A write without a session is proposed
+//! again only if it has a request id; otherwise a leader change fails it with `OutcomeUnknown`. A write
+//! through a fenced handle (see `leader`) is neither forwarded nor resent.
 //!
-//! replica/proposer passes the commands on.
+//! The proposer in [`quorate_consensus`] sends the commands to the leader.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,21 +24,22 @@ use crate::Coordinator;
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{Attaching, CallResult};
 
-/// The longest that a unary write waits for its answer.
+/// How long a write without a session waits for its result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long after a leader change calls without a request id may still be answered.
+/// How long after a leader change a call without a request id may still complete before it fails.
 const CALL_GRACE: Duration = Duration::from_secs(2);
 /// Unapplied writes are proposed again when nothing has applied or been in flight for this long.
 const SILENCE: Duration = Duration::from_secs(2);
-/// How often the above is looked at, until nothing has applied for that long.
+/// How often the resend conditions are checked. The check slows down once nothing has been applied for
+/// [`SILENCE`].
 const RESEND_TICK: Duration = Duration::from_millis(100);
 
 impl Coordinator {
-    /// A write without a session.
+    /// Executes a write without a session.
     ///
     /// # Errors
-    /// The rules' refusals inside the reply; `Overloaded` or `Unavailable` if nothing happened;
-    /// `OutcomeUnknown` if it may have happened.
+    /// `Overloaded` or `Unavailable` if the write had no effect; `OutcomeUnknown` if it may have been
+    /// applied. Errors of the state machine, such as `NodeExists`, are inside the reply.
     ///
     /// # Cancel safety
     /// Dropping the future leaves the write's outcome unknown.
@@ -52,7 +53,7 @@ impl Coordinator {
         self.call(self.next_ticket(), identities, operation, request, None).await
     }
 
-    /// Refuses a write that must not reach the log.
+    /// Rejects a write that exceeds a limit or lacks a required role, before it reaches the log.
     async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         self.shared.limits.check(operation)?;
         if roles::touches_guarded(operation) {
@@ -65,7 +66,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Refuses a caller without the role `admin`, on a member where administration needs a role.
+    /// Rejects a caller without the `admin` role, if this member requires roles for administration.
     pub(super) fn check_admin(&self, identities: &[Identity], changed: &str) -> Result<(), Error> {
         let is_admin = || self.shared.local.with_state(|state| state.has_role(identities, Role::Admin));
         if self.shared.limits.needs_roles && !is_admin() {
@@ -74,7 +75,7 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Proposes a call and waits until it has applied here.
+    /// Proposes a command without a session, and waits until this member has applied it.
     pub async fn call(
         &self,
         ticket: u64,
@@ -97,7 +98,8 @@ impl Coordinator {
         let _forget = ForgetCall { coordinator: self, ticket };
         if let Some(term) = fence {
             self.shared.replica.try_propose_as_leader(term, command)?;
-            // No timeout: while the term lasts the write may still commit, and the caller's next one must not pass it.
+            // No timeout: the write may commit as long as the term lasts, and the caller's next write must
+            // not overtake it.
             return tokio::select! {
                 biased;
                 Ok(result) = answer => result,
@@ -111,14 +113,17 @@ impl Coordinator {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::OutcomeUnknown,
-                format!("no answer within {} s: is there a quorum?", CALL_TIMEOUT.as_secs()),
+                format!(
+                    "write timed out after {} s: check that the cluster has a quorum",
+                    CALL_TIMEOUT.as_secs()
+                ),
             )),
         }
     }
 
-    /// Proposes a command of the cluster itself, without waiting. The command names the state that it is
-    /// based on, so it is harmless later. It is proposed only in the term in which this member judged it,
-    /// because another leader may know more.
+    /// Proposes an internal command, such as an expiry, without waiting. The command names the state that it
+    /// is based on, so applying it late is harmless. It is fenced by `term`, because a later leader may have
+    /// newer information.
     pub(super) fn propose_for_house(&self, term: u64, operation: Operation) -> Result<(), Error> {
         let command = Command { origin: Origin::House, identities: Vec::new(), operation };
         if is_broken(Break::ExpireByLocalClock) {
@@ -127,14 +132,14 @@ impl Coordinator {
         self.shared.replica.try_propose_as_leader(term, command.encoded())
     }
 
-    /// Proposes a command without waiting for its answer.
+    /// Proposes a command without waiting for its result.
     pub fn propose_for_nobody(&self, operation: Operation) -> Result<(), Error> {
         let origin = Origin::Call { member: self.shared.member, ticket: self.next_ticket(), request: None };
         self.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }
 
-    /// A session's next write, refused ones included: they fill their number with the refusal.
-    /// False once the connection has lost the session.
+    /// Proposes a session's next write. A rejected write is proposed as its error, so that the write numbers
+    /// have no gap. Returns `false` if the connection has lost the session.
     pub(super) async fn write_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -151,7 +156,7 @@ impl Coordinator {
         let mut command = Command { origin, identities: identities.to_vec(), operation };
         let mut encoded = command.encoded();
         if let Err(refusal) = self.shared.limits.check_encoded(encoded.len()) {
-            // What is too large may be who the caller is.
+            // Drop the identities too, because they may be what exceeds the limit.
             (command.identities, command.operation) = (Vec::new(), Operation::Refused(refusal));
             encoded = command.encoded();
         }
@@ -159,7 +164,7 @@ impl Coordinator {
             && self.shared.replica.propose(vec![encoded]).await.is_ok()
     }
 
-    /// Proposes again what may have been lost, for as long as the member lives.
+    /// Proposes possibly lost writes again, until the member stops.
     pub async fn run_resends(self) {
         let mut leadership = self.shared.replica.leadership();
         let mut lost = self.shared.replica.lost();
@@ -196,13 +201,15 @@ impl Coordinator {
                 }
             }
             if may_be_lost {
-                // Every loss counts the calls before it, also those made since the last one.
+                // Each loss affects all calls with an earlier ticket, including those made since the previous
+                // loss.
                 let ticket = self.next_ticket();
                 self.shared.local.fail_connects_before(ticket);
                 calls_lost.push_back((now + CALL_GRACE, ticket));
             }
             if self.shared.replica.has_commands_in_flight() {
-                // They are not lost, only slow. Proposing them again would add copies to a link that is busy already.
+                // Commands in flight are slow, not lost. Resending them would add load to a connection that
+                // is already busy.
                 silent_since = now;
             } else if now.duration_since(silent_since) > SILENCE {
                 (silent_since, resend) = (now, true);

@@ -1,15 +1,15 @@
-//! Health checks and drain windows of services.
+//! Runs the health checks of service instances, and removes instances whose drain window has ended.
 //!
-//! Only the leader checks. It writes to an instance's record only when the instance's health changes, after
-//! several good or bad results in a row. A new leader starts from the records, so a leader change alone
-//! changes nothing. Checks continue while results are written, so a slow log does not make an instance look
-//! unhealthy.
+//! Only the leader runs checks. It writes an instance's record only when the health changes, after enough
+//! consecutive successes or failures. A new leader starts from the stored records, so a leader change alone
+//! changes nothing. Checks continue while results are being written, so a slow log does not make an instance
+//! look unhealthy.
 //!
 //! The runtime provides the time, and a [`Prober`] the network, so that tests and the simulator can drive
 //! both. Jitter is a hash of the instance and the check's number, not random.
 //!
-//! frontends/grpc/prober speaks the protocols of checks. core/registry decides what clients do if too many
-//! instances are unhealthy.
+//! The [`Prober`] implementation in the frontends crate speaks the check protocols.
+//! [`quorate_core::registry`] decides what clients do if too many instances are unhealthy.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -28,31 +28,32 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::Discovery;
 
-/// How often the leader looks what has changed.
+/// How often the leader scans the registry for changes and overdue instances.
 const LOOK: Duration = Duration::from_millis(100);
-/// Checks under way at once; others wait for their turn.
+/// Maximum number of concurrent probes. Further due checks wait.
 const PROBES_MAX: usize = 512;
-/// Results being written at once; others wait for their turn, at most one for each instance.
+/// Maximum number of concurrent result writes. Further results are queued, at most one per instance.
 const WRITES_MAX: usize = 64;
 
-/// What a check found.
+/// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// In good order.
+    /// The instance is healthy.
     Good,
-    /// It answers, but not in good order.
+    /// The instance responded but is degraded, for the given reason.
     Doubtful(String),
-    /// It does not answer as it should; why.
+    /// The probe failed, for the given reason.
     Bad(String),
-    /// It was not asked, for want of something of this member's own: this says nothing of it.
+    /// This member lacked a local resource to run the probe. The result does not affect the instance's
+    /// health.
     Unasked,
 }
 
-/// Asks an instance how it is. An implementer opens its own connection, keeps none, and need not
-/// bound its time: the caller gives it up after `limit`. What it waits for before it can ask must end
-/// earlier, in [`Finding::Unasked`].
+/// Probes the health of an instance. An implementation opens a new connection for each probe and needs no
+/// timeout of its own: the caller cancels the probe after `limit`. Any wait for a local resource must end
+/// before that, with [`Finding::Unasked`].
 pub trait Prober: Send + Sync + Debug + 'static {
-    /// Asks `address` (host:port) in the way of `kind`.
+    /// Probes `address` (host:port) with the protocol that `kind` selects.
     fn probe<'a>(
         &'a self,
         address: &'a str,
@@ -61,7 +62,7 @@ pub trait Prober: Send + Sync + Debug + 'static {
     ) -> Pin<Box<dyn Future<Output = Finding> + Send + 'a>>;
 }
 
-/// An instance's results in a row.
+/// Counts an instance's consecutive successes and failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Streak {
     good: u32,
@@ -69,7 +70,7 @@ struct Streak {
 }
 
 impl Streak {
-    /// Counts a finding; the health that the instance has now, if it differs from `current`.
+    /// Records a probe result, and returns the new health if it differs from `current`.
     fn count(&mut self, check: &Check, current: Health, finding: &Finding) -> Option<Health> {
         let wanted = match finding {
             Finding::Bad(_) => {
@@ -79,7 +80,7 @@ impl Streak {
             Finding::Good | Finding::Doubtful(_) => {
                 (self.good, self.bad) = (self.good.saturating_add(1), 0);
                 let health = if *finding == Finding::Good { Health::Passing } else { Health::Warning };
-                // From critical it takes a rise; between passing and warning one result.
+                // Leaving critical takes `rise` successes. One result switches between passing and warning.
                 (current != Health::Critical || self.good >= check.rise).then_some(health)
             }
             Finding::Unasked => None,
@@ -88,48 +89,50 @@ impl Streak {
     }
 }
 
-/// An instance, by service and id.
+/// Identifies an instance by service and instance id.
 type Name = (ServiceName, String);
 
-/// An instance that is probed, and its record as it was then.
+/// An instance being probed, with its record as of the start of the probe.
 type Probed = (Name, Arc<Entry>);
 
-/// What is to be written of an instance.
+/// A pending change to an instance's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// What was asked, if it is that still, has another health now, and why.
+    /// Set the health and reason, provided that the instance is still the target that was probed.
     Health(Arc<Entry>, Health, String),
     /// Remove the instance, unless it has changed since this transaction.
     Removal(Zxid),
 }
 
-/// One instance that is looked after.
+/// The scheduler's state for one instance that has a health check or is draining.
 struct Watched {
     entry: Arc<Entry>,
     streak: Streak,
     checks: u64,
-    /// When its next check is due; what else is planned of it belongs to a registration that is gone.
+    /// When the next check is due. Queue entries with another time belong to an earlier registration and are
+    /// ignored.
     planned: Option<Instant>,
-    /// A verdict waits or is being written.
+    /// Whether an update for this instance is queued or being written.
     is_judged: bool,
     critical_since: Option<Instant>,
-    /// With which window it drains, and since when. Its health and load may change meanwhile.
+    /// The draining mode, including its window, and when it began. Changes of health or load do not restart
+    /// the window.
     draining_since: Option<(Mode, Instant)>,
 }
 
-/// What the leader looks after.
+/// Schedules the leader's health checks and collects the resulting updates.
 #[derive(Default)]
 struct Ward {
     instances: BTreeMap<Name, Watched>,
     due: BTreeSet<(Instant, Name)>,
-    /// Verdicts that wait for their turn.
+    /// Updates waiting to be written.
     verdicts: VecDeque<(Name, Verdict)>,
-    /// The directory as it was last looked through.
+    /// The directory's change counter at the last scan.
     changes_seen: Option<u64>,
 }
 
 impl Discovery {
-    /// Checks instances and ends drain windows while this member leads, for as long as it lives.
+    /// Runs health checks and ends drain windows whenever this member is the leader.
     pub async fn run_checks(self, prober: Arc<dyn Prober>) {
         self.coordinator.while_leader(|leader| self.fenced(leader).check_instances(prober.clone())).await;
     }
@@ -185,7 +188,7 @@ impl Discovery {
 
     async fn set_health(&self, (service, id): &Name, asked: &Entry, health: Health, reason: &str) {
         let change = |entry: &Entry| {
-            // Something else by now, or written already by a result that came just before.
+            // Skip the write if the target has changed, or if an earlier result has already set this health.
             if !is_same_target(entry, asked) || entry.instance.health == health {
                 return Ok(None);
             }
@@ -193,13 +196,13 @@ impl Discovery {
             registration::change(service, entry, &instance).map(Some)
         };
         match self.change_entry(service, id, &[Identity::superuser()], change).await {
-            Ok(_) => tracing::info!(%service, instance = id, ?health, reason, "an instance's health changed"),
-            // The next result tries again.
-            Err(error) => tracing::debug!(%service, instance = id, %error, "a health was not written"),
+            Ok(_) => tracing::info!(%service, instance = id, ?health, reason, "instance health changed"),
+            // The next probe result triggers another attempt.
+            Err(error) => tracing::debug!(%service, instance = id, %error, "failed to write instance health"),
         }
     }
 
-    /// Removes an instance unless it has changed since it was judged.
+    /// Removes an instance unless its record has changed since the removal was decided.
     async fn remove_as_judged(&self, (service, id): &Name, judged: Zxid) {
         let current = self.service(service);
         let Some(entry) = current.entry(id).filter(|entry| entry.changed == judged) else { return };
@@ -210,8 +213,8 @@ impl Discovery {
             .await
             .and_then(|reply| reply.result)
         {
-            Ok(_) => tracing::info!(%service, instance = id, "an instance's time is over; it is removed"),
-            Err(error) => tracing::debug!(%service, instance = id, %error, "an instance was not removed"),
+            Ok(_) => tracing::info!(%service, instance = id, "removed a drained or long-critical instance"),
+            Err(error) => tracing::debug!(%service, instance = id, %error, "failed to remove an instance"),
         }
     }
 }
@@ -219,11 +222,11 @@ impl Discovery {
 async fn probe(prober: Arc<dyn Prober>, probed: Probed, address: String, check: Check) -> (Probed, Finding) {
     let limit = Duration::from_millis(check.timeout_ms.into());
     let finding = timeout(limit, prober.probe(&address, &check.kind, limit)).await;
-    (probed, finding.unwrap_or_else(|_| Finding::Bad(format!("no answer within {} ms", check.timeout_ms))))
+    (probed, finding.unwrap_or_else(|_| Finding::Bad(format!("timed out after {} ms", check.timeout_ms))))
 }
 
-/// Returns whether a check's result for one is valid for the other. An instance that registers again keeps
-/// its transaction, but may have another address.
+/// Returns whether a probe result for `one` is also valid for `other`. An instance that re-registers in place
+/// keeps its registration zxid, but may have a different address.
 fn is_same_target(one: &Entry, other: &Entry) -> bool {
     let (here, there) = (&one.instance, &other.instance);
     one.registered == other.registered
@@ -234,7 +237,7 @@ fn is_same_target(one: &Entry, other: &Entry) -> bool {
 }
 
 impl Watched {
-    /// One of which nothing is known yet.
+    /// Creates the state for an instance that has not been probed yet.
     fn new(entry: Arc<Entry>) -> Watched {
         Watched {
             entry,
@@ -249,8 +252,8 @@ impl Watched {
 }
 
 impl Ward {
-    /// When to go on if nothing comes in. What is due does not count while no check may begin: it is
-    /// due until one has ended.
+    /// Returns when the loop must wake up if no probe or write completes first. Due checks are ignored while
+    /// [`PROBES_MAX`] probes are in flight, because the loop would otherwise spin.
     fn wake(&self, look_next: Instant, under_way: usize) -> Instant {
         match self.due.first() {
             Some((due, _)) if under_way < PROBES_MAX => look_next.min(*due),
@@ -258,7 +261,7 @@ impl Ward {
         }
     }
 
-    /// Takes in what the registry says now.
+    /// Synchronizes the tracked instances with the registry, and schedules first checks for new ones.
     fn look_through(&mut self, services: &[Arc<quorate_core::registry::Service>], now: Instant) {
         let mut still = BTreeMap::new();
         for service in services {
@@ -269,11 +272,12 @@ impl Ward {
                 }
                 let name = (service.name().clone(), entry.instance.id.clone());
                 let mut watched = match self.instances.remove(&name) {
-                    // The same as before: its results go on.
+                    // The target is unchanged, so keep its consecutive results.
                     Some(known) if is_same_target(&known.entry, entry) => {
                         Watched { entry: entry.clone(), ..known }
                     }
-                    // The same registration, but another place or check: it drains on, and no result counts.
+                    // Same registration with a new address or check: keep the drain timer, but discard the
+                    // results.
                     Some(known) if known.entry.registered == entry.registered => Watched {
                         is_judged: known.is_judged,
                         draining_since: known.draining_since,
@@ -284,13 +288,14 @@ impl Ward {
                 if let Some(check) = &entry.instance.check
                     && watched.planned.is_none()
                 {
-                    // The first one soon, but not all at once.
+                    // Run the first check within a second, with jitter to spread the load.
                     let first = jitter(&name, 0) * f64::from(check.interval_ms.min(1000));
                     let first = now + Duration::from_millis(first as u64);
                     watched.planned = Some(first);
                     self.due.insert((first, name.clone()));
                 }
-                // Maintenance is not counted: its operator has said what becomes of it.
+                // Time in maintenance does not count towards removal, because an operator manages the
+                // instance.
                 let is_critical =
                     entry.instance.health == Health::Critical && entry.instance.mode != Mode::Maintenance;
                 watched.critical_since = is_critical.then(|| watched.critical_since.unwrap_or(now));
@@ -303,7 +308,7 @@ impl Ward {
         self.instances = still;
     }
 
-    /// The next instance to be checked, if one is due; its next check is planned.
+    /// Returns the next instance whose check is due, if any, and schedules its following check.
     fn next_due(&mut self, now: Instant) -> Option<(Probed, String, Check)> {
         loop {
             let (due, _) = self.due.first()?;
@@ -318,7 +323,7 @@ impl Ward {
                 continue;
             };
             watched.checks += 1;
-            // A tenth more or less, so that checks do not fall into step.
+            // Vary the interval by up to 10 %, so that checks do not synchronize.
             let part = 0.9 + 0.2 * jitter(&name, watched.checks);
             let pause = Duration::from_millis(check.interval_ms.into()).mul_f64(part);
             let next = now.max(due + pause);
@@ -332,7 +337,7 @@ impl Ward {
         }
     }
 
-    /// Counts a finding, and judges if it changes anything.
+    /// Records a probe result, and queues an update if the instance's health changes.
     fn take_in(&mut self, (name, asked): &Probed, finding: &Finding) {
         let is_same = |watched: &&mut Watched| is_same_target(&watched.entry, asked);
         let Some(watched) = self.instances.get_mut(name).filter(is_same) else { return };
@@ -351,7 +356,8 @@ impl Ward {
         self.judge(name, verdict);
     }
 
-    /// Queues a verdict, unless one on this instance is under way: then what comes next says it again.
+    /// Queues an update unless one is already pending for this instance. A later probe or scan repeats a
+    /// skipped update.
     fn judge(&mut self, name: &Name, verdict: Verdict) {
         if let Some(watched) = self.instances.get_mut(name)
             && !watched.is_judged
@@ -361,14 +367,14 @@ impl Ward {
         }
     }
 
-    /// A verdict has been written, or could not be.
+    /// Marks the instance's pending update as finished, whether or not the write succeeded.
     fn written(&mut self, name: &Name) {
         if let Some(watched) = self.instances.get_mut(name) {
             watched.is_judged = false;
         }
     }
 
-    /// Finds instances whose drain window has ended, or that were critical for too long.
+    /// Queues the removal of instances whose drain window has ended or that have been critical for too long.
     fn judge_overdue(&mut self, now: Instant) {
         let is_past = |since: Instant, limit_ms: u32| {
             limit_ms > 0 && now.duration_since(since) >= Duration::from_millis(limit_ms.into())
@@ -390,7 +396,7 @@ impl Ward {
     }
 }
 
-/// A number in [0, 1) that an instance's check has.
+/// Returns a deterministic pseudo-random number in [0, 1) for an instance's `number`th check.
 fn jitter((service, id): &Name, number: u64) -> f64 {
     (hash_key(format!("{service}/{id}/{number}")) >> 11) as f64 / (1u64 << 53) as f64
 }
@@ -416,15 +422,15 @@ mod tests {
             Finding::Good,
             bad(),
             Finding::Good,
-            Finding::Good, // risen
+            Finding::Good, // second success: now passing
             bad(),
             bad(),
-            Finding::Good, // not fallen
+            Finding::Good, // resets the failure count
             Finding::Doubtful("429".into()),
             Finding::Good,
             bad(),
             bad(),
-            bad(), // fallen
+            bad(), // third failure: now critical
             bad(),
         ] {
             if let Some(changed) = streak.count(&check, health, &finding) {
@@ -446,7 +452,7 @@ mod tests {
         }
     }
 
-    /// A service of one instance.
+    /// Builds a catalog with one service that contains `instance`.
     fn catalog(instance: &Instance, registered: u64, changed: u64) -> Vec<Arc<Service>> {
         let name: ServiceName = "orders".parse().expect("valid");
         let mut catalog = Catalog::new(Zxid(0));
@@ -456,7 +462,7 @@ mod tests {
         catalog.services().cloned().collect()
     }
 
-    /// A service of one instance that is checked.
+    /// Builds a catalog with one instance that has a TCP health check.
     fn checked(registered: u64) -> Vec<Arc<Service>> {
         let check = Some(Check { rise: 1, fall: 1, ..Check::new(CheckKind::Tcp) });
         catalog(&Instance { check, ..Instance::new("a", "10.0.0.1", 80) }, registered, registered)
@@ -466,7 +472,7 @@ mod tests {
     async fn one_that_registers_again_and_again_is_checked_as_often_as_others() {
         let (mut ward, start) = (Ward::default(), Instant::now());
         for registered in 1..=50 {
-            // Each plans its first check, at another time.
+            // Each registration schedules its first check at a different time.
             ward.look_through(&checked(registered), start + Duration::from_millis(registered));
         }
         let at = start + Duration::from_secs(60);
@@ -479,7 +485,7 @@ mod tests {
                 probed += 1;
             }
         }
-        assert!((5..=8).contains(&probed), "{probed} checks in a minute, one every ten seconds");
+        assert!((5..=8).contains(&probed), "{probed} checks in a minute; expected one every ten seconds");
     }
 
     #[tokio::test(start_paused = true)]
@@ -534,7 +540,7 @@ mod tests {
         ward.look_through(&checked(7), Instant::now());
         let name: Name = ("orders".parse().expect("valid"), "a".into());
         ward.take_in(&(name.clone(), checked(6)[0].entries()[0].clone()), &bad());
-        assert!(ward.verdicts.is_empty(), "an earlier registration's address was asked");
+        assert!(ward.verdicts.is_empty(), "a result for an earlier registration must be ignored");
         let entry = checked(7)[0].entries()[0].clone();
         let probed = (name.clone(), entry.clone());
         (0..5).for_each(|_| ward.take_in(&probed, &bad()));
@@ -543,7 +549,7 @@ mod tests {
         ward.verdicts.clear();
         ward.written(&name);
         ward.take_in(&probed, &bad());
-        assert_eq!(ward.verdicts.len(), 1, "it was not written: the next result says it again");
+        assert_eq!(ward.verdicts.len(), 1, "the next result must retry a failed write");
     }
 
     #[tokio::test(start_paused = true)]
@@ -556,20 +562,20 @@ mod tests {
         let (asked_of_old, address, _) = ward.next_due(at).expect("the first check");
         assert_eq!(address, "10.0.0.1:80");
         (0..2).for_each(|_| ward.take_in(&asked_of_old, &Finding::Good));
-        // Its load alone changes nothing: one more would have done.
+        // A change of load alone keeps the count, so one more success would make the instance pass.
         ward.look_through(&catalog(&Instance { load: Some(3), ..old.clone() }, 7, 8), at);
-        let known = ward.instances.values().next().expect("looked after");
+        let known = ward.instances.values().next().expect("the instance is tracked");
         assert_eq!(known.streak, Streak { good: 2, bad: 0 });
 
         let new = Instance { ports: Instance::new("a", "10.0.0.1", 81).ports, ..old };
         ward.look_through(&catalog(&new, 7, 9), at);
         ward.take_in(&asked_of_old, &Finding::Good);
-        assert!(ward.verdicts.is_empty(), "the old port's result counts for the new one");
+        assert!(ward.verdicts.is_empty(), "the old port's result must not count for the new one");
         let at = at + Duration::from_secs(1);
-        let (asked_of_new, address, _) = ward.next_due(at).expect("it is checked soon, not by the old plan");
+        let (asked_of_new, address, _) = ward.next_due(at).expect("the new port is checked promptly");
         assert_eq!(address, "10.0.0.1:81");
         (0..2).for_each(|_| ward.take_in(&asked_of_new, &Finding::Good));
-        assert!(ward.verdicts.is_empty(), "it rises by results of its own");
+        assert!(ward.verdicts.is_empty(), "the new port needs three successes of its own");
         ward.take_in(&asked_of_new, &Finding::Good);
         assert_eq!(ward.verdicts.len(), 1);
     }
@@ -578,7 +584,7 @@ mod tests {
     async fn what_is_due_wakes_nobody_while_no_more_checks_may_begin() {
         let (mut ward, start) = (Ward::default(), Instant::now());
         ward.look_through(&checked(7), start);
-        let (due, _) = *ward.due.first().expect("planned");
+        let (due, _) = *ward.due.first().expect("a check is scheduled");
         let look_next = due + LOOK;
         assert_eq!(ward.wake(look_next, PROBES_MAX - 1), due);
         assert_eq!(ward.wake(look_next, PROBES_MAX), look_next);

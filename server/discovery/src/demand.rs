@@ -1,7 +1,8 @@
-//! Demand: how many requests wait for a service, as its callers report it. Of a service without instances nobody else could
-//! know.
+//! Tracks demand: the number of requests waiting for a service, as reported by its callers. For a service
+//! that is scaled to zero, the callers are the only source of this number.
 //!
-//! Each caller has a node with a time to live below `/quorate/demand/NAMESPACE/SERVICE`, so every member tells the same.
+//! Each caller has a TTL node below `/quorate/demand/NAMESPACE/SERVICE`, so every member reports the same
+//! total.
 
 use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::command::{Create, Operation};
@@ -15,11 +16,11 @@ use quorate_core::znode::CreateMode;
 use crate::Discovery;
 
 const ROOT: &str = "/quorate/demand";
-/// How long a report counts.
+/// How long a report stays valid, in milliseconds.
 const KEPT_MS: i64 = 60_000;
-/// A report that says the same again is written only after this.
+/// An unchanged report is rewritten only after this many milliseconds.
 const SAME_MS: i64 = 20_000;
-/// Callers of one service that have something waiting.
+/// Maximum number of callers with a report for one service.
 const CALLERS_MAX: usize = 1_000;
 
 fn place(service: &ServiceName) -> String {
@@ -27,11 +28,11 @@ fn place(service: &ServiceName) -> String {
 }
 
 impl Discovery {
-    /// Notes how many requests of a caller wait for a service.
+    /// Records how many of `caller`'s requests are waiting for `service`.
     ///
     /// # Errors
-    /// `BadArguments` for a caller that is no label; `TooLarge` for too many callers; `NoAuth` if roles close the
-    /// service.
+    /// `BadArguments` if `caller` is not a valid label; `TooLarge` for too many callers; `NoAuth` if roles
+    /// deny access to the service.
     pub async fn report_demand(
         &self,
         service: &ServiceName,
@@ -54,7 +55,7 @@ impl Discovery {
         if own.is_none() && known.len() >= CALLERS_MAX {
             return Err(Error::new(
                 ErrorKind::TooLarge,
-                format!("caller: {CALLERS_MAX} others wait already"),
+                format!("caller: the limit of {CALLERS_MAX} callers per service is reached"),
             ));
         }
         let data = Some(waiting.to_string().into());
@@ -72,16 +73,16 @@ impl Discovery {
         self.coordinator.make_nodes(parents, identities).await?;
         let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Ttl { ttl_ms: KEPT_MS } };
         match self.coordinator.write(identities.to_vec(), Operation::Create(create), None).await?.result {
-            // The same caller said it twice at once.
+            // A concurrent report from the same caller created the node.
             Err(error) if error.kind == ErrorKind::NodeExists => Ok(()),
             outcome => outcome.map(drop),
         }
     }
 
-    /// How many requests wait for a service, as the last minute's reports say.
+    /// Returns the number of requests waiting for `service`, summed over the reports of the last minute.
     ///
     /// # Errors
-    /// `Unavailable` without a quorum: nothing is known then.
+    /// `Unavailable` without a quorum.
     pub async fn demand(&self, service: &ServiceName) -> Result<u64, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
         let now = self.coordinator.local().with_state(|state| state.time().0);
@@ -93,7 +94,7 @@ impl Discovery {
             .sum())
     }
 
-    /// Who said how much, and when.
+    /// Returns the reports below `parent` as (caller, waiting requests, time in milliseconds).
     fn reports_of(&self, parent: &str) -> Result<Vec<(String, u32, i64)>, Error> {
         let list = ReadRequest::List {
             path: parent.to_owned(),
@@ -106,7 +107,9 @@ impl Discovery {
         let children = match self.coordinator.local().read(&[Identity::superuser()], &list).result {
             Ok(ReadResult::Children { children, .. }) => children,
             Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
-            Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("a list answered {other:?}"))),
+            Ok(other) => {
+                return Err(Error::new(ErrorKind::Internal, format!("unexpected list result {other:?}")));
+            }
             Err(error) => return Err(error),
         };
         let report = |child: quorate_core::reply::Child| {

@@ -1,14 +1,15 @@
 //! The service registry on this member: one catalog for all clients, kept up to date by a watch.
 //!
-//! [`Discovery::service`] returns a service and [`Discovery::follow_service`] follows it. All followers
-//! share what was decoded once. A slow follower skips versions, but always gets the latest one.
+//! [`Discovery::service`] returns a service and [`Discovery::follow_service`] subscribes to it. Records are
+//! decoded once and shared by all subscribers. A slow subscriber skips versions, but always gets the latest
+//! one.
 //!
 //! Invariants:
-//! - events are queued under the state's lock, so a refresh after a read barrier shows everything that the
-//!   barrier covers;
-//! - the catalog reads as the superuser. [`Discovery::visible`] checks what a caller may see when an
-//!   instance is delivered, by the ACLs in force then;
-//! - locks are taken in the order directory, local state.
+//! - Events are queued under the state lock, so a refresh after a read barrier includes everything that the
+//!   barrier covers.
+//! - The catalog is read as the superuser. [`Discovery::visible`] applies the caller's permissions when an
+//!   instance is delivered, using the ACLs at that time.
+//! - The directory lock is taken before the local state lock.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -31,31 +32,32 @@ use crate::Discovery;
 use quorate_state::local_state::LocalState;
 use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outbox};
 
-/// Events taken at once.
+/// Maximum number of watch events taken in one batch.
 const EVENTS: usize = 4096;
-/// How often a member without a registry looks whether there is one.
+/// How often a member checks whether the registry's root node has been created.
 const LOOK: Duration = Duration::from_secs(1);
-/// How often one refresh may rebuild the catalog. The next refresh continues.
+/// How many times one refresh may rebuild the catalog. The next refresh continues.
 const STARTS_MAX: usize = 3;
 
-/// News that those who follow everything may have to take in; beyond it they look at everything.
+/// Capacity of the notification channel. A subscriber that lags further must rescan all services.
 const NEWS_MAX: usize = 4096;
 
-/// What those hear who follow everything.
+/// A change notification for subscribers to the whole registry.
 #[derive(Clone, Debug)]
 pub enum News {
-    /// Anything may have changed.
+    /// Any service may have changed.
     All,
-    /// A service has.
+    /// One service has changed.
     Service {
-        /// Its name.
+        /// The service's name.
         name: ServiceName,
-        /// Not only its instances: it is new, or gone, or has another policy or other releases.
+        /// Whether more than the instances changed: the service was added or removed, or its policy or set of
+        /// releases changed.
         has_new_shape: bool,
     },
 }
 
-/// The catalog and who follows what.
+/// The catalog and its subscribers.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     inner: Mutex<Inner>,
@@ -64,30 +66,31 @@ pub(super) struct Directory {
 
 #[derive(Debug)]
 struct Inner {
-    /// For those who follow everything.
+    /// Notifies the subscribers to the whole registry.
     news: broadcast::Sender<News>,
-    /// What each service's shape was when they last heard of it, while there are any.
+    /// Each service's shape at its last notification. Maintained only while `news` has subscribers.
     shapes: HashMap<ServiceName, Shape>,
     following: Option<Following>,
     catalog: Catalog,
-    /// The last transaction that loading has seen.
+    /// The zxid at which the catalog was last loaded in full.
     loaded: Zxid,
     followers: HashMap<ServiceName, Followed>,
-    /// Counts what changed, for those who look through everything.
+    /// A change counter, for tasks that poll the whole catalog.
     changes: u64,
-    /// When there are this many followers, those that have left are removed.
+    /// When this many services are watched, the entries without subscribers are removed.
     sweep_at: usize,
 }
 
-/// A service that somebody follows.
+/// A service that has subscribers.
 #[derive(Debug)]
 struct Followed {
     now: watch::Sender<Arc<Service>>,
-    /// Two versions that were compared last, and what they differ in.
+    /// The last two versions that were compared, and their delta.
     compared: Option<(Arc<Service>, Arc<Service>, Arc<Delta>)>,
 }
 
-/// A service without its instances: when its policy changed, and which releases have any.
+/// The structure of a service apart from its instances: the zxid of its policy, and the releases that have
+/// usable instances.
 type Shape = (Option<Zxid>, BTreeSet<String>);
 
 impl Default for Inner {
@@ -112,7 +115,7 @@ struct Following {
 }
 
 impl Following {
-    /// Everything that waits.
+    /// Takes all queued watch events.
     fn take_all(&mut self) -> Option<Result<Vec<Outgoing>, Error>> {
         let mut all = self.reader.try_take(EVENTS)?;
         while let Ok(taken) = &mut all
@@ -126,27 +129,27 @@ impl Following {
 }
 
 impl Discovery {
-    /// Returns a service as this member has it now. An unknown service has no instances.
+    /// Returns this member's current view of a service. An unknown service has no instances.
     pub fn service(&self, name: &ServiceName) -> Arc<Service> {
         self.directory().service(name)
     }
 
-    /// A service as it was at a version.
+    /// Returns a service as of `version`.
     ///
     /// # Errors
-    /// `WatchGap` if that is not remembered.
+    /// `WatchGap` if the catalog does not retain that version.
     pub fn service_at(&self, name: &ServiceName, version: Zxid) -> Result<Arc<Service>, Error> {
         let inner = self.directory();
         let found = inner.catalog.service_at(name, version)?;
         Ok(found.cloned().unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0)))))
     }
 
-    /// All services, by name.
+    /// Returns all services, sorted by name.
     pub fn services(&self) -> Vec<Arc<Service>> {
         self.directory().catalog.services().cloned().collect()
     }
 
-    /// The same as fresh as asked, with the transaction up to which it is.
+    /// Waits until the catalog satisfies `consistency`, and returns the zxid that it has reached.
     pub async fn wait_directory(&self, consistency: Consistency) -> Result<Zxid, Error> {
         self.coordinator.wait_fresh(consistency).await?;
         let applied = self.coordinator.local().progress_now().zxid;
@@ -155,7 +158,7 @@ impl Discovery {
         Ok(inner.catalog.zxid())
     }
 
-    /// A service now and whenever it changes.
+    /// Subscribes to a service. The receiver starts with the current version.
     pub fn follow_service(&self, name: &ServiceName) -> watch::Receiver<Arc<Service>> {
         let mut inner = self.directory();
         if inner.followers.len() >= inner.sweep_at {
@@ -170,7 +173,8 @@ impl Discovery {
             .subscribe()
     }
 
-    /// What changed between two versions of a service. Its followers have the same two, so they are compared once.
+    /// Returns the changes between two versions of a service. The result is cached, because subscribers
+    /// usually compare the same pair.
     pub fn delta(&self, old: &Arc<Service>, new: &Arc<Service>) -> Arc<Delta> {
         let mut inner = self.shared.directory.lock();
         let Some(followed) = inner.followers.get_mut(new.name()) else { return Arc::new(new.since(old)) };
@@ -184,30 +188,30 @@ impl Discovery {
         }
     }
 
-    /// Hears which services change, from now on.
+    /// Subscribes to change notifications for all services.
     pub fn follow_all(&self) -> broadcast::Receiver<News> {
         self.directory().news.subscribe()
     }
 
-    /// The services that no role closes to a caller, by name.
+    /// Returns the services that roles allow the caller to read, sorted by name.
     pub fn services_open_to(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
         let mut services = self.services();
         services.retain(|service| self.check_open(service.name(), identities).is_ok());
         services
     }
 
-    /// Refuses a caller to whom roles close a service. It guards what has no ACL: the service's name, its demand, and
-    /// instances that have gone.
+    /// Checks that roles allow the caller to read a service. This protects data that has no ACL: the
+    /// service's name, its demand and its removed instances.
     ///
     /// # Errors
-    /// `NoAuth`.
+    /// `NoAuth` if roles deny access.
     pub fn check_open(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
         self.coordinator
             .local()
             .with_state(|state| state.demand_of_roles(&name.path(), Permissions::READ, identities))
     }
 
-    /// Those instances of a service that a caller may READ.
+    /// Filters `entries` down to the instances that the caller may READ.
     pub fn visible<'a>(
         &self,
         name: &ServiceName,
@@ -218,33 +222,34 @@ impl Discovery {
         self.coordinator.local().with_state(|state| {
             let may_read = |entry: &&Arc<Entry>| {
                 let path = entry.path(name);
-                // An instance that has gone meanwhile is left out too. Its ACL is no longer known, and the
-                // next version reports that it has gone.
+                // This also omits an instance that was just removed. Its ACL is no longer known, and the next
+                // version reports the removal.
                 state.read(&ReadRequest::Exists { path, watch: None }, &caller).is_ok()
             };
             entries.into_iter().filter(may_read).collect()
         })
     }
 
-    /// Whether a caller may READ a service's policy (or there is none).
+    /// Returns whether the service has a policy node that the caller may READ.
     pub fn may_read_policy(&self, name: &ServiceName, identities: &[Identity]) -> bool {
         let caller = Caller { identities, session: None };
         let exists = ReadRequest::Exists { path: name.policy_path(), watch: None };
         self.coordinator.local().with_state(|state| state.read(&exists, &caller)).is_ok()
     }
 
-    /// Looks into the catalog.
+    /// Runs a closure on the up-to-date catalog.
     pub(crate) fn with_catalog<T>(&self, look: impl FnOnce(&Catalog) -> T) -> T {
         look(&self.directory().catalog)
     }
 
-    /// Grows whenever any service changes; `None` while there is no registry to follow.
+    /// Returns a counter that increases whenever a service changes, or `None` while the registry is not being
+    /// watched.
     pub(super) fn directory_changes(&self) -> Option<u64> {
         let is_followed = self.shared.directory.lock().following.is_some();
         is_followed.then(|| self.directory().changes)
     }
 
-    /// Keeps the catalog up to date, from the first registration or request on.
+    /// Keeps the catalog up to date. Stays idle until the first registration or request.
     pub async fn run_directory(self) {
         loop {
             let signal = self.shared.directory.lock().signal();
@@ -273,7 +278,7 @@ impl Discovery {
         self.coordinator.local().with_state(|state| state.read(&exists, &caller)).is_ok()
     }
 
-    /// The directory with everything in it that has been applied here.
+    /// Locks the directory and brings it up to date with everything that this member has applied.
     fn directory(&self) -> MutexGuard<'_, Inner> {
         let mut inner = self.shared.directory.lock();
         let is_first = inner.following.is_none();
@@ -301,7 +306,7 @@ impl Inner {
         known.cloned().unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0))))
     }
 
-    /// Takes in all events that wait.
+    /// Applies all queued watch events to the catalog, reloading it if the watch was lost.
     fn refresh(&mut self, local: &LocalState) {
         let mut starts = 0;
         loop {
@@ -313,11 +318,11 @@ impl Inner {
                 self.start(local);
             }
             let Some(following) = &mut self.following else { return };
-            // Under the state's lock, so that no transaction is taken in by half.
+            // Hold the state lock, so that the batch contains only whole transactions.
             match local.with_state(|_| following.take_all()) {
                 None => break,
                 Some(Ok(taken)) if !taken.is_empty() => self.take_in(local, taken),
-                // Cut off, by an installed snapshot or for being slow: all is read again.
+                // The watch was closed by a snapshot install or a queue overflow, so reload everything.
                 Some(_) => {
                     local.remove_watcher(following.watcher);
                     self.following = None;
@@ -327,7 +332,7 @@ impl Inner {
         self.settle();
     }
 
-    /// Watches, then reads everything: no change falls between.
+    /// Adds the watch and then loads the whole registry. In this order no change is missed.
     fn start(&mut self, local: &LocalState) {
         let (sender, reader) = outbox(None);
         let watcher = local.add_watcher(sender, vec![Identity::superuser()]);
@@ -339,7 +344,7 @@ impl Inner {
             with_value: true,
         };
         if let Err(error) = local.watch(watcher, &add) {
-            tracing::warn!(%error, "the registry cannot be followed");
+            tracing::warn!(%error, "failed to watch the service registry");
             local.remove_watcher(watcher);
             return;
         }
@@ -352,7 +357,7 @@ impl Inner {
         }
         self.following = Some(Following { watcher, reader });
         self.settle();
-        // Nobody may listen.
+        // Sending fails only if there are no subscribers.
         let _ = self.news.send(News::All);
         // Services that were deleted meanwhile are reported as empty.
         for (name, followed) in &self.followers {
@@ -366,7 +371,7 @@ impl Inner {
         for outgoing in taken {
             let Outgoing::Event(event) = outgoing else { continue };
             let body = event.body;
-            // The load, which came after the watch, has these already.
+            // The load ran after the watch was added, so it already includes this event.
             if body.position.zxid <= self.loaded {
                 continue;
             }
@@ -376,8 +381,9 @@ impl Inner {
                     self.catalog.put(&body.path, data.as_deref(), &body.stat);
                 }
                 (EventKind::NodeCreated | EventKind::NodeDataChanged, Value::NotKept) => {
-                    // Too large for the event, so the node is read as it is now; what came between is a
-                    // version of its own all the same. Deleted meanwhile: that event follows.
+                    // The value was too large for the event, so read the node's current data, but still
+                    // record this event as a separate version. If the node has since been deleted, a delete
+                    // event follows.
                     self.catalog.touch(&body.path, body.position.zxid);
                     if let Some((data, stat)) = local.with_state(|state| read_node(state, &body.path)) {
                         self.catalog.put(&body.path, data.as_deref(), &stat);
@@ -388,10 +394,10 @@ impl Inner {
         }
     }
 
-    /// Tells those who follow everything.
+    /// Notifies the subscribers to the whole registry that `service` has changed.
     fn tell(&mut self, service: &Service) {
         if self.news.receiver_count() == 0 {
-            // They look at everything when they begin.
+            // A new subscriber starts with a full scan, so the shapes are not needed.
             return self.shapes.clear();
         }
         let name = service.name();
@@ -405,7 +411,7 @@ impl Inner {
                 true
             }
         };
-        // The last listener may just have left.
+        // The last subscriber may just have been dropped.
         let _ = self.news.send(News::Service { name: name.clone(), has_new_shape });
     }
 
@@ -432,7 +438,7 @@ fn read_node(state: &State, path: &str) -> Option<(Option<Bytes>, Stat)> {
     }
 }
 
-/// All nodes below the registry's root, parents before children.
+/// Returns all nodes below the registry's root, parents before children.
 fn read_all(state: &State) -> Vec<Found> {
     let identities = [Identity::superuser()];
     let caller = Caller { identities: &identities, session: None };
@@ -478,7 +484,7 @@ mod tests {
 
     use super::*;
 
-    /// A member's state, and the directory that follows it when it is told to.
+    /// A member's state with a directory that is refreshed only on request.
     struct World {
         local: LocalState,
         applied: u64,
@@ -498,14 +504,14 @@ mod tests {
             world
         }
 
-        /// Applies a write; its transaction.
+        /// Applies a write and returns its zxid.
         fn apply(&mut self, operation: Operation) -> Zxid {
             let before = self.local.progress_now().zxid;
             self.applied += 1;
             let command = Command { origin: Origin::House, identities: Vec::new(), operation };
             self.local.apply(self.applied, &Stamp::default(), &[command]);
             let zxid = self.local.progress_now().zxid;
-            assert!(zxid > before, "the write was refused");
+            assert!(zxid > before, "the write was rejected");
             zxid
         }
 
@@ -523,22 +529,22 @@ mod tests {
             self.apply(Operation::Delete { path: self.orders.instance_path(id), version: -1 })
         }
 
-        /// The version that the directory has now.
+        /// Refreshes the directory and returns the service's version.
         fn refresh(&mut self) -> Zxid {
             self.directory.refresh(&self.local);
             self.directory.service(&self.orders).version()
         }
 
-        /// Ids and weights at a version.
+        /// Returns the ids and weights of the instances at `version`.
         fn at(&self, version: Zxid) -> Result<Vec<(String, u32)>, ErrorKind> {
             let found = self.directory.catalog.service_at(&self.orders, version);
-            let service = found.map_err(|error| error.kind)?.expect("there");
+            let service = found.map_err(|error| error.kind)?.expect("the service exists");
             let entries = service.entries().iter();
             Ok(entries.map(|entry| (entry.instance.id.clone(), entry.instance.weight)).collect())
         }
     }
 
-    /// Its record is more than an event brings.
+    /// Builds an instance whose record is too large to be included in a watch event.
     fn large(id: &str) -> Instance {
         let mut instance = Instance::new(id, "10.0.0.1", 8000);
         instance.metadata.insert("notes".into(), "x".repeat(2000));
@@ -556,14 +562,14 @@ mod tests {
         world.register(&large("a"));
         let first = world.refresh();
 
-        // One that came and went between two looks.
+        // An instance is added and removed between two refreshes.
         let with_b = world.register(&large("b"));
         let without_b = world.remove("b");
         assert_eq!(world.refresh(), without_b);
         assert_eq!(world.at(with_b), Err(ErrorKind::WatchGap));
         assert_eq!(world.at(first), shown(&[("a", 1)]));
 
-        // One that changed twice.
+        // An instance changes twice between two refreshes.
         let heavier = world.rewrite(&Instance { weight: 5, ..large("a") });
         let loaded = world.rewrite(&Instance { weight: 5, load: Some(9), ..large("a") });
         assert_eq!(world.refresh(), loaded);
@@ -571,7 +577,7 @@ mod tests {
         assert_eq!(world.at(without_b), shown(&[("a", 1)]));
         assert_eq!(world.at(loaded), shown(&[("a", 5)]));
 
-        // What the service's own node carries makes no version.
+        // Writing data to the service's own node does not create a version.
         let (path, data) = (world.orders.path(), Some(vec![0; 2000].into()));
         let noted = world.apply(Operation::SetData { path, data, version: -1 });
         assert_eq!(world.refresh(), loaded);

@@ -1,8 +1,9 @@
 //! Registers and removes instances for callers without a session of their own.
 //!
-//! An instance with a lease is an ephemeral node of a session that exists only for it, or of one that the
-//! caller has. Keeping the lease touches that session, which writes nothing to the log. core/registry builds
-//! the write that registers an instance; this code repeats it until no other write interferes.
+//! An instance with a lease is an ephemeral node, owned either by a dedicated session or by one that the
+//! caller supplies. Renewing the lease touches that session, which writes nothing to the log.
+//! [`quorate_core::registry`] builds the write that registers an instance; this module retries it on
+//! conflicts.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -24,44 +25,45 @@ use quorate_coordination::connection::{Connect, Connection};
 use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
 
-/// How often a write is tried again if other clients change the same node.
+/// Maximum attempts for a write that conflicts with other clients' changes to the same node.
 const TRIES: usize = 8;
-/// Registrations of one instance in one [`WINDOW`]; beyond it they are refused as Throttled.
+/// Maximum registrations of one instance per [`WINDOW`]. Further ones are rejected with `Throttled`.
 const REGISTRATIONS_MAX: u32 = 20;
-/// See [`REGISTRATIONS_MAX`].
+/// The period over which [`REGISTRATIONS_MAX`] applies.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Most instances whose registrations are counted. Beyond this, old counts are forgotten.
+/// Maximum number of instances whose registrations are counted. Beyond this, old counts are discarded.
 const COUNTED_MAX: usize = 65_536;
 
 /// How long an instance lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
-    /// Until it is removed.
+    /// The instance stays registered until it is explicitly removed.
     Lasting,
-    /// With a session of its own, of this timeout.
+    /// The instance is tied to a new, dedicated session.
     Leased {
-        /// In milliseconds; clamped.
+        /// The session timeout in milliseconds, clamped to the allowed range.
         ttl_ms: u32,
     },
-    /// With this session.
+    /// The instance is tied to an existing session.
     Shared {
-        /// The session.
+        /// The session's id.
         session: SessionId,
-        /// Its password.
+        /// The session's password.
         password: [u8; 16],
     },
 }
 
-/// A registered instance.
+/// The result of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Registered {
-    /// The transaction.
+    /// The zxid of the registration.
     pub zxid: Zxid,
-    /// The session that it lives with: id, password and timeout in milliseconds.
+    /// The id, password and timeout in milliseconds of the owning session, or `None` for a persistent
+    /// instance.
     pub lease: Option<(SessionId, [u8; 16], u32)>,
 }
 
-/// Counts registrations, to slow down an instance that comes and goes all the time.
+/// Rate-limits registrations per instance, to slow down an instance that is flapping.
 #[derive(Debug, Default)]
 pub(super) struct Damper {
     counts: Mutex<HashMap<(ServiceName, String), (Instant, u32)>>,
@@ -95,10 +97,10 @@ impl Damper {
     }
 }
 
-/// Ends a session that was opened for one call, if the call is refused or its caller leaves.
+/// A drop guard that closes a session opened for one call, if the call fails or is cancelled.
 ///
-/// With a request id, retries on any member may use the same session. Then this does not end it, and the
-/// session ends by its timeout if it is no longer used.
+/// If the call has a request id, a retry on any member may reuse the session. The guard then leaves the
+/// session open, and it expires if it is not used.
 #[derive(Debug)]
 pub struct Abandon {
     coordinator: Coordinator,
@@ -106,18 +108,18 @@ pub struct Abandon {
 }
 
 impl Abandon {
-    /// Of the session that `lease` has, opened for a call with this request id.
+    /// Guards the session of `lease`. The guard does nothing if the call has a request id.
     pub fn new(coordinator: &Coordinator, lease: &Connection, request: Option<&RequestId>) -> Abandon {
         let session = (lease.attachment.session, lease.attachment.password);
         Abandon { coordinator: coordinator.clone(), session: request.is_none().then_some(session) }
     }
 
-    /// The session is the caller's now, or has ended.
+    /// Disarms the guard, because the session now belongs to the caller or has already been closed.
     pub fn keep(&mut self) {
         self.session = None;
     }
 
-    /// Notes how the call ended. If its session has moved to a retry, there is nothing to end.
+    /// Disarms the guard if the call succeeded, or if a retry has taken over the session.
     pub fn settle<T>(&mut self, outcome: &Result<T, Error>) {
         if outcome.as_ref().err().is_none_or(|error| error.kind == ErrorKind::SessionMoved) {
             self.keep();
@@ -138,11 +140,11 @@ impl Discovery {
     ///
     /// # Errors
     /// `NodeExists` if another client has registered the same or a higher generation; `Throttled` if the
-    /// instance comes and goes too often; `BadArguments` and `TooLarge`, which name the field.
+    /// instance registers too often; `BadArguments` and `TooLarge`, which name the field.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown; a lease that was opened for it ends, at once or,
-    /// under a request id, by its timeout.
+    /// Dropping the future leaves the outcome unknown. A lease opened for the call is closed immediately, or
+    /// left to expire if the call has a request id.
     pub async fn register(
         &self,
         service: &ServiceName,
@@ -155,7 +157,7 @@ impl Discovery {
         self.coordinator.limits().check_targets.check(&instance)?;
         self.shared.damper.admit(service, &instance.id)?;
         self.wait_directory(Consistency::Linearizable).await?;
-        // Refused before a session is opened for it.
+        // Detect a conflicting registration before opening a session for this one.
         let standing = self.service(service).entry(&instance.id).cloned();
         if let (Some(standing), Lifetime::Leased { .. }, None) = (&standing, lifetime, &request) {
             registration::register(service, &instance, Some(SessionId(0)), Some(standing))?;
@@ -221,7 +223,7 @@ impl Discovery {
         Err(of_the_whole(last))
     }
 
-    /// A connection to a lease's session, or to a new one.
+    /// Attaches to a lease's session, or opens a new session if `resume` is `None`.
     async fn connect_lease(
         &self,
         resume: Option<(SessionId, [u8; 16])>,
@@ -239,14 +241,14 @@ impl Discovery {
             resume,
             timeout_ms,
             last_zxid_seen: Zxid(0),
-            // An earlier caller has its answer, or has given up.
+            // Acknowledge all earlier replies: their callers have received them or given up.
             acknowledged: WriteNumber(u64::MAX),
             identities: identities.to_vec(),
         };
         self.coordinator.connect(connect).await
     }
 
-    /// One write of a lease's session.
+    /// Executes one write in a lease's session and waits for its reply.
     async fn write_in_lease(
         &self,
         lease: &mut Connection,
@@ -271,7 +273,7 @@ impl Discovery {
         }
     }
 
-    /// Creates the nodes above something of a service, each with whether it goes when it is empty.
+    /// Creates a service's missing parent nodes. Each item is a path and whether it is a container node.
     pub(crate) async fn make_parents(
         &self,
         parents: Vec<(String, bool)>,
@@ -282,8 +284,8 @@ impl Discovery {
         self.coordinator.make_nodes(nodes, identities).await
     }
 
-    /// Removes an instance; the transaction, or 0 if it was not registered. One that takes its place
-    /// meanwhile stays.
+    /// Removes an instance and returns the zxid, or 0 if it was not registered. A concurrent new registration
+    /// with the same id is not removed.
     pub async fn deregister(
         &self,
         service: &ServiceName,
@@ -322,7 +324,7 @@ impl Discovery {
     /// Changes an instance's weight.
     ///
     /// # Errors
-    /// `NoNode` if it is not registered; `BadArguments` for a weight beyond its limits.
+    /// `NoNode` if the instance is not registered; `BadArguments` if the weight is out of range.
     pub async fn set_weight(
         &self,
         service: &ServiceName,
@@ -337,8 +339,8 @@ impl Discovery {
         self.change_entry(service, id, identities, change).await
     }
 
-    /// Changes an instance with `change`, and tries again if another client changes it at the same time.
-    /// Returns the transaction, or 0 if there was nothing to change.
+    /// Applies `change` to an instance's record, retrying if another client changes it concurrently. Returns
+    /// the zxid, or 0 if there was nothing to change.
     pub(super) async fn change_entry(
         &self,
         service: &ServiceName,
@@ -375,7 +377,8 @@ impl Discovery {
     /// Sets a service's policy, or removes it.
     ///
     /// # Errors
-    /// `BadVersion` unless it is at `version`; `BadArguments` and `TooLarge` by field.
+    /// `BadVersion` if `version` is given and does not match; `BadArguments` and `TooLarge`, which name the
+    /// field.
     pub async fn set_policy(
         &self,
         service: &ServiceName,
@@ -423,12 +426,12 @@ impl Discovery {
     }
 }
 
-/// The refusal of a call that its caller did not make as a multi.
+/// Removes the operation index from an error, because the caller did not send a multi.
 fn of_the_whole(error: Error) -> Error {
     Error { operation: None, ..error }
 }
 
-/// A refusal to change a policy: one that was expected in some version and is not there has another one.
+/// Maps `NoNode` to `BadVersion`: a missing policy cannot have the expected version.
 fn of_policy(error: Error, service: &ServiceName) -> Error {
     match error.kind {
         ErrorKind::NoNode => Error::new(ErrorKind::BadVersion, format!("{service} has no policy")),

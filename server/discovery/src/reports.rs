@@ -1,12 +1,12 @@
-//! Gathers what instances report of themselves, and writes it when it matters.
+//! Coalesces the health and load that instances report, and writes the changes at a limited rate.
 //!
-//! A report alone causes no write. An instance's record changes when its health does, at most once in
-//! [`HEALTH_PACE`], and for its load at most once in [`LOAD_PACE`]. The last report in between counts, so an
-//! instance whose health changes a hundred times a second is written once a second.
+//! A report that changes nothing causes no write. An instance's health is written at most once per
+//! `HEALTH_PACE`, and its load at most once per `LOAD_PACE`. The latest report wins, so an instance whose
+//! health changes a hundred times per second is written once per second.
 //!
-//! A report that could not be written, for want of a leader perhaps, waits until it is written, a newer one
-//! arrives, or the registration has gone. The newer one may arrive at another member: a delayed report is dropped if
-//! the record shows that.
+//! A report that could not be written, for example without a leader, is retried until it succeeds, a newer
+//! report arrives or the registration is removed. The newer report may arrive at another member, so a delayed
+//! report is dropped if the record shows a newer one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -25,41 +25,41 @@ use tokio::time::{Instant, sleep};
 
 use crate::Discovery;
 
-/// From one written health of an instance to the next.
+/// Minimum interval between two writes of an instance's health.
 const HEALTH_PACE: Duration = Duration::from_secs(1);
-/// From one written load of an instance to the next.
+/// Minimum interval between two writes of an instance's load.
 const LOAD_PACE: Duration = Duration::from_secs(5);
 /// A report that is written this long after it was due was held up by an outage.
 const DELAYED_AFTER: Duration = Duration::from_secs(1);
 /// How often due reports are written.
 const TICK: Duration = Duration::from_millis(100);
-/// Instances with reports; beyond this, reports of others are refused.
+/// Maximum number of instances with pending reports. Reports for further instances are rejected.
 const REPORTED_MAX: usize = 65_536;
-/// Writes under way at once.
+/// Maximum number of concurrent writes.
 const WRITES: usize = 64;
 
-/// One report.
+/// An instance's report of its own health and load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
-    /// Which instance.
+    /// The instance's id.
     pub id: String,
-    /// Its health and why, if told.
+    /// The health and its reason, if reported.
     pub health: Option<(Health, String)>,
-    /// Its load in thousandths, if told.
+    /// The load in thousandths, if reported.
     pub load: Option<u32>,
 }
 
-/// What waits to be written, and when each instance last was.
+/// The pending reports, and when each instance's record was last written.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     waiting: Mutex<BTreeMap<(ServiceName, String), Waiting>>,
-    /// There is a first one again.
+    /// Wakes the writer task when a report arrives.
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Waiting {
-    /// The registration of which it is said.
+    /// The zxid of the registration that the report belongs to.
     registered: Zxid,
     health: Option<(Health, String)>,
     load: Option<u32>,
@@ -70,7 +70,7 @@ struct Waiting {
     base: Option<Arc<Entry>>,
     /// When the latest report was first due.
     due_since: Option<Instant>,
-    /// What this member last tried to write. The outcome may be unknown.
+    /// The record that this member last tried to write. The outcome of that write may be unknown.
     proposed: Option<Instance>,
 }
 
@@ -104,7 +104,7 @@ impl Waiting {
             || self.load.is_some() && is_past(self.load_written, LOAD_PACE)
     }
 
-    /// Another registration in its place begins without news; the pace is the instance's.
+    /// Discards the pending report if the instance has re-registered. The rate limits carry over.
     fn begin(&mut self, registered: Zxid) {
         if self.registered != registered {
             (self.registered, self.health, self.load) = (registered, None, None);
@@ -120,11 +120,12 @@ impl Waiting {
 }
 
 impl Discovery {
-    /// Takes reports of a service's instances in; how many name none that is registered.
+    /// Queues reports for a service's instances. Returns how many of them name an instance that is not
+    /// registered.
     ///
     /// # Errors
-    /// `BadArguments` and `TooLarge` by field, and `NoAuth` for an instance that the caller may not
-    /// change: nothing is taken in then. `Overloaded` if too many instances report.
+    /// `BadArguments` and `TooLarge`, which name the field, or `NoAuth` if the caller may not change an
+    /// instance; in these cases no report is queued. `Overloaded` if too many instances have pending reports.
     pub fn report(
         &self,
         service: &ServiceName,
@@ -148,7 +149,7 @@ impl Discovery {
                 return Err(Error::new(ErrorKind::BadArguments, detail));
             }
         }
-        // Judged again when it is written; but what waits is not anybody's to displace.
+        // The write checks permissions again, but an unauthorized report must not replace a pending one.
         self.coordinator.local().with_state(|state| {
             known.iter().try_for_each(|(_, report)| {
                 let path = service.instance_path(&report.id);
@@ -181,7 +182,9 @@ impl Discovery {
                 return Ok(());
             }
             if waiting.len() >= REPORTED_MAX {
-                let detail = format!("{REPORTED_MAX} instances have reports that wait");
+                let detail = format!(
+                    "too many instances have pending reports (limit {REPORTED_MAX}); try again later"
+                );
                 return Err(Error::new(ErrorKind::Overloaded, detail));
             }
         }
@@ -195,8 +198,8 @@ impl Discovery {
         Ok(())
     }
 
-    /// Puts reports back that could not be written. Newer ones replace them. If there is no room, they are
-    /// lost.
+    /// Requeues a report that could not be written, unless a newer one has arrived. Drops it if the queue is
+    /// full.
     fn put_back(&self, due: &Due) {
         let key = (due.service.clone(), due.id.clone());
         let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -272,23 +275,23 @@ impl Discovery {
         };
         let (service, instance) = (&due.service, &due.id);
         if may_be_written_later(error.kind) {
-            tracing::debug!(%service, instance, %error, "a report could not be written yet");
+            tracing::debug!(%service, instance, %error, "failed to write an instance report; will retry");
             self.put_back(due);
         } else if error.kind != ErrorKind::NoNode {
-            tracing::warn!(%service, instance, %error, "a report was refused and is dropped");
+            tracing::warn!(%service, instance, %error, "instance report was rejected; dropping it");
         }
     }
 }
 
-/// Returns whether the same report may succeed later: after repeated races with other changes of the
-/// record, or after an unknown outcome, when the record is read first.
+/// Returns whether a failed report is worth retrying. That includes version conflicts and unknown outcomes,
+/// because a retry reads the record first.
 fn may_be_written_later(kind: ErrorKind) -> bool {
     use ErrorKind::{BadVersion, GuardFailed, OutcomeUnknown};
     kind.is_retryable() || matches!(kind, OutcomeUnknown | BadVersion | GuardFailed)
 }
 
-/// Whether an instance's record may be changed by these: WRITE, and READ for what the write names. True
-/// for one that is gone meanwhile.
+/// Returns whether `identities` have the READ and WRITE permissions needed to update an instance's record.
+/// Returns `true` if the instance no longer exists.
 fn may_change(state: &State, path: &str, identities: &[Identity]) -> bool {
     let may = |wanted| state.permits_path(path, wanted, identities).unwrap_or(true);
     may(Permissions::READ) && may(Permissions::WRITE)
@@ -313,7 +316,7 @@ fn may_have_reported(before: &Entry, after: &Entry) -> bool {
     before.changed != after.changed && (!is_report_equal || old == new)
 }
 
-/// The record with what was reported, if that says anything new.
+/// Returns the record with the report applied, or `None` if the report changes nothing.
 fn changed(instance: &Instance, health: &Option<(Health, String)>, load: Option<u32>) -> Option<Instance> {
     let mut new = instance.clone();
     if let Some((health, reason)) = health {

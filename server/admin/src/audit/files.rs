@@ -1,6 +1,7 @@
-//! Writes lines to a file, on a thread of its own, and begins a new file when one is full.
+//! Appends audit entries to a file on a dedicated thread, and rotates the file when it is full.
 //!
-//! `audit.log` is the present one, `audit.log.1` the one before it. The oldest goes when all together are too large.
+//! `audit.log` is the current file and `audit.log.1` the previous one. Rotation deletes the oldest file,
+//! which bounds the total size.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -14,24 +15,24 @@ use std::thread::{self, JoinHandle};
 use prometheus::IntCounter;
 use serde::{Deserialize, Serialize};
 
-/// Files, the present one included.
+/// Number of files kept, including the current one.
 const FILES: u64 = 8;
-/// Bytes that may wait for the disk.
+/// Maximum bytes queued for the writer thread. Further entries are dropped and counted.
 const WAITING_MAX: usize = 32 << 20;
-/// The last entry is looked for in so much of the file's end.
+/// How many bytes at the end of a file are searched for the last entry.
 const TAIL: u64 = 8 << 20;
-/// The first line is shorter.
+/// Maximum length of the header line, in bytes.
 const HEAD_MAX: u64 = 4096;
 
-/// What is behind: see [`Writer`].
+/// The state of the queue between a [`Writer`] and its thread.
 #[derive(Debug, Default)]
 struct Waiting {
     bytes: AtomicUsize,
-    /// Entries that found no room since the last one that did.
+    /// Entries dropped because the queue was full, and not yet reported in the file.
     lost: AtomicU64,
 }
 
-/// Takes lines. Dropping it waits until all are written.
+/// Queues lines for the writer thread. Dropping it blocks until the queue has been written.
 #[derive(Debug)]
 pub(super) struct Writer {
     lines: Mutex<Option<Sender<Vec<u8>>>>,
@@ -40,16 +41,16 @@ pub(super) struct Writer {
     thread: Option<JoinHandle<()>>,
 }
 
-/// How far the files have noted the log.
+/// The position in the Raft log that the audit files have reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Written {
-    /// The last log entry in them.
+    /// The index of the last Raft log entry in the files.
     pub index: u64,
-    /// How many lines that entry has.
+    /// The number of lines written for that entry.
     pub lines: u64,
 }
 
-/// What a line may tell.
+/// The fields that are read back from a line when a file is reopened.
 #[derive(Deserialize)]
 struct Line {
     index: Option<u64>,
@@ -70,7 +71,8 @@ struct Lost {
 }
 
 impl Writer {
-    /// Goes on with the files of a cluster, or begins a new one. Also tells how far they have noted its log.
+    /// Opens the audit log of `cluster`, appending to an existing file or starting a new one. Also returns
+    /// the Raft log position that the files have reached.
     pub(super) fn open(
         path: &Path,
         bytes_max: u64,
@@ -90,7 +92,7 @@ impl Writer {
         Ok((Writer { lines: Mutex::new(Some(sender)), waiting, lost, thread: Some(thread) }, written))
     }
 
-    /// Writes an entry, soon.
+    /// Queues an entry without blocking. Drops and counts the entry if the queue is full.
     pub(super) fn write(&self, entry: &impl Serialize) {
         let Ok(mut line) = serde_json::to_vec(entry) else { return };
         line.push(b'\n');
@@ -101,7 +103,7 @@ impl Writer {
         }
         self.waiting.bytes.fetch_add(line.len(), Ordering::Relaxed);
         if let Some(lines) = &*self.lines.lock().unwrap_or_else(PoisonError::into_inner) {
-            // The thread lives as long as this does.
+            // The thread runs until this writer is dropped.
             let _ = lines.send(line);
         }
     }
@@ -116,10 +118,10 @@ impl Drop for Writer {
     }
 }
 
-/// The present file.
+/// The current file and its rotation state.
 struct Files {
     path: PathBuf,
-    /// Its id. A file tells of one cluster only.
+    /// The cluster id. Each file contains the entries of one cluster only.
     cluster: String,
     file: File,
     bytes: u64,
@@ -139,7 +141,7 @@ impl Files {
             && before.exists()
             && cluster_of(&before)?.as_ref() == Some(&self.cluster)
         {
-            // The present file may have begun just before the member ended.
+            // The member may have stopped just after a rotation, so search the previous file too.
             tail = [self::tail(&before)?, tail].concat();
         }
         Ok(last_entry(&tail))
@@ -169,7 +171,7 @@ impl Files {
             if let Err(error) = &written
                 && !has_failed
             {
-                tracing::error!(%error, path = %self.path.display(), "the audit log cannot be written");
+                tracing::error!(%error, path = %self.path.display(), "failed to write the audit log");
             }
             has_failed = written.is_err();
             waiting.bytes.fetch_sub(taken.min(waiting.bytes.load(Ordering::Relaxed)), Ordering::Relaxed);
@@ -211,7 +213,7 @@ fn numbered(path: &Path, number: u64) -> PathBuf {
     name.into()
 }
 
-/// Cuts off the line that a member left unfinished when it was killed; gives the file's length.
+/// Truncates a partial last line left by a crash, and returns the resulting file length.
 fn cut_torn_line(file: &File) -> io::Result<u64> {
     let length = file.metadata()?.len();
     let start = length.saturating_sub(TAIL);
@@ -233,7 +235,7 @@ fn tail(path: &Path) -> io::Result<Vec<u8>> {
     Ok(tail)
 }
 
-/// The cluster that a file tells of.
+/// Returns the cluster id in a file's header line.
 fn cluster_of(path: &Path) -> io::Result<Option<String>> {
     let mut head = Vec::new();
     BufReader::new(File::open(path)?.take(HEAD_MAX)).read_until(b'\n', &mut head)?;
@@ -253,16 +255,16 @@ mod tests {
 
     #[test]
     fn full_files_move_on_and_the_oldest_goes() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let path = folder.path().join("audit.log");
-        let lost = IntCounter::new("lost", "Lost.").expect("a meter");
+        let lost = IntCounter::new("lost", "Lost.").expect("valid metric");
         for index in 0..20_u64 {
-            // One batch each: dropping it waits for the disk.
+            // Dropping the writer flushes it, so each entry is a separate batch.
             let (writer, _) = Writer::open(&path, FILES * 70, 1, lost.clone()).expect("opened");
             writer.write(&serde_json::json!({ "index": index }));
         }
         let mut names: Vec<_> = std::fs::read_dir(folder.path())
-            .expect("a folder")
+            .expect("read the directory")
             .map(|file| file.expect("a file").file_name())
             .collect();
         names.sort();

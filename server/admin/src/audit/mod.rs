@@ -1,8 +1,11 @@
-//! The audit log: who did what on this cluster, one JSON object a line. Every member writes all of it, as it applies.
+//! The audit log: who did what in this cluster, as one JSON object per line. Every member records every
+//! command that it applies.
 //!
-//! It has names and paths, never values or secrets. Refusals are in it, too. [`files`] writes and rotates.
+//! Entries contain identities and paths, never values or secrets. Rejected requests are recorded too. `files`
+//! writes and rotates the files.
 //!
-//! An apply never waits for the disk: entries that the disk cannot take in time are counted, and the next one says so.
+//! Applies never wait for the audit disk. If it falls behind, entries are dropped, and a `lost` entry records
+//! how many.
 
 mod files;
 
@@ -25,31 +28,31 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::ApplyObserver;
 
-/// One line.
+/// One line of the audit log.
 #[derive(Debug, Default, Serialize)]
 struct Entry<'a> {
-    /// When, in milliseconds since 1970.
+    /// The time of the event, in milliseconds since the Unix epoch.
     time_ms: i64,
-    /// The transaction; administration has none.
+    /// The transaction id. Administrative calls have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     zxid: Option<u64>,
-    /// The log entry. A member that starts again goes on behind the last one.
+    /// The Raft log index. A restarted member resumes after the last index in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
-    /// What the caller has proved, and its address.
+    /// The caller's authenticated identities, including its IP address.
     who: Vec<String>,
     what: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<&'a str>,
-    /// What a transaction consists of.
+    /// The operations of a transaction or multi-read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     operations: Vec<Part<'a>>,
-    /// Whom a change of the members is about.
+    /// The ids of the members that a membership change affects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<u64>,
-    /// `done`, or why not.
+    /// `done`, `allowed`, or the kind of the error.
     outcome: String,
 }
 
@@ -59,31 +62,32 @@ struct Part<'a> {
     path: &'a str,
 }
 
-/// A member's audit log. Cheap to clone; what was noted is written when the last one is dropped.
+/// A member's audit log. Cheap to clone. Dropping the last clone flushes the queued entries.
 #[derive(Clone, Debug)]
 pub struct Audit {
     writer: Arc<Writer>,
     environment: Environment,
-    /// What the files have already.
+    /// The Raft log position that the files had reached when they were opened.
     written: Written,
-    /// Lines of the last entry in them that have come again.
+    /// How many lines of the entry at `written.index` have been replayed since the restart.
     repeated: Arc<AtomicU64>,
     has_reads: bool,
 }
 
 impl Audit {
-    /// Whether the file can be written.
+    /// Checks that the file can be opened for writing, and creates it if necessary.
     ///
     /// # Errors
-    /// The file system's.
+    /// The I/O error from opening the file.
     pub fn check(path: &Path) -> std::io::Result<()> {
         files::open(path).map(drop)
     }
 
-    /// Goes on with a cluster's file, or begins it. All files together take so many bytes.
+    /// Opens the audit log of `cluster`, appending to an existing file. `bytes_max` limits the total size of
+    /// all rotated files.
     ///
     /// # Errors
-    /// The file system's.
+    /// Any I/O error from opening, reading or rotating the files.
     pub fn open(
         path: &Path,
         bytes_max: u64,
@@ -93,7 +97,7 @@ impl Audit {
     ) -> std::io::Result<Audit> {
         let lost = metrics.add(IntCounter::new(
             "quorate_audit_lost_total",
-            "Entries of the audit log that the disk could not take.",
+            "Audit log entries dropped because the disk was too slow.",
         ));
         let (writer, written) = Writer::open(path, bytes_max, cluster, lost)?;
         Ok(Audit {
@@ -105,20 +109,20 @@ impl Audit {
         })
     }
 
-    /// Whether the files have the next line of an entry already: a member that starts again applies the end of its
-    /// log again.
+    /// Returns whether the next line for log entry `index` is already in the files. This happens when a
+    /// restarted member replays the tail of its log.
     fn has(&self, index: u64) -> bool {
         index < self.written.index
             || index == self.written.index
                 && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
     }
 
-    /// The same, with reads.
+    /// Enables the auditing of reads.
     pub fn with_reads(self) -> Audit {
         Audit { has_reads: true, ..self }
     }
 
-    /// Notes that somebody looks after the cluster, or may not.
+    /// Records that an administrative call was allowed or denied.
     pub fn administration(&self, what: &'static str, identities: &[Identity], refusal: Option<ErrorKind>) {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
@@ -129,7 +133,7 @@ impl Audit {
         });
     }
 
-    /// Notes how a change of these members ended.
+    /// Records the outcome of a membership change that affects `members`.
     pub fn members_changed(
         &self,
         what: &'static str,
@@ -152,9 +156,9 @@ impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
         let (zxid, refusal) = match (&applied.answer, &command.operation) {
             (Answer::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
-            // Refused for now, by a quota for example: that is no transaction.
+            // A temporary rejection, for example by a quota, has no zxid.
             (Answer::Stale(error), Operation::Refused(_)) => (None, Some(error)),
-            // All others took effect before, or not yet.
+            // In all other cases the command is a duplicate or has not taken effect yet.
             _ => return,
         };
         if let Some(entry) = entry(command, &refusal, state.time())
@@ -173,7 +177,7 @@ impl ApplyObserver for Audit {
         request: &ReadRequest,
         reply: &ReadReply,
     ) {
-        // The member itself proves nothing.
+        // Skip the member's internal reads, which have no identities.
         let Some((what, path)) = reading(request).filter(|_| self.has_reads && !caller.is_empty()) else {
             return;
         };
@@ -201,7 +205,7 @@ fn outcome(refusal: Option<&Error>) -> String {
     refusal.map_or_else(|| "done".into(), |error| format!("{:?}", error.kind))
 }
 
-/// What a read asks for; `None` for what tells of no node.
+/// Returns the audit action and path of a read, or `None` for reads that reveal no node.
 fn reading(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
     let (what, path) = match request {
         ReadRequest::Get { path, .. } => ("get", path),
@@ -221,7 +225,7 @@ fn reading(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
     Some((what, Some(path)))
 }
 
-/// What a command did; `None` for what happens all the time and changes nothing.
+/// Builds the audit entry for a command, or returns `None` for routine internal commands.
 fn entry<'a>(command: &'a Command, refusal: &Option<&Error>, time: Timestamp) -> Option<Entry<'a>> {
     let (what, path) = match &command.operation {
         Operation::Create(Create { path, .. }) => ("create", Some(path)),
@@ -265,7 +269,7 @@ fn entry<'a>(command: &'a Command, refusal: &Option<&Error>, time: Timestamp) ->
     })
 }
 
-/// A condition changes nothing.
+/// Describes one operation of a transaction. Returns `None` for checks and guards, which change nothing.
 fn part(operation: &MultiOperation) -> Option<Part<'_>> {
     let (what, path) = match operation {
         MultiOperation::Create(Create { path, .. }) => ("create", path),
@@ -276,7 +280,7 @@ fn part(operation: &MultiOperation) -> Option<Part<'_>> {
     Some(Part { what, path })
 }
 
-/// Identities as ACLs write them, without the hash of a password: it can be attacked offline.
+/// Formats identities in ACL syntax. Omits password hashes, because they could be cracked offline.
 fn names(identities: &[Identity]) -> Vec<String> {
     let name = |Identity { scheme, id }: &Identity| match (scheme.as_str(), id.split_once(':')) {
         (Identity::SUPER, _) => Identity::SUPER.to_owned(),
@@ -316,7 +320,7 @@ mod tests {
         Command { origin, identities, operation: Operation::Create(create) }
     }
 
-    /// Applies a cluster's log on a member that writes to this file.
+    /// Applies `log` to a fresh state and audits it to `path`.
     fn apply(path: &Path, cluster: u128, log: &[&[Command]]) {
         let metrics = Metrics::new();
         let audit = Audit::open(path, 1 << 20, cluster, &metrics, Environment::system()).expect("a file");
@@ -337,7 +341,7 @@ mod tests {
 
     #[test]
     fn each_write_is_one_line_without_its_value_and_refusals_are_among_them() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let path = folder.path().join("audit.log");
         apply(&path, 0xc1, &[&[create("/a")], &[create("/a")], &[create("/b/c")]]);
         let mut lines = lines(&path);
@@ -359,7 +363,7 @@ mod tests {
 
     #[test]
     fn a_member_that_applies_its_log_again_writes_nothing_twice_and_leaves_nothing_out() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let path = folder.path().join("audit.log");
         let last = [create("/b"), create("/c"), create("/d")];
         apply(&path, 1, &[&[create("/a")], &last]);
@@ -368,7 +372,7 @@ mod tests {
         let all = all.map(|(index, path)| (index, path.to_owned()));
         let first = whole.find("\n").expect("a line") + 1;
         for killed_at in
-            [0, 5, first, whole.find("/b").expect("noted"), whole.find("/d").expect("noted"), whole.len()]
+            [0, 5, first, whole.find("/b").expect("audited"), whole.find("/d").expect("audited"), whole.len()]
         {
             std::fs::write(&path, &whole[..killed_at]).expect("written");
             apply(&path, 1, &[&[create("/a")], &last, &[create("/e")]]);
@@ -378,7 +382,7 @@ mod tests {
 
     #[test]
     fn another_cluster_gets_a_file_of_its_own() {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("create a temporary directory");
         let path = folder.path().join("audit.log");
         apply(&path, 1, &[&[create("/a")], &[create("/b")]]);
         apply(&path, 2, &[&[create("/c")]]);

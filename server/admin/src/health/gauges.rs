@@ -1,4 +1,4 @@
-//! Sets the gauges just before they are shown.
+//! Updates the gauges just before each scrape.
 
 use prometheus::IntGaugeVec;
 use quorate_core::rules;
@@ -53,7 +53,7 @@ impl Monitor {
         self.refresh_health_gauges();
     }
 
-    /// Counts the open files.
+    /// Updates the gauges for open file descriptors and their limit.
     pub fn refresh_file_gauges(&self) {
         let [open, may_be_open] = &self.coordinator.metrics().gauges.open_files;
         if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
@@ -80,7 +80,7 @@ impl Monitor {
     }
 }
 
-/// Resident memory of this process, where the kernel tells.
+/// Returns this process's resident memory in bytes, or `None` if `/proc` does not provide it.
 fn resident_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;

@@ -1,4 +1,4 @@
-//! The monitor's metrics: the evaluation of the cluster, and the members as this one reaches them.
+//! The monitor's Prometheus metrics: cluster health, and the reachability of peers from this member.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use quorate_consensus::Leadership;
 use quorate_consensus::membership::Member;
 use quorate_runtime::metrics::Metrics;
 
-/// The evaluation, set at each scrape.
+/// Gauges for the cluster health evaluation, set at each scrape.
 #[derive(Debug)]
 pub(super) struct HealthMetrics {
     is_healthy: IntGauge,
@@ -49,7 +49,7 @@ impl HealthMetrics {
     }
 }
 
-/// The results of polls.
+/// Metrics from polling the other members.
 pub(super) struct PeerMetrics {
     leader_changes: IntCounter,
     members: IntGaugeVec,
@@ -62,16 +62,16 @@ impl PeerMetrics {
     pub fn new(metrics: &Metrics) -> PeerMetrics {
         let round_trip = HistogramOpts::new(
             "quorate_peer_round_trip_seconds",
-            "A small request to another member and its response.",
+            "Round-trip time of a small request to another member.",
         )
         .buckets(vec![0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0]);
         PeerMetrics {
             leader_changes: metrics.add(IntCounter::new(
                 "quorate_leader_changes_total",
-                "How often another leader came, or the same one again, since this member started.",
+                "Leader changes, including re-elections, seen since this member started.",
             )),
             members: metrics.add(IntGaugeVec::new(
-                Opts::new("quorate_members", "Members of the cluster, as this one knows."),
+                Opts::new("quorate_members", "Number of cluster members known to this member."),
                 &["role"],
             )),
             is_up: metrics.add(IntGaugeVec::new(
@@ -81,7 +81,7 @@ impl PeerMetrics {
             round_trip: metrics.add(HistogramVec::new(round_trip, &["peer"])),
             checkpoint: metrics.add(IntGauge::new(
                 "quorate_checkpoint_timestamp_seconds",
-                "When this member last completed a checkpoint; before the first, when it started.",
+                "Unix time of this member's last checkpoint, or of its start if it has made none since.",
             )),
         }
     }
@@ -113,7 +113,7 @@ impl PeerMetrics {
         self.checkpoint.set(time.0 / 1000);
     }
 
-    /// Counts the leaders after the first one.
+    /// Counts leader changes, not including the first leader that this member sees.
     pub async fn count_leader_changes(&self, mut leadership: watch::Receiver<Leadership>) {
         let mut last = None;
         while leadership.changed().await.is_ok() {

@@ -1,9 +1,9 @@
 //! The cluster monitor: measures this member, collects the other members' reports, and evaluates them with
 //! [`quorate_core::health`]. The result feeds the `Health` RPC, the console and the metrics.
 //!
-//! - [`status`]: this member's report; [`progress`]: how long commits, replication and writes have stalled;
-//! - [`probes`]: test writes and messages, which find faults that an idle cluster does not show;
-//! - [`metrics`]: the evaluation and the peers, for Prometheus; [`gauges`]: sizes, set at each scrape.
+//! - `status`: this member's report; `progress`: how long commits, replication and writes have stalled;
+//! - `probes`: test writes and messages, which find faults that an idle cluster does not show;
+//! - `metrics`: cluster health and peer metrics for Prometheus; `gauges`: sizes, set at each scrape.
 //!
 //! Every wait here has a timeout, and nothing here touches the disk. An idle cluster's log is not written to.
 
@@ -40,9 +40,9 @@ use quorate_transport::security::certificates::Certificates;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// A member that takes longer to respond is unreachable.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a check waits for probes. Results that arrive later are in the next report.
+/// How long a health check waits for probes. Later results appear in the next report.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(4_500);
-/// Counting open files takes time with many clients, so reports may have a count of this age.
+/// How often open files are counted. Counting is slow with many clients, so reports use the last count.
 const FILES_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Measures this member and evaluates the cluster's health. Cheap to clone.
@@ -76,14 +76,14 @@ struct Observed {
     progress: ProgressTracker,
 }
 
-/// What is known of another member.
+/// The latest observations of another member.
 #[derive(Debug, Default)]
 struct Peer {
     /// The outcome of the last request for its report.
     health: v1::MemberHealth,
     /// Whether the last small request succeeded.
     is_reachable: Option<bool>,
-    /// The fault that the last large request found.
+    /// The network fault that the last large probe message found, if any.
     transfer_fault: Option<v1::PeerPath>,
 }
 
@@ -133,7 +133,8 @@ impl Monitor {
         if probe {
             let probed = join_all(members.iter().map(|member| self.probe_member(*member)));
             let (responding, (), compared) = tokio::join!(probed, self.probe(), self.probe_digests());
-            // One member's probe can expose another's fault, so the reports that count are collected after all probes.
+            // One member's probe can expose another's fault, so collect the reports again after all probes
+            // have finished.
             members = responding.into_iter().flatten().collect();
             digests = compared;
         }
@@ -147,7 +148,7 @@ impl Monitor {
         self.observed().link_lags.clone()
     }
 
-    /// Sets the metrics that show the evaluation.
+    /// Updates the cluster health gauges from the latest evaluation.
     pub(super) fn refresh_health_gauges(&self) {
         self.shared.metrics.set(&self.last_health().1);
     }
@@ -209,7 +210,7 @@ impl Monitor {
         }
     }
 
-    /// Stores the lags of links, and forgets members that were removed.
+    /// Stores the replication lag of each link, and drops the data of removed members.
     fn finish_poll(&self, link_lags: BTreeMap<String, u64>, metrics: &PeerMetrics) {
         let members = self.other_members();
         let mut observed = self.observed();
@@ -227,7 +228,7 @@ impl Monitor {
         }
     }
 
-    /// Makes a member run its probes. Returns it if it responds.
+    /// Asks `member` to run its probes. Returns `None` if it is unreachable.
     async fn probe_member(&self, member: MemberId) -> Option<MemberId> {
         let probed = async {
             self.collect_report(member).await?;

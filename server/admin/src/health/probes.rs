@@ -1,7 +1,8 @@
-//! Active probes. A hung disk or a network that drops large packets goes unnoticed while there is no traffic, so a
-//! check causes some: one log entry that changes no data, and messages of growing size to each peer.
+//! Active probes. A hung disk or a network that drops large packets goes unnoticed without traffic, so a
+//! health check generates some: one no-op log entry, and messages of increasing size to each peer.
 //!
-//! Concurrent checks share one round. Between checks, only a message of a few packets is sent now and then.
+//! Concurrent health checks share one round of probes. Between checks, only a 4 KiB message is sent
+//! periodically.
 
 use std::time::Duration;
 
@@ -18,24 +19,24 @@ use super::{PROBE_TIMEOUT, REPORT_TIMEOUT};
 
 /// How often the paths to peers are probed between checks.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// The shortest time between two rounds, which limits what clients can cause.
+/// Minimum pause between probe rounds, which limits the load that clients can cause.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// Fills at least two packets on Ethernet.
+/// Size of the probe for dropped large packets. It fills at least two Ethernet frames.
 const PACKETS_BYTES: usize = 4 << 10;
-/// Takes longer than [`TRANSFER_TIMEOUT`], there and back, below about 1 Mbit/s.
+/// Size of the bandwidth probe. Below about 1 Mbit/s, echoing it takes longer than [`TRANSFER_TIMEOUT`].
 const BULK_BYTES: usize = 128 << 10;
 /// How long a large message may take on a path without latency.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// TCP's slow start needs this many round trips for [`BULK_BYTES`] in both directions.
 const SLOW_START_ROUND_TRIPS: u32 = 8;
-/// The most that latency adds to [`TRANSFER_TIMEOUT`].
+/// Upper bound on the time added to [`TRANSFER_TIMEOUT`] to allow for latency.
 const SLOW_START_MAX: Duration = Duration::from_secs(1);
-/// How long a test write is followed: long enough for a stall to count as a fault.
+/// How long to wait for a test write: long enough for a stall to count as a fault.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(STALL_MS + 200);
-/// How often its progress is sampled.
+/// How often the progress of a test write is sampled.
 const WRITE_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Coordinates checks with the task that probes.
+/// Lets health checks request a round of probes and wait for its completion.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ProbeRounds {
     is_requested: bool,
@@ -43,7 +44,7 @@ pub(super) struct ProbeRounds {
 }
 
 impl Monitor {
-    /// Starts a round of probes or joins the running one, and waits for its end.
+    /// Starts a round of probes or joins the running one, and waits until it finishes.
     pub(super) async fn probe(&self) {
         let rounds = &self.shared.probe_rounds;
         let mut before = 0;
@@ -54,7 +55,7 @@ impl Monitor {
         let _ = timeout(PROBE_TIMEOUT, rounds.subscribe().wait_for(|rounds| rounds.completed > before)).await;
     }
 
-    /// Compares the members' data. Returns nothing if that needs a write that does not commit.
+    /// Collects the members' digests. Returns an empty list if the digest mark cannot be committed in time.
     pub(super) async fn probe_digests(&self) -> Vec<v1::MemberDigest> {
         if !self.is_writable() {
             return Vec::new();
@@ -75,7 +76,7 @@ impl Monitor {
         digests.collect()
     }
 
-    /// Runs the probes for as long as the member does.
+    /// Runs requested and background probes until the member stops.
     pub(super) async fn run_probes(&self) {
         let rounds = &self.shared.probe_rounds;
         let mut requests = rounds.subscribe();
@@ -101,12 +102,12 @@ impl Monitor {
     /// Proposes an entry that changes no data, the way a client's write is proposed.
     pub(super) fn send_test_write(&self) {
         if let Err(error) = self.coordinator.propose_for_nobody(Operation::DigestMark) {
-            tracing::debug!(%error, "a test write was not queued");
+            tracing::debug!(%error, "failed to queue a test write");
         }
     }
 
-    /// Sends a test write. Waits until it has completed and, on the leader, reached every member, or until it is
-    /// clear that this has stalled.
+    /// Sends a test write and waits until it completes or stalls. The leader also waits for its replication
+    /// to every member.
     async fn probe_write(&self) {
         if !self.is_writable() {
             return;
@@ -165,7 +166,8 @@ impl Monitor {
             let sent = Instant::now();
             if self.coordinator.replica().echo(member, size, limit).await.is_err() {
                 if sent.elapsed() < TRANSFER_TIMEOUT / 2 {
-                    // The connection failed, which is no evidence about the size.
+                    // An early failure means that the connection broke, which says nothing about the message
+                    // size.
                     return;
                 }
                 found = Some(fault);

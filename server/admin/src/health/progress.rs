@@ -1,6 +1,7 @@
 //! Measures how long commits, replication and this member's own writes have made no progress.
 //!
-//! A stall is work that is outstanding while its counter does not change. Work that is slow, but advances, is no stall.
+//! Work is stalled if it is outstanding and its progress counter does not change. Slow work that advances is
+//! not stalled.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,21 +11,22 @@ use tokio::time::Instant;
 use super::Monitor;
 use quorate_consensus::health_report::LeaderProgress;
 
-/// How often progress is sampled, beside each report.
+/// How often progress is sampled, in addition to the sample taken for each report.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Writes that have waited for this long are followed by a test write.
+/// Once writes have stalled for this long, each periodic sample sends a test write.
 const RETEST_AFTER: Duration = Duration::from_millis(900);
-/// Proposals that queue, or a commit that takes, for this long are a backlog.
+/// A backlog is reported when the proposal queue stays non-empty, or a commit is pending, for this long.
 const BACKLOG: Duration = Duration::from_millis(1_500);
 /// The resolution of replication lag.
 const HISTORY_STEP: Duration = Duration::from_millis(500);
-/// Log positions that are remembered; the lag of a member that is further behind is understated.
+/// Maximum number of log positions kept for measuring lag. The lag of a member that is further behind is
+/// understated.
 const HISTORY_MAX: usize = 128;
 
-/// The counters at one moment.
+/// A sample of the progress counters.
 #[derive(Clone, Debug, Default)]
 struct Sample {
-    /// Set on a leader.
+    /// The replication progress, if this member is the leader.
     leader: Option<LeaderProgress>,
     /// Whether this member's writes are expected to complete.
     is_writable: bool,
@@ -39,16 +41,16 @@ pub(super) struct Stalls {
     pub commit: Duration,
     pub writes: Duration,
     pub has_backlog: bool,
-    /// By member; empty unless this member leads.
+    /// Replication progress by member id. Empty unless this member is the leader.
     pub replication: BTreeMap<u64, Replication>,
 }
 
-/// Replication to one member.
+/// The progress of replication to one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Replication {
     pub matched_index: u64,
     pub stalled: Duration,
-    /// The age of the oldest entry that it lacks.
+    /// The age of the oldest log entry that the member lacks.
     pub lag: Duration,
 }
 
@@ -66,11 +68,11 @@ struct LeaderTracker {
     commit_index: Stall<u64>,
     commit_or_transfer: Stall<(u64, u64)>,
     replication: BTreeMap<u64, Stall<(u64, u64)>>,
-    /// When the log was first seen to reach an index.
+    /// Log indexes, each with the time at which the log was first seen to reach it.
     history: VecDeque<(Instant, u64)>,
 }
 
-/// Since when work has been outstanding, and the value that its counter has had since.
+/// When a stall began and the counter value at which it is stuck, or `None` if no work is outstanding.
 #[derive(Debug, Default)]
 struct Stall<C>(Option<(Instant, C)>);
 
@@ -78,7 +80,7 @@ impl Monitor {
     /// Samples progress for as long as the member runs.
     pub(super) async fn track_progress(&self) {
         loop {
-            // The clients may have given up, and only a write that completes ends the stall.
+            // Only a completed write ends a stall, and the clients may have given up, so send a test write.
             if self.sample_progress().writes >= RETEST_AFTER {
                 self.send_test_write();
             }
@@ -91,7 +93,7 @@ impl Monitor {
         self.sample_with(false)
     }
 
-    /// Takes a sample just after a write was proposed that no client waits for.
+    /// Takes a sample that counts the test write just proposed as pending, although no client waits for it.
     pub(super) fn sample_after_test_write(&self) -> Stalls {
         self.sample_with(true)
     }
@@ -167,7 +169,7 @@ impl LeaderTracker {
 }
 
 impl<C: PartialEq> Stall<C> {
-    /// Returns how long work has been outstanding with this value of the counter.
+    /// Records a sample, and returns how long work has been outstanding without a change of `counter`.
     fn update(&mut self, now: Instant, is_outstanding: bool, counter: C) -> Duration {
         if !is_outstanding || !self.is_at(&counter) {
             self.0 = is_outstanding.then_some((now, counter));

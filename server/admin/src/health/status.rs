@@ -18,7 +18,7 @@ use quorate_consensus::messages::MemberStatus;
 use quorate_consensus::serving::{Serving, StaleReason};
 use quorate_transport::security::certificates::Certificates;
 
-/// Removed members that are tracked at most; more are not reported.
+/// Maximum number of removed but still running members that are tracked and reported.
 const REMOVED_RUNNING_MAX: usize = 16;
 
 impl Monitor {
@@ -130,9 +130,10 @@ impl Monitor {
         }
     }
 
-    /// Records that a removed member has sent a request.
+    /// Records the sender of a report request if it has been removed from the cluster but is still running.
     fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
-        // A sender with a newer membership may have been added in it.
+        // A sender with a newer membership than ours may have just been added, so it does not count as
+        // removed.
         let is_removed = (1..=self.coordinator.replica().agreed_members().1)
             .contains(&sender_membership_index)
             && !self.other_members().contains(&MemberId(sender));
@@ -167,7 +168,8 @@ impl Peer {
     }
 }
 
-/// Removes what every member knows itself. A report then fits into one packet, and passes a path that drops large ones.
+/// Strips the backups and addresses, which every member already has. The report then fits in one packet, so
+/// it also crosses a network path that drops large packets.
 pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse {
     status.backups.clear();
     for member in &mut status.members {
@@ -177,7 +179,7 @@ pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse 
     status
 }
 
-/// Converts the status that all releases send to their peers.
+/// Converts the basic peer status, which every release supports, to a partial status response.
 pub(super) fn from_partial(status: MemberStatus) -> v1::StatusResponse {
     v1::StatusResponse {
         member_id: status.member,

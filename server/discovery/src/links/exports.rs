@@ -1,4 +1,5 @@
-//! What linked clusters import from here: services' own instances, and configuration. Changes are told once a second at most.
+//! Exports local service instances and configuration to linked clusters. Changes are sent at most once per
+//! second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,16 +20,16 @@ use super::Links;
 use super::values::Value;
 use crate::directory::News;
 
-/// The time between two messages that bring something.
+/// Minimum interval between two messages to an importer.
 const PACE: Duration = Duration::from_secs(1);
-/// A message comes at least so often, which shows that this cluster lives.
+/// Maximum interval between two messages. An empty message serves as a heartbeat.
 const SILENCE: Duration = Duration::from_secs(2);
 
 impl Links {
-    /// Lets the cluster that links itself as `to` import a service, or no longer.
+    /// Allows the linked cluster named `to` to import `service`. With `stop`, revokes that permission.
     ///
     /// # Errors
-    /// Those of any write, as this caller.
+    /// The errors of a write made with the caller's `identities`.
     pub async fn export(
         &self,
         service: &ServiceName,
@@ -49,7 +50,7 @@ impl Links {
         }
     }
 
-    /// Which services each linked cluster may import, by its name.
+    /// Returns the exported services, keyed by the name of the importing cluster.
     pub fn exports(&self) -> BTreeMap<String, Vec<ServiceName>> {
         let mut exports: BTreeMap<String, Vec<ServiceName>> = BTreeMap::new();
         self.discovery.with_catalog(|catalog| {
@@ -63,46 +64,47 @@ impl Links {
     }
 }
 
-/// A linked cluster that follows.
+/// The exporting side of one stream to a linked cluster. It computes the changes to send.
 #[derive(Debug)]
 pub struct Importer {
     links: Links,
     name: String,
     identities: Vec<Identity>,
-    /// What it has.
+    /// The services that the importer already has.
     told: BTreeMap<ServiceName, Told>,
     told_values: BTreeMap<String, Zxid>,
     news: broadcast::Receiver<News>,
     last: Option<Instant>,
 }
 
-/// A service as an importer has it.
+/// The state of a service as last sent to the importer.
 #[derive(Debug, Default)]
 struct Told {
     version: Zxid,
-    /// `None` if it had them before it called.
+    /// `None` if the importer received this version before it opened this stream.
     instances: Option<Vec<Arc<Entry>>>,
 }
 
-/// What changed for an importer.
+/// One batch of changes for an importer.
 #[derive(Debug, Default)]
 pub struct Exported {
-    /// New and changed services, with those of their own instances that it may see.
+    /// New and changed services, with the local instances that the importer may read.
     pub put: Vec<(ServiceName, Zxid, Vec<Arc<Entry>>)>,
-    /// Services that it has as they are. Told at first only.
+    /// Services whose current version the importer already has. Set only in the first batch.
     pub unchanged: Vec<(ServiceName, Zxid)>,
-    /// No longer for it.
+    /// Services that are no longer exported to this importer.
     pub removed: Vec<ServiceName>,
-    /// The same of configuration values.
+    /// New and changed configuration values.
     pub values: Vec<(String, Value)>,
-    /// Told at first only.
+    /// Configuration values whose current version the importer already has. Set only in the first batch.
     pub unchanged_values: Vec<(String, Zxid)>,
-    /// No longer for it.
+    /// Configuration values that are no longer exported to this importer.
     pub removed_values: Vec<String>,
 }
 
 impl Importer {
-    /// The cluster that links itself as `name` and has these versions.
+    /// Starts a stream for the linked cluster `name`, which already has the given versions of services and
+    /// values.
     pub fn new(
         links: Links,
         name: String,
@@ -116,15 +118,16 @@ impl Importer {
         Importer { links, name, identities, told, told_values, news, last: None }
     }
 
-    /// Waits for changes, but not for long.
+    /// Returns the next batch of changes. The batch is empty if nothing changes within the heartbeat
+    /// interval.
     ///
     /// # Errors
-    /// This member has no quorum, so what it knows may be old.
+    /// This member cannot reach a quorum, so its data may be stale.
     pub async fn next(&mut self) -> Result<Exported, Error> {
         if let Some(last) = self.last {
             sleep_until(last + PACE).await;
             tokio::select! {
-                // That some were missed is news, too.
+                // A lagged receiver also means that something has changed.
                 _ = self.news.recv() => {}
                 () = sleep(SILENCE - PACE) => {}
             }
@@ -153,7 +156,8 @@ impl Importer {
             let own = service.entries().iter().filter(|entry| !entry.is_imported());
             let visible = self.links.discovery.visible(&name, own, &self.identities);
             let visible: Vec<Arc<Entry>> = visible.into_iter().cloned().collect();
-            // The policy changed, say, or what this cluster imports itself.
+            // Skip versions that leave the exported instances unchanged, such as a change of the policy or of
+            // imports.
             if told.instances.as_ref() != Some(&visible) {
                 told.instances = Some(visible.clone());
                 exported.put.push((name, version, visible));

@@ -1,4 +1,4 @@
-//! Follows a linked cluster: through one of its members after the other, as long as none answers.
+//! Imports from one linked cluster, trying its endpoints in turn until one responds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,28 +19,28 @@ use super::record::{Link, Standing, State};
 use super::stream::{Conversation, End, LinkConnector, SILENCE};
 use super::values::Mirroring;
 
-/// Clocks that differ by more are worth a word. Nothing that a link brings depends on them.
+/// Clock skew above this many milliseconds is reported as a problem. Imports do not depend on the clocks.
 const CLOCKS_MS_MAX: u64 = 10_000;
 const CLOCKS_DIFFER: &str =
-    "its clock and this cluster's differ by more than ten seconds: look which one is right";
-/// After so long without an answer of any member the instances are stale.
+    "the clocks of the two clusters differ by more than ten seconds: check their time synchronization";
+/// Imported instances are marked stale when no remote member has responded for this long.
 const STALE: Duration = Duration::from_secs(10);
 /// Pause before the next member is tried.
 const AGAIN: Duration = Duration::from_millis(500);
 
-/// Follows one linked cluster.
+/// The leader's task that imports from one linked cluster.
 #[derive(Debug)]
 pub struct Follower {
     links: Links,
     connector: Arc<dyn LinkConnector>,
     link: Link,
     standing: Standing,
-    /// When the other cluster was last heard.
+    /// When the last message from the linked cluster arrived.
     heard: watch::Sender<Instant>,
 }
 
 impl Follower {
-    /// For a link as it stands.
+    /// Creates the task for `link`, resuming from its stored status.
     pub fn new(
         links: Links,
         connector: Arc<dyn LinkConnector>,
@@ -50,7 +50,8 @@ impl Follower {
         let heard = watch::Sender::new(Instant::now());
         let standing = standing.unwrap_or_default();
         if !standing.cluster.is_empty() {
-            // The leader before this one may have heard nothing for long.
+            // Start the lag from the stored status, because the link may already have been down under the
+            // previous leader.
             let silent = match standing.state {
                 State::Connected | State::New => 0,
                 State::Silent | State::Refused => links.coordinator.replica().time().0 - standing.since_ms,
@@ -62,7 +63,7 @@ impl Follower {
         Follower { links, connector, link, standing, heard }
     }
 
-    /// Follows until the future is dropped.
+    /// Imports from the linked cluster until the future is dropped.
     pub async fn run(mut self) {
         let marking = mark_when_silent(self.links.clone(), self.link.name.clone(), self.heard.subscribe());
         tokio::select! {
@@ -78,7 +79,8 @@ impl Follower {
                 Err(End::Silent(why)) => (State::Silent, format!("{endpoint}: {why}")),
                 Err(End::Refused(why)) => (State::Refused, format!("{endpoint}: {why}")),
             };
-            // One member that stops says nothing of its cluster.
+            // The failure of one remote member does not mean that its cluster is down, so record it only
+            // after a timeout.
             if state == State::Refused || self.heard.borrow().elapsed() > SILENCE {
                 self.note(Standing { state, problem, ..self.standing.clone() }).await;
             }
@@ -86,7 +88,7 @@ impl Follower {
         }
     }
 
-    /// Follows one member there.
+    /// Streams changes from the remote member at `endpoint` until the stream fails.
     async fn follow(&mut self, endpoint: &str) -> Result<std::convert::Infallible, End> {
         let known = self.links.imports_of(&self.link.name);
         let mirrored = self.links.mirrored(&self.link);
@@ -111,7 +113,8 @@ impl Follower {
         };
         let mut conversation =
             Conversation::open(self.connector.as_ref(), endpoint, &self.link, request).await?;
-        // Until all have been named: what is not among them is no longer exported.
+        // Collects the services of the initial sync. When it completes, any other imported service is no
+        // longer exported.
         let mut named = Some(BTreeSet::new());
         let mut values = Mirroring::default();
         let mut too_large = BTreeMap::new();
@@ -125,7 +128,7 @@ impl Follower {
             let mirrored = values.take_in(&self.links, &self.link, &mut message).await;
             let problem = mirrored.map_err(unwritten)?;
             self.take_in(message, &mut named, &mut too_large).await?;
-            // Until everything has been told once, something may still be old.
+            // Imported data may be stale until the initial sync has completed.
             if named.is_none() {
                 self.links.coordinator.replica().link_lags().reached(&self.link.name, heard);
             }
@@ -137,22 +140,25 @@ impl Follower {
         }
     }
 
-    /// Refuses a cluster that this link does not lead to.
+    /// Rejects a response from the wrong cluster: this cluster itself, an unexpected one, or one that another
+    /// link already imports from.
     fn recognise(&self, message: &v1::FollowResponse) -> Result<(), End> {
         let name = &self.link.name;
         let there = &message.cluster_id;
         let own = format!("{:032x}", self.links.coordinator.replica().cluster());
         if *there == own {
-            return Err(End::Refused(format!("this is the cluster itself: quorate link remove {name}")));
+            return Err(End::Refused(format!(
+                "the link points to this cluster itself; run: quorate link remove {name}"
+            )));
         }
         let known = &self.standing.cluster;
         if !known.is_empty() && known != there && !message.former_cluster_ids.contains(known) {
             return Err(End::Refused(format!(
-                "another cluster answers, {there} and not {known}; if it is meant: quorate link create {name} … --replace"
+                "the endpoint belongs to cluster {there}, expected {known}; if this is intended, run: quorate link create {name} … --replace"
             )));
         }
         let links = self.links.known_links().unwrap_or_default();
-        // The one that was there first stays.
+        // If two links point to the same cluster, the one that connected first wins, and then the lower name.
         let is_earlier =
             |link: &Link| link.name < *name || self.standing.cluster.is_empty() && link.name != *name;
         let twin = links.iter().find(|(link, standing)| {
@@ -160,7 +166,7 @@ impl Follower {
         });
         match twin {
             Some((twin, _)) => Err(End::Refused(format!(
-                "the link {} leads to this cluster, too: quorate link remove one of them",
+                "link {} already points to the same cluster: remove one of them with `quorate link remove`",
                 twin.name
             ))),
             None => Ok(()),
@@ -173,7 +179,8 @@ impl Follower {
         named: &mut Option<BTreeSet<ServiceName>>,
         too_large: &mut BTreeMap<ServiceName, String>,
     ) -> Result<(), End> {
-        let malformed = |why: String| End::Refused(format!("it says what this release does not know: {why}"));
+        let malformed =
+            |why: String| End::Refused(format!("invalid response from the linked cluster: {why}"));
         let cluster =
             u128::from_str_radix(&message.cluster_id, 16).map_err(|error| malformed(error.to_string()))?;
         let mut changes = BTreeMap::new();
@@ -211,7 +218,7 @@ impl Follower {
             changes.extend(gone.map(|name| (name.clone(), Change::Remove)));
         }
         if named.is_none() {
-            // Marked while the message was under way.
+            // Clear stale marks that were set while this message was in flight.
             let marked = known.iter().filter(|(_, state)| state.stale_since.is_some());
             for (name, _) in marked {
                 changes.entry(name.clone()).or_insert(Change::Unmark);
@@ -223,13 +230,14 @@ impl Follower {
         Ok(())
     }
 
-    /// Writes down how the link does, if that has changed.
+    /// Logs and stores the link's status if it has changed.
     async fn note(&mut self, standing: Standing) {
         let is_same = |one: &Standing, other: &Standing| {
             (one.state, &one.problem, &one.cluster, &one.endpoint)
                 == (other.state, &other.problem, &other.cluster, &other.endpoint)
         };
-        // Each member there may have a complaint of its own.
+        // Each remote endpoint may fail with a different error, so do not rewrite the status while the link
+        // stays unreachable.
         let goes_on = standing.state == State::Silent && self.standing.state == State::Silent;
         if is_same(&standing, &self.standing) || goes_on {
             return;
@@ -242,9 +250,9 @@ impl Follower {
         let link = &self.link.name;
         match standing.state {
             State::Connected => {
-                tracing::info!(link, endpoint = standing.endpoint, "a linked cluster answers")
+                tracing::info!(link, endpoint = standing.endpoint, "connected to linked cluster")
             }
-            _ => tracing::warn!(link, "a linked cluster does not answer: {}", standing.problem),
+            _ => tracing::warn!(link, "cannot import from linked cluster: {}", standing.problem),
         }
         let data = serde_json::to_vec(&standing).ok().map(Into::into);
         let path = self.link.standing_path();
@@ -268,11 +276,11 @@ impl Follower {
     }
 }
 
-/// What the other cluster says could not be written into this one's log.
+/// Converts the error from writing imported data to the local log into a stream error.
 fn unwritten(error: Error) -> End {
     match error.kind.is_retryable() {
-        true => End::Silent(format!("what it says could not be written here: {error}")),
-        false => End::Refused(format!("what it says cannot stand here: {error}")),
+        true => End::Silent(format!("failed to write imported data: {error}")),
+        false => End::Refused(format!("this cluster rejected the imported data: {error}")),
     }
 }
 
@@ -280,7 +288,7 @@ fn version(name: &ServiceName, version: u64) -> v1::ServiceVersion {
     v1::ServiceVersion { namespace: name.namespace().into(), service: name.service().into(), version }
 }
 
-/// Marks a link's instances once the other cluster has been silent for a while.
+/// Marks a link's imported instances as stale whenever the linked cluster has been unreachable for [`STALE`].
 async fn mark_when_silent(links: Links, link: String, mut heard: watch::Receiver<Instant>) {
     loop {
         let last = *heard.borrow_and_update();
@@ -297,12 +305,12 @@ async fn mark_when_silent(links: Links, link: String, mut heard: watch::Receiver
         let services = changes.len();
         match links.import(&link, changes).await {
             Ok(_) => {
-                tracing::warn!(link, services, "the instances of a linked cluster are stale: it is silent");
+                tracing::warn!(link, services, "linked cluster is unreachable; marked its instances stale");
                 if heard.changed().await.is_err() {
                     return;
                 }
             }
-            // Without a quorum here nobody could tell others.
+            // The write failed, for example because this cluster has no quorum. Retry.
             Err(_) => sleep(AGAIN).await,
         }
     }

@@ -1,4 +1,5 @@
-//! What linked clusters say, as writes: a node for each service and link. Many services share a transaction.
+//! Writes imported services to the tree, one node per service and link. Many services are batched into one
+//! transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,40 +16,40 @@ use quorate_core::znode::CreateMode;
 
 use super::{Links, create_readable, delete};
 
-/// Services, and bytes of their instances, of one transaction.
+/// Maximum number of services, and bytes of instance data, per transaction.
 const SERVICES_MAX: usize = 500;
 const BYTES_MAX: usize = 1 << 20;
-/// A change that lost a race looks again so often.
+/// Maximum attempts for a transaction that conflicts with concurrent writes.
 const TRIES: usize = 8;
-/// After so long a silence a linked cluster's instances are removed.
+/// A linked cluster's instances are removed after they have been stale for this long.
 const FORGOTTEN: Duration = Duration::from_secs(24 * 3600);
 
-/// What is to stand for a service of a link.
+/// A change to one imported service.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// These instances, as the other cluster has them, and the same as a node's data.
+    /// Store these instances. The second field is their encoding as node data.
     Put(Import, Bytes),
-    /// Nothing.
+    /// Remove the imported service.
     Remove,
-    /// As it is, with a mark that the other cluster is silent.
+    /// Keep the instances, but mark them stale because the linked cluster is unreachable.
     MarkStale,
-    /// As it is, without the mark.
+    /// Keep the instances and clear the stale mark.
     Unmark,
 }
 
-/// How much came by a link.
+/// Counts of what was imported through one link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportCounts {
-    /// Services with instances from there.
+    /// The number of imported services.
     pub services: usize,
-    /// These instances.
+    /// The number of imported instances.
     pub instances: usize,
     /// Services whose instances are stale.
     pub stale_services: usize,
 }
 
 impl Change {
-    /// Lets these instances stand.
+    /// Creates a change that stores the instances of `import`.
     pub fn put(import: Import) -> Change {
         let data = import.encode();
         Change::Put(import, data)
@@ -56,7 +57,7 @@ impl Change {
 }
 
 impl Links {
-    /// What came by a link.
+    /// Returns the state of every service imported through `link`.
     pub fn imports_of(&self, link: &str) -> BTreeMap<ServiceName, ImportState> {
         let of_link = |(name, other, state): (&ServiceName, &str, &ImportState)| {
             (other == link).then(|| (name.clone(), state.clone()))
@@ -64,7 +65,7 @@ impl Links {
         self.discovery.with_catalog(|catalog| catalog.imports().filter_map(of_link).collect())
     }
 
-    /// How much came by a link.
+    /// Counts the services and instances imported through `link`.
     pub fn import_counts(&self, link: &str) -> ImportCounts {
         let mut counts = ImportCounts::default();
         self.discovery.with_catalog(|catalog| {
@@ -77,11 +78,11 @@ impl Links {
         counts
     }
 
-    /// Writes changes of a link's services. Those with more instances than a node holds are left as they are: the answer says
-    /// which, and why.
+    /// Writes changes to the services imported through `link`. Skips services whose instances do not fit in
+    /// one node, and returns them, each with an error message.
     ///
     /// # Errors
-    /// As any write's.
+    /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn import(
         &self,
         link: &str,
@@ -133,7 +134,7 @@ impl Links {
                 self.coordinator.write(vec![Identity::superuser()], Operation::Multi(operations), None);
             match write.await.and_then(|reply| reply.result) {
                 Ok(_) => return Ok(()),
-                // Somebody registered or removed something at the same time.
+                // A concurrent registration or removal changed the tree, so rebuild the transaction.
                 Err(error)
                     if matches!(
                         error.kind,
@@ -148,7 +149,8 @@ impl Links {
         Err(last)
     }
 
-    /// What a change takes, as the tree stands now. `made` has the nodes that the transaction creates before.
+    /// Returns the operations that apply `change` to the current tree. `made` tracks the parent nodes that
+    /// earlier operations of the same transaction create.
     fn operations(
         &self,
         link: &str,
@@ -164,7 +166,8 @@ impl Links {
                 let data = data.clone();
                 let mut operations = Vec::new();
                 match standing {
-                    // Only a version: two clusters that import from each other would write for ever.
+                    // Skip a change of the version alone. Otherwise two clusters that import from each other
+                    // would write forever.
                     Some(standing) if is_same(standing.as_deref(), import) => {}
                     Some(_) => {
                         operations.push(MultiOperation::SetData {
@@ -198,7 +201,7 @@ impl Links {
         }
     }
 
-    /// A node's data, if it is there.
+    /// Returns a node's data, or `None` if the node does not exist.
     fn data_of(&self, path: &str) -> Option<Option<Bytes>> {
         match self.coordinator.peek(&ReadRequest::Get { path: path.into(), watch: None }) {
             Ok(ReadResult::Data { data, .. }) => Some(data),
@@ -206,11 +209,12 @@ impl Links {
         }
     }
 
-    /// Removes what came by links that are gone, or that were silent for a day.
+    /// Removes services imported through links that no longer exist, and services that have been stale for a
+    /// day.
     pub(super) async fn forget_imports(&self, links: &[&str]) {
         let now = self.coordinator.replica().time().0;
         let is_over = |link: &str, state: &ImportState| {
-            // A mark of unknown age is as old as this member's look at it.
+            // A stale mark with a time of 0 has an unknown age, so it does not count as expired.
             let since = state.stale_since.filter(|since| since.0 > 0);
             !links.contains(&link) || since.is_some_and(|since| now - since.0 > FORGOTTEN.as_millis() as i64)
         };
@@ -223,8 +227,10 @@ impl Links {
         for (link, changes) in over {
             let services = changes.len();
             match self.import(&link, changes).await {
-                Ok(_) => tracing::info!(link, services, "the instances of a linked cluster are removed"),
-                Err(error) => tracing::debug!(link, %error, "instances of a linked cluster are left"),
+                Ok(_) => tracing::info!(link, services, "removed the instances of a linked cluster"),
+                Err(error) => {
+                    tracing::debug!(link, %error, "failed to remove the instances of a linked cluster")
+                }
             }
         }
     }

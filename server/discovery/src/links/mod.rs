@@ -1,16 +1,19 @@
-//! Links to other clusters: the leader connects to them, and writes into the log what they export.
+//! Links to other clusters. The leader connects to each linked cluster and writes its exports to the local
+//! log.
 //!
-//! - [`record`]: a link as it stands in the tree, and how it does;
-//! - [`follower`]: the leader follows one other cluster, in a [`stream`] with one of its members; [`imports`]: what that says,
-//!   as writes;
-//! - [`exports`]: what others import from here; [`values`]: configuration, mirrored.
+//! - [`record`]: a link's configuration and status, as stored in the tree;
+//! - [`follower`]: the leader's task that imports from one cluster, over a [`stream`] from one of its
+//!   members;
+//! - [`imports`]: writes imported services to the tree;
+//! - [`exports`]: serves local services to linked clusters; [`values`]: mirrors configuration.
 //!
 //! Invariants:
-//! - what another cluster says goes through the log, so that all members name the same owners of keys;
-//! - every write is fenced by the term of the leader that received the data, so an import never replaces a newer one;
-//! - a silent cluster's instances are marked, and go only after a day;
-//! - a new leader or connection compares: nothing is cleared to be filled again;
-//! - what was imported is not exported.
+//! - Imported data goes through the log, so that all members agree on the owners of keys.
+//! - Every write is fenced by the term of the leader that received the data, so an import never replaces a
+//!   newer one.
+//! - The instances of an unreachable cluster are marked stale, and removed only after a day.
+//! - A new leader or connection reconciles the existing imports. It never clears and reloads them.
+//! - Imported instances are not re-exported.
 
 pub mod exports;
 pub mod follower;
@@ -40,9 +43,9 @@ use crate::Discovery;
 use quorate_coordination::Coordinator;
 use quorate_runtime::tasks::TaskGuard;
 
-/// A new cluster may take so long to follow this release's rules.
+/// How long creating a link waits for a new cluster's first upgrade.
 const FIRST_UPGRADE: Duration = Duration::from_secs(5);
-/// How often the leader looks which links there are.
+/// How often the leader checks for added, changed and removed links.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Manages links to other clusters, and the services and configuration that cross them. Cheap to clone.
@@ -63,21 +66,20 @@ impl Links {
         self.coordinator.replica().ask_link_lags().await
     }
 
-    /// Links this cluster to another one. With `replace` a link of this name is changed.
+    /// Creates a link to another cluster. With `replace`, overwrites an existing link of the same name.
     ///
     /// # Errors
-    /// `NodeExists` if there is one; those of [`Link::complete`].
+    /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let link = link.complete()?;
         let knows_links = || self.coordinator.local().with_state(|state| state.rules().knows_links());
-        // A new cluster raises its rules by itself, soon after its start.
+        // A new cluster upgrades its cluster version automatically, shortly after it starts.
         let founded = Instant::now();
         while !knows_links() && founded.elapsed() < FIRST_UPGRADE {
             sleep(Duration::from_millis(100)).await;
         }
         if !knows_links() {
-            let detail =
-                "members of an older release may take part, and they know no links: quorate cluster upgrade";
+            let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
         let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));
@@ -87,10 +89,10 @@ impl Links {
         let known = self.links().await?;
         let operations = match known.iter().find(|(known, _)| known.name == link.name) {
             Some(_) if !replace => {
-                let detail = format!("there is a link {} already: --replace changes it", link.name);
+                let detail = format!("link {} already exists: use --replace to change it", link.name);
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
-            // Whoever changes a link may mean another cluster.
+            // The new link may point to a different cluster, so delete the status, which pins the cluster id.
             Some((_, standing)) => {
                 let forget = delete(link.standing_path());
                 let set = MultiOperation::SetData { path: link.path(), data, version: -1 };
@@ -108,29 +110,31 @@ impl Links {
         Ok(())
     }
 
-    /// Removes a link. The leader then removes the instances that came by it. Mirrored configuration stays.
+    /// Removes a link. The leader then removes the instances imported through it. Mirrored configuration is
+    /// kept.
     ///
     /// # Errors
-    /// `NoNode` if there is none.
+    /// `NoNode` if the link does not exist.
     pub async fn remove_link(&self, name: &str) -> Result<(), Error> {
         let link = Link { name: name.to_owned(), ..Link::default() };
         self.keep_values(&link).await?;
         let all = Operation::DeleteRecursive { path: link.path(), version: -1, limit: 100_000 };
         match self.coordinator.write(vec![Identity::superuser()], all, None).await?.result {
-            Err(error) if error.kind == ErrorKind::NoNode => {
-                Err(Error::new(ErrorKind::NoNode, format!("there is no link {name:?}: quorate link list")))
-            }
+            Err(error) if error.kind == ErrorKind::NoNode => Err(Error::new(
+                ErrorKind::NoNode,
+                format!("link {name:?} not found: see `quorate link list`"),
+            )),
             result => result.map(drop),
         }
     }
 
-    /// All links, by name, and how they do.
+    /// Returns all links with their status, sorted by name. The read is linearizable.
     pub async fn links(&self) -> Result<Vec<(Link, Option<Standing>)>, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
         self.known_links()
     }
 
-    /// The same as this member knows it.
+    /// Returns all links with their status from this member's local state, which may be stale.
     pub fn known_links(&self) -> Result<Vec<(Link, Option<Standing>)>, Error> {
         let list = ReadRequest::List {
             path: LINKS.into(),
@@ -149,7 +153,7 @@ impl Links {
         let mut links = Vec::new();
         for child in children {
             let changed = child.stat.unwrap_or_default().mzxid;
-            // What somebody wrote by hand may be none.
+            // Skip nodes that are not valid link records, such as manually written ones.
             let link = child.data.and_then(|data| serde_json::from_slice::<Link>(&data).ok());
             let Some(link) = link.map(|link| Link { name: child.name, changed, ..link }) else { continue };
             let standing =
@@ -162,7 +166,7 @@ impl Links {
         Ok(links)
     }
 
-    /// Deletes what lets another cluster import something, if it is there.
+    /// Revokes an export by deleting its node. Succeeds if the node does not exist.
     async fn withdraw(&self, path: String, identities: &[Identity]) -> Result<(), Error> {
         let delete = Operation::Delete { path, version: -1 };
         match self.coordinator.write(identities.to_vec(), delete, None).await?.result {
@@ -171,7 +175,7 @@ impl Links {
         }
     }
 
-    /// Follows linked clusters while this member leads, for as long as it lives.
+    /// Imports from all linked clusters whenever this member is the leader.
     pub async fn run_links(self, connector: impl LinkConnector) {
         let connector: Arc<dyn LinkConnector> = Arc::new(connector);
         let fenced = |leader| Links::new(self.discovery.fenced(leader));
@@ -205,7 +209,7 @@ fn delete(path: String) -> MultiOperation {
     MultiOperation::Delete { path, version: -1 }
 }
 
-/// Clients may read what came by a link, and leave it as it is.
+/// Returns an operation that creates a node for imported data, read-only for clients.
 fn create_readable(path: String, data: Bytes) -> MultiOperation {
     let (acl, mode) = (AclEntry::readable(), CreateMode::Persistent);
     MultiOperation::Create(Create { path, data: Some(data), acl, mode })

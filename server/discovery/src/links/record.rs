@@ -1,4 +1,4 @@
-//! A link as it stands in the tree, and how it does: JSON, so that `quorate get` shows it.
+//! A link's configuration and status. Both are stored as JSON, so that `quorate get` can show them.
 //!
 //! ```text
 //!   /quorate/links/<name>            a [`Link`]
@@ -16,33 +16,34 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
-/// Members of the other cluster that a link names.
+/// Maximum number of endpoints per link.
 const ENDPOINTS_MAX: usize = 32;
-/// Bytes of a link's authorities.
+/// Maximum size of a link's CA certificates, in bytes.
 const AUTHORITIES_BYTES_MAX: usize = 256 * 1024;
 
-/// The way to another cluster.
+/// The configuration of a link to another cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Link {
-    /// What this cluster calls the other one. The node's name, not part of its data.
+    /// This cluster's name for the linked cluster. It is the node's name and not part of the JSON.
     #[serde(skip)]
     pub name: String,
-    /// The transaction that wrote it last: whoever writes it again wants it to begin again.
+    /// The zxid of the record's last write. Rewriting the record restarts the link, even with the same
+    /// content.
     #[serde(skip)]
     pub changed: Zxid,
-    /// Client addresses there, with `http://` or `https://` before.
+    /// The client addresses of the linked cluster, each starting with `http://` or `https://`.
     pub endpoints: Vec<String>,
-    /// What the other cluster calls this one.
+    /// The name by which the linked cluster knows this cluster.
     pub own_name: String,
-    /// PEM; empty: those that this cluster believes.
+    /// The trusted CA certificates in PEM format. If empty, this cluster's own CAs are trusted.
     pub authorities: String,
-    /// In the certificates there; empty: the endpoint's host.
+    /// The name expected in the linked cluster's certificates. If empty, the endpoint's host is used.
     pub server_name: String,
 }
 
 impl Link {
-    /// Checks what somebody wrote, and completes its endpoints.
+    /// Validates the link and adds the scheme to endpoints that lack one.
     ///
     /// # Errors
     /// `BadArguments` or `TooLarge`, naming the field.
@@ -51,7 +52,7 @@ impl Link {
         check_label("link.own_name", &self.own_name)?;
         if self.name == self.own_name {
             return Err(bad(format!(
-                "link.own_name: {} is what this cluster calls the other one; give each a name of its own",
+                "link.own_name: {} is also the link's name; the two clusters need different names",
                 self.name
             )));
         }
@@ -86,17 +87,17 @@ impl Link {
             }
             if is_encrypted && endpoint.starts_with("http://") {
                 return Err(bad(format!(
-                    "link.endpoints: {endpoint} is plain text, and the link has names for TLS"
+                    "link.endpoints: {endpoint} is plain text, but the link has TLS settings; use https://"
                 )));
             }
         }
         Ok(self)
     }
 
-    /// The authorities of its own, if it has any.
+    /// Parses the link's own CA certificates. Returns `None` if it has none.
     ///
     /// # Errors
-    /// `BadArguments` says what the text is instead.
+    /// `BadArguments` if the text contains no valid PEM certificate.
     pub fn believed(&self) -> Result<Option<RootCertStore>, Error> {
         if self.authorities.is_empty() {
             return Ok(None);
@@ -115,45 +116,45 @@ impl Link {
         }
     }
 
-    /// Its node.
+    /// Returns the path of the link's node.
     pub fn path(&self) -> String {
         format!("{LINKS}/{}", self.name)
     }
 
-    /// The node that says how it does.
+    /// Returns the path of the node that stores the link's status.
     pub fn standing_path(&self) -> String {
         format!("{}/standing", self.path())
     }
 }
 
-/// Whether the other cluster answers.
+/// The connection state of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// No leader has tried yet.
+    /// No leader has tried to connect yet.
     #[default]
     New,
-    /// It does.
+    /// The linked cluster is responding.
     Connected,
-    /// It does not, or not with a quorum.
+    /// The linked cluster is unreachable or has no quorum.
     Silent,
-    /// It does, but the link is wrong.
+    /// The link is misconfigured, or one of the clusters rejected it.
     Refused,
 }
 
-/// How a link does.
+/// The status of a link, as last recorded by the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Standing {
-    /// Whether the other cluster answers.
+    /// The connection state.
     pub state: State,
-    /// Since when, by this cluster's time.
+    /// When the link entered `state`, in milliseconds of this cluster's time.
     pub since_ms: i64,
-    /// The member there that answered last.
+    /// The remote endpoint that responded last.
     pub endpoint: String,
-    /// What is wrong, and what to do.
+    /// The current problem and how to fix it, or empty if there is none.
     pub problem: String,
-    /// The other cluster's id, once it has said it: no other may answer in its place.
+    /// The linked cluster's id, pinned at first contact. Responses from any other cluster are rejected.
     pub cluster: String,
 }
 
@@ -173,11 +174,11 @@ mod tests {
             endpoints: vec!["a:7400".into(), "http://[::1]:7400".into()],
             ..Link::default()
         };
-        let complete = link.clone().complete().expect("a good one");
+        let complete = link.clone().complete().expect("a valid link");
         assert_eq!(complete.endpoints, ["http://a:7400", "http://[::1]:7400"]);
         let encrypted =
             Link { server_name: "west.example".into(), endpoints: vec!["a:1".into()], ..link.clone() };
-        assert_eq!(encrypted.complete().expect("a good one").endpoints, ["https://a:1"]);
+        assert_eq!(encrypted.complete().expect("a valid link").endpoints, ["https://a:1"]);
         for (bad, said) in [
             (Link { name: "West".into(), ..link.clone() }, "link.name"),
             (Link { own_name: "west".into(), ..link.clone() }, "own_name: west"),

@@ -1,4 +1,4 @@
-//! A conversation with one member of a linked cluster, over gRPC: what it says, or why it says nothing.
+//! The gRPC stream of exports from one member of a linked cluster, and the errors that end it.
 
 use std::error::Error;
 use std::fmt;
@@ -20,17 +20,17 @@ use tower::service_fn;
 use super::record::Link;
 use quorate_transport::security::link_dialer::LinkDialer;
 
-/// A member there that says nothing for so long is left for another.
+/// If a remote member sends nothing for this long, the next endpoint is tried.
 pub const SILENCE: Duration = Duration::from_secs(5);
-/// A member says so much at once at most.
+/// Maximum size of one response message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
-/// Why a conversation ended.
+/// The reason why a stream ended.
 #[derive(Debug)]
 pub enum End {
-    /// Another member may answer.
+    /// The remote member is unreachable or unavailable. Another member may respond.
     Silent(String),
-    /// The link is wrong.
+    /// The link is misconfigured, or one of the clusters rejected it.
     Refused(String),
 }
 
@@ -40,9 +40,9 @@ impl From<Status> for End {
             Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition => {
                 End::Refused(error_from_status(&status).detail)
             }
-            Code::Unimplemented => {
-                End::Refused("the cluster there runs a release that knows no links: upgrade it".into())
-            }
+            Code::Unimplemented => End::Refused(
+                "the linked cluster runs a release that does not support links: upgrade it".into(),
+            ),
             code => End::Silent(match status.message() {
                 "" => format!("{code:?}"),
                 message => message.to_owned(),
@@ -74,10 +74,11 @@ impl LinkConnector for LinkDialer {
         request: v1::FollowRequest,
     ) -> BoxFuture<'a, Result<Responses, End>> {
         Box::pin(async move {
-            let uri: Uri = endpoint.parse().map_err(|error| End::Refused(format!("no address: {error}")))?;
+            let uri: Uri =
+                endpoint.parse().map_err(|error| End::Refused(format!("invalid endpoint: {error}")))?;
             let believed = link.believed().map_err(|error| End::Refused(error.detail))?;
             let way = self.way(&uri, believed, &link.server_name).map_err(End::Refused)?;
-            // What connects does TLS itself: for tonic it is plain text.
+            // The dialer performs the TLS handshake itself, so tonic is given a plain-text URL.
             let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
             let endpoint = Endpoint::from_shared(format!("http://{authority}"));
             let endpoint = endpoint.map_err(|error| End::Refused(error.to_string()))?;
@@ -94,14 +95,14 @@ impl LinkConnector for LinkDialer {
     }
 }
 
-/// See the file's comment.
+/// An open `Links.Follow` stream, with a timeout on each message.
 pub struct Conversation(Responses);
 
 impl Conversation {
-    /// Asks a member there to tell what it exports.
+    /// Connects to `endpoint` and requests the linked cluster's exports.
     ///
     /// # Errors
-    /// Why it does not.
+    /// The connection failed or timed out, or the request was rejected.
     pub async fn open(
         connector: &dyn LinkConnector,
         endpoint: &str,
@@ -109,21 +110,21 @@ impl Conversation {
         request: v1::FollowRequest,
     ) -> Result<Conversation, End> {
         let responses = timeout(SILENCE, connector.follow(endpoint, link, request)).await;
-        Ok(Conversation(responses.map_err(|_| End::Silent("no connection".into()))??))
+        Ok(Conversation(responses.map_err(|_| End::Silent("connection timed out".into()))??))
     }
 
-    /// What it says next.
+    /// Waits for the next message.
     ///
     /// # Errors
-    /// Why it says nothing.
+    /// The stream failed, timed out or was closed.
     pub async fn next(&mut self) -> Result<v1::FollowResponse, End> {
         let message = timeout(SILENCE, self.0.next()).await;
-        let message = message.map_err(|_| End::Silent("no answer".into()))?;
-        message.ok_or_else(|| End::Silent("it stops".into()))?
+        let message = message.map_err(|_| End::Silent("timed out waiting for a response".into()))?;
+        message.ok_or_else(|| End::Silent("the remote member closed the stream".into()))?
     }
 }
 
-/// The innermost error: those around it only say that there is one.
+/// Returns the message of the root cause, because the wrapping errors add no information.
 fn cause(error: &dyn Error) -> String {
     let mut inner = error;
     while let Some(source) = inner.source() {

@@ -1,11 +1,12 @@
-//! Configuration that a linked cluster mirrors: read-only there, with its revisions.
+//! Mirrors configuration values, with their revisions, to linked clusters. The mirrored copies are read-only.
 //!
 //! ```text
-//!   here   /quorate/config-exports/<name>/<prefix>    the cluster that links itself as <name> mirrors <prefix> and <prefix>.*
-//!   there  /quorate/links/<link>/values/<value>       which value came by the link, of which cluster and transaction
+//!   exporter  /quorate/config-exports/<name>/<prefix>    cluster <name> may mirror <prefix> and <prefix>.*
+//!   importer  /quorate/links/<link>/values/<value>       the source cluster and zxid of a mirrored value
 //! ```
 //!
-//! A value's revision follows from its node's version, so a mirrored node is set as often as the other one was.
+//! A value's revision is derived from its node's version, so a mirrored node is set as many times as its
+//! source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,25 +26,26 @@ use quorate_proto::v1;
 use super::record::Link;
 use super::{Links, create_readable, delete};
 
-/// What others may mirror is below.
+/// The parent of the nodes that record which configuration is exported.
 const EXPORTS: &str = "/quorate/config-exports";
-/// A transaction sets a value so often at most.
+/// Maximum number of `SetData` operations per transaction when a mirrored node's version catches up.
 const SETS_MAX: i32 = 5_000;
 
-/// A value with its revisions, the latest last.
+/// A configuration value with its revisions, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
-    /// The transaction that set it.
+    /// The zxid of the value's last change.
     pub version: Zxid,
-    /// Numbers and contents.
+    /// The number and content of each revision.
     pub revisions: Vec<(u32, Bytes)>,
 }
 
 impl Links {
-    /// Lets the cluster that links itself as `to` mirror the values with this name or below it, or no longer.
+    /// Allows the linked cluster named `to` to mirror the value `prefix` and all values named `prefix.*`.
+    /// With `stop`, revokes that permission.
     ///
     /// # Errors
-    /// Those of any write, as this caller.
+    /// The errors of a write made with the caller's `identities`.
     pub async fn export_values(
         &self,
         prefix: &str,
@@ -61,13 +63,13 @@ impl Links {
         self.coordinator.make_nodes(above.map(|path| (path, CreateMode::Persistent)), identities).await
     }
 
-    /// What each linked cluster may mirror, by its name.
+    /// Returns the exported configuration prefixes, keyed by the name of the importing cluster.
     pub fn exported_values(&self) -> BTreeMap<String, Vec<String>> {
         let names = |path: &str| self.children(path, false).into_iter().map(|child| child.name);
         names(EXPORTS).map(|to| (to.clone(), names(&format!("{EXPORTS}/{to}")).collect())).collect()
     }
 
-    /// The values that a linked cluster may mirror, each with the transaction that set it.
+    /// Returns the names of the values exported to cluster `to`, each with the zxid of its last change.
     pub(super) fn values_for(&self, to: &str) -> BTreeMap<String, Zxid> {
         let prefixes = self.children(&format!("{EXPORTS}/{to}"), false);
         if prefixes.is_empty() {
@@ -82,12 +84,13 @@ impl Links {
         values.map(|child| (child.name, child.stat.unwrap_or_default().mzxid)).collect()
     }
 
-    /// A value as this caller may see it.
+    /// Reads a value and its revisions with the caller's permissions. Returns `None` if it is missing or
+    /// unreadable.
     pub(super) fn value(&self, name: &str, identities: &[Identity]) -> Option<Value> {
         let path = configuration::path(name).ok()?;
         let caller = Caller { identities, session: None };
         let (get, list) = (ReadRequest::Get { path: path.clone(), watch: None }, list(&path, true));
-        // Both at one moment.
+        // Read the node and its children under one lock, so that they are consistent.
         let read = self
             .coordinator
             .local()
@@ -100,7 +103,7 @@ impl Links {
         (!revisions.is_empty()).then_some(Value { version: stat.mzxid, revisions })
     }
 
-    /// The values that came by a link: of which cluster, and of which of its transactions.
+    /// Returns the values mirrored through `link`, each with its source cluster id and source zxid.
     pub(super) fn mirrored(&self, link: &Link) -> BTreeMap<String, (String, Zxid)> {
         let marks = self.children(&marks(link), true).into_iter();
         let mark = |child: Child| {
@@ -115,10 +118,10 @@ impl Links {
         self.version(&format!("{}/{name}", marks(link))).is_some()
     }
 
-    /// Lets a value stand here as it stands in the other cluster.
+    /// Creates or updates the local copy of a value, so that it matches the linked cluster's.
     ///
     /// # Errors
-    /// `NodeExists` if there is a value of this name that did not come by the link.
+    /// `NodeExists` if a value of this name exists that was not mirrored through this link.
     pub(super) async fn mirror(
         &self,
         link: &Link,
@@ -134,15 +137,16 @@ impl Links {
             let standing = self.version(&path);
             if standing.is_some() && !is_marked {
                 let detail = format!(
-                    "there is a configuration value {name} here that is not the other cluster's: quorate delete -r {path} makes \
-                     room for that"
+                    "cannot mirror configuration value {name}: a value of that name already exists; remove it with \
+                     `quorate delete -r {path}`"
                 );
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
             let mut operations = Vec::new();
             let mut kept: BTreeSet<String> =
                 self.children(&path, false).into_iter().map(|child| child.name).collect();
-            // The other cluster went back to a backup: its revisions begin earlier.
+            // If the local version is ahead, the linked cluster was restored from a backup, so recreate the
+            // node.
             let mut version = standing.filter(|version| *version <= wanted);
             if standing.is_some() && version.is_none() {
                 operations.extend(kept.iter().map(|revision| delete(format!("{path}/{revision}"))));
@@ -160,7 +164,7 @@ impl Links {
             let now = version.unwrap_or(0);
             let next = wanted.min(now.saturating_add(SETS_MAX));
             for step in now..next {
-                // Only the last one is seen.
+                // The earlier sets only increment the version, so only the last one carries data.
                 let data = (step + 1 == next).then(|| contents.clone());
                 operations.push(MultiOperation::SetData { path: path.clone(), data, version: -1 });
             }
@@ -183,7 +187,7 @@ impl Links {
         }
     }
 
-    /// Removes a value that the other cluster has or shows no more.
+    /// Removes the local copy of a value that the linked cluster has deleted or no longer exports.
     pub(super) async fn unmirror(&self, link: &Link, name: &str) -> Result<(), Error> {
         let path = configuration::path(name)?;
         let revisions =
@@ -198,7 +202,8 @@ impl Links {
         Ok(())
     }
 
-    /// Leaves the values of a link that goes to this cluster, which may change them from now on.
+    /// Makes the values mirrored through `link` writable, so that this cluster owns them once the link is
+    /// removed.
     pub(super) async fn keep_values(&self, link: &Link) -> Result<(), Error> {
         for name in self.mirrored(link).into_keys() {
             let path = configuration::path(&name)?;
@@ -215,7 +220,7 @@ impl Links {
         Ok(())
     }
 
-    /// Notes that a value came by a link.
+    /// Returns the operations that record a mirrored value's source cluster and zxid.
     fn mark(&self, link: &Link, cluster: &str, name: &str, version: Zxid) -> Vec<MultiOperation> {
         let (above, text) = (marks(link), format!("{cluster} {}", version.0));
         let path = format!("{above}/{name}");
@@ -233,7 +238,7 @@ impl Links {
         }
     }
 
-    /// A node's version, if it is there.
+    /// Returns a node's version, or `None` if the node does not exist.
     fn version(&self, path: &str) -> Option<i32> {
         match self.coordinator.peek(&ReadRequest::Exists { path: path.into(), watch: None }) {
             Ok(ReadResult::Exists(stat)) => Some(stat.version),
@@ -250,21 +255,22 @@ fn list(path: &str, with_data: bool) -> ReadRequest {
     ReadRequest::List { path: path.into(), after: None, limit: 0, with_stat: true, with_data, watch: None }
 }
 
-/// What a conversation with the other cluster has said of its values.
+/// The state of configuration mirroring for one stream from a linked cluster.
 #[derive(Debug, Default)]
 pub(super) struct Mirroring {
-    /// All values that it has named. Once it has named all, what is not among them is no longer for this cluster.
+    /// The values seen during the initial sync. When it completes, any other mirrored value is removed.
     named: BTreeSet<String>,
     is_complete: bool,
-    /// Values that could not stand here yet.
+    /// Values that have not been written yet, for example because a local value has the same name.
     waiting: BTreeMap<String, Value>,
 }
 
 impl Mirroring {
-    /// Takes in what a message says of values. Gives the first problem that somebody has to solve here.
+    /// Applies the configuration changes in `message`. Returns the first name conflict, which an operator
+    /// must resolve.
     ///
     /// # Errors
-    /// As any write's.
+    /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub(super) async fn take_in(
         &mut self,
         links: &Links,
