@@ -26,9 +26,9 @@ const ROOT: &str = "/quorate/backups";
 /// Maximum number of backups that a cluster tracks.
 const BACKUPS_MAX: usize = 100;
 /// Maximum length of a backup's location, in bytes.
-const PLACE_MAX: usize = 1024;
+const LOCATION_BYTES_MAX: usize = 1024;
 /// How long to wait for further entries, so that they are sent in one batch.
-const GATHER: Duration = Duration::from_millis(200);
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 
 /// A batch of consecutive log entries.
 #[derive(Clone, Debug)]
@@ -95,7 +95,7 @@ impl Backups {
     pub async fn log_part(&self, first: u64) -> Result<LogPart, Error> {
         if self.coordinator.local().progress_now().index < first {
             self.coordinator.local().wait_applied(first).await?;
-            sleep(GATHER).await;
+            sleep(BATCH_DELAY).await;
         }
         let (applied, mark) = self.coordinator.local().with_applied_state(|index, state| {
             let (zxid, time) = (state.zxid(), state.time());
@@ -109,21 +109,22 @@ impl Backups {
     ///
     /// # Errors
     /// `BadArguments` if the name is not a valid label or the location is too long.
-    pub async fn report_backup(&self, name: &str, reach: &Reach) -> Result<(), Error> {
+    pub async fn report_backup(&self, name: &str, progress: &Reach) -> Result<(), Error> {
         check_label("backup.name", name)?;
-        if reach.place.len() > PLACE_MAX {
-            let detail = format!("backup.place: {} bytes, at most {PLACE_MAX}", reach.place.len());
+        if progress.place.len() > LOCATION_BYTES_MAX {
+            let detail =
+                format!("backup.place: {} bytes, at most {LOCATION_BYTES_MAX}", progress.place.len());
             return Err(Error::new(ErrorKind::BadArguments, detail));
         }
-        let known = self.backups();
+        let known = self.list();
         if known.len() >= BACKUPS_MAX && known.iter().all(|(known, _)| known != name) {
             let detail = format!(
                 "backup.name: the limit of {BACKUPS_MAX} backups is reached; delete old ones below {ROOT}"
             );
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
-        let data =
-            serde_json::to_vec(reach).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
+        let data = serde_json::to_vec(progress)
+            .map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
         let (path, data) = (format!("{ROOT}/{name}"), Some(Bytes::from(data)));
         let superuser = || vec![Identity::superuser()];
         match self.coordinator.set_status_node(&path, data.clone(), &superuser()).await {
@@ -145,7 +146,7 @@ impl Backups {
     }
 
     /// Returns the name and progress of every backup, from this member's local state.
-    pub fn backups(&self) -> Vec<(String, Reach)> {
+    pub fn list(&self) -> Vec<(String, Reach)> {
         let list = ReadRequest::List {
             path: ROOT.to_owned(),
             after: None,
@@ -159,9 +160,9 @@ impl Backups {
         else {
             return Vec::new();
         };
-        let reach = |child: quorate_core::reply::Child| {
+        let progress = |child: quorate_core::reply::Child| {
             Some((child.name, serde_json::from_slice(&child.data?).ok()?))
         };
-        children.into_iter().filter_map(reach).collect()
+        children.into_iter().filter_map(progress).collect()
     }
 }

@@ -31,13 +31,13 @@ pub struct Comparison {
 
 /// Metrics on digest comparisons, both periodic and requested by operators.
 #[derive(Debug)]
-pub(super) struct Meters {
+pub(super) struct ComparisonMetrics {
     outcomes: IntCounterVec,
     last: IntGauge,
 }
 
-impl Meters {
-    pub fn new(metrics: &Metrics) -> Meters {
+impl ComparisonMetrics {
+    pub fn new(metrics: &Metrics) -> ComparisonMetrics {
         let outcomes = Opts::new(
             "quorate_digest_comparisons_total",
             "Digest comparisons run by this member, by outcome: equal, different or incomplete.",
@@ -47,7 +47,7 @@ impl Meters {
             // Export each series at 0, or Prometheus would miss its first increase.
             outcomes.with_label_values(&[outcome]).inc_by(0);
         }
-        Meters {
+        ComparisonMetrics {
             outcomes,
             last: metrics.add(IntGauge::new(
                 "quorate_digest_comparison_timestamp_seconds",
@@ -56,7 +56,7 @@ impl Meters {
         }
     }
 
-    fn note(&self, compared: &Comparison, now: Timestamp) {
+    fn record(&self, compared: &Comparison, now: Timestamp) {
         let outcome = match compared.agree() {
             true => "equal",
             false if compared.differ() => "different",
@@ -104,7 +104,7 @@ impl Comparison {
 }
 
 /// How often the leader compares digests.
-const COMPARE: Duration = Duration::from_secs(60);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 /// Response timeout that leaves a member time to recompute its digest or to catch up.
 pub const THOROUGH: Duration = Duration::from_secs(60);
 /// Response timeout for interactive requests, in which members return their stored digest.
@@ -114,7 +114,7 @@ impl ClusterAdmin {
     /// Compares digests while this member leads, and stops members whose state differs from the majority's.
     pub async fn run_comparisons(self) {
         loop {
-            sleep(COMPARE).await;
+            sleep(COMPARE_INTERVAL).await;
             if let Some(leader) = self.coordinator.as_leader()
                 && let Err(error) = self.fenced(leader).stop_damaged().await
             {
@@ -139,14 +139,14 @@ impl ClusterAdmin {
 
     /// Commits a digest mark and collects each member's digest at it. With `recompute`, members also hash
     /// their whole state again.
-    pub async fn compare_digests(&self, recompute: bool, patience: Duration) -> Result<Comparison, Error> {
+    pub async fn compare_digests(&self, recompute: bool, timeout: Duration) -> Result<Comparison, Error> {
         let ticket = self.coordinator.next_ticket();
         let reply = self.coordinator.call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;
         reply.result?;
-        let members = self.coordinator.replica().digests_at(ticket, recompute, patience).await;
+        let members = self.coordinator.replica().digests_at(ticket, recompute, timeout).await;
         let applied_index = self.coordinator.local().progress_now().index;
         let compared = Comparison { applied_index, zxid: reply.zxid, mark: ticket, members };
-        self.comparisons.note(&compared, self.coordinator.replica().time());
+        self.comparisons.record(&compared, self.coordinator.replica().time());
         Ok(compared)
     }
 }
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_minority_is_named_only_against_a_majority() {
+    fn a_minority_is_reported_only_if_there_is_a_majority() {
         assert_eq!(compared(&[7, 7, 9]).minority(), Some((7, vec![MemberId(3)])));
         assert_eq!(compared(&[7, 7, 7]).minority(), Some((7, Vec::new())));
         assert_eq!(compared(&[7, 8, 9]).minority(), None, "no digest has a majority");

@@ -27,13 +27,16 @@ pub use self::health::Monitor;
 #[derive(Clone, Debug)]
 pub struct ClusterAdmin {
     coordinator: Coordinator,
-    comparisons: Arc<digests::Meters>,
+    comparisons: Arc<digests::ComparisonMetrics>,
 }
 
 impl ClusterAdmin {
     /// Creates the handle. The caller spawns its `run_*` tasks.
     pub fn new(coordinator: Coordinator) -> ClusterAdmin {
-        ClusterAdmin { comparisons: Arc::new(digests::Meters::new(coordinator.metrics())), coordinator }
+        ClusterAdmin {
+            comparisons: Arc::new(digests::ComparisonMetrics::new(coordinator.metrics())),
+            coordinator,
+        }
     }
 
     /// Returns a handle that writes through `leader`, which is fenced by its term.

@@ -14,7 +14,7 @@ use quorate_consensus::membership::MembershipChange;
 pub use quorate_consensus::session_details::SessionFacts;
 
 /// How long to wait for the target of a leadership transfer to be elected.
-const ELECTION: Duration = Duration::from_secs(5);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {
     /// Transfers leadership to member `to`, or by default to the most up-to-date follower. Returns the
@@ -31,7 +31,7 @@ impl ClusterAdmin {
         replica.change_membership(MembershipChange::Transfer { to }).await?;
         let mut leadership = replica.leadership();
         let moved = leadership.wait_for(|now| now.leader == Some(MemberId(to)));
-        let term = match timeout(ELECTION, moved).await {
+        let term = match timeout(ELECTION_TIMEOUT, moved).await {
             Ok(Ok(now)) => now.term,
             _ => replica.own_status().term,
         };

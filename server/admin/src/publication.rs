@@ -23,7 +23,7 @@ use crate::ClusterAdmin;
 use quorate_consensus::membership::used_ids;
 
 /// How often the leader checks that the published membership is up to date.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl ClusterAdmin {
     /// Keeps the published membership up to date whenever this member is the leader.
@@ -33,10 +33,10 @@ impl ClusterAdmin {
 
     async fn keep_members_published(self) {
         loop {
-            self.coordinator.replica().beat().next(LOOK).await;
-            let (published, nothing_said) = (self.published(), BTreeMap::new());
-            if self.wanted(&published, &nothing_said) != published
-                && let Err(error) = self.publish_members(&nothing_said).await
+            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
+            let (published, no_addresses) = (self.published(), BTreeMap::new());
+            if self.desired_config(&published, &no_addresses) != published
+                && let Err(error) = self.publish_members(&no_addresses).await
             {
                 tracing::debug!(%error, "failed to publish the membership; will retry");
             }
@@ -56,21 +56,22 @@ impl ClusterAdmin {
             // The new text builds on the previous one, which a new leader may not have applied yet.
             self.coordinator.replica().read_barrier().await?;
             let published = self.published();
-            let wanted = self.wanted(&published, clients);
+            let desired_config = self.desired_config(&published, clients);
             // The state machine keeps the newer version, so writing an older one would have no effect.
-            let is_newer = published_version(published.as_bytes()) > published_version(wanted.as_bytes());
-            if wanted == published || is_newer {
+            let is_newer =
+                published_version(published.as_bytes()) > published_version(desired_config.as_bytes());
+            if desired_config == published || is_newer {
                 return Ok(());
             }
-            let operation = Operation::PublishConfig { text: wanted.into() };
+            let operation = Operation::PublishConfig { text: desired_config.into() };
             // The leader may concurrently publish the same membership without these client addresses, so loop
             // to verify the result.
             self.coordinator.write(Vec::new(), operation, None).await?.result?;
         }
     }
 
-    fn wanted(&self, published: &str, clients: &BTreeMap<u64, String>) -> String {
-        let told = self.coordinator.replica().zookeeper_doors();
+    fn desired_config(&self, published: &str, clients: &BTreeMap<u64, String>) -> String {
+        let reported = self.coordinator.replica().zookeeper_doors();
         // Publish only the committed membership: an uncommitted one may be rolled back, but a published id
         // stays used forever.
         let (members, version) = self.coordinator.replica().agreed_members();
@@ -88,11 +89,11 @@ impl ClusterAdmin {
             };
             text.push_str(&format!("server.{id}={}:{client}:{role}", address.peer));
             let known = clients.get(&id).map(String::as_str).or(clients_of(published, id));
-            let told = told.get(&id).map(String::as_str);
+            let reported = reported.get(&id).map(String::as_str);
             // Keep the address as the operator wrote it, unless the member reports a different port.
             let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
-            let is_right = told.is_none_or(|told| known.and_then(port) == port(told));
-            if let Some(clients) = if is_right { known } else { told } {
+            let is_right = reported.is_none_or(|reported| known.and_then(port) == port(reported));
+            if let Some(clients) = if is_right { known } else { reported } {
                 text.push_str(&format!(";{clients}"));
             }
             text.push('\n');
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_published_is_read_again() {
+    fn the_published_membership_can_be_parsed() {
         let text = "server.1=a:1:2:participant\nserver.12=b:1:2:observer;0.0.0.0:3\nused=1,12\nversion=1f";
         assert_eq!(published_version(text.as_bytes()), Some(31));
         assert_eq!(clients_of(text, 12), Some("0.0.0.0:3"));

@@ -18,12 +18,12 @@ use quorate_consensus::Room;
 use quorate_runtime::memory::{self, Memory};
 
 /// How often free disk space and memory are checked.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time between this member's attempts to transfer leadership, so that leadership does not flap when
 /// all members are low on space.
-const AGAIN: Duration = Duration::from_secs(60);
+const TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
 /// All writes are rejected when free space falls below the reserve divided by this number.
-const LAST_PART: u64 = 4;
+const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 
 impl ClusterAdmin {
     /// Monitors free disk space and memory, and enforces the reserves, until the member stops.
@@ -41,12 +41,12 @@ impl ClusterAdmin {
                 }
             };
             free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
-            let room = match room(free, reserve_bytes) {
+            let capacity = match capacity(free, reserve_bytes) {
                 Room::Enough if memory::left().is_some_and(Memory::is_little) => Room::LittleMemory,
-                room => room,
+                capacity => capacity,
             };
-            if room != before {
-                match room {
+            if capacity != before {
+                match capacity {
                     Room::Enough => tracing::info!("free disk space and memory are sufficient again"),
                     Room::LittleMemory => tracing::error!(
                         "memory is nearly used up: writes that grow the tree are rejected while this member is the leader; \
@@ -57,27 +57,30 @@ impl ClusterAdmin {
                         reserve_mb = reserve_bytes >> 20,
                         directory = %directory.display(),
                         "free disk is below the reserve: {} rejected while this member is the leader; free up disk space",
-                        if room == Room::LittleDisk { "writes that grow the tree are" } else { "all writes are" }
+                        if capacity == Room::LittleDisk { "writes that grow the tree are" } else { "all writes are" }
                     ),
                 }
             }
-            self.coordinator.replica().set_room(room);
+            self.coordinator.replica().set_room(capacity);
             // Check leadership on every pass: this member may have been elected since the last one, or an
             // earlier transfer may have failed.
             let leads =
                 self.coordinator.replica().leadership().borrow().leader == Some(self.coordinator.member());
-            if room != Room::Enough && leads && handed_over.is_none_or(|at| at.elapsed() >= AGAIN) {
+            if capacity != Room::Enough
+                && leads
+                && handed_over.is_none_or(|at| at.elapsed() >= TRANSFER_INTERVAL)
+            {
                 handed_over = Some(Instant::now());
                 self.coordinator.replica().hand_over().await;
             }
-            before = room;
-            self.coordinator.replica().beat().next(LOOK).await;
+            before = capacity;
+            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
         }
     }
 }
 
-fn room(free: u64, reserve: u64) -> Room {
-    if free < reserve / LAST_PART {
+fn capacity(free: u64, reserve: u64) -> Room {
+    if free < reserve / CRITICAL_RESERVE_DIVISOR {
         Room::NoDisk
     } else if free < reserve {
         Room::LittleDisk
@@ -91,11 +94,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_ends_at_the_reserve_and_everything_at_a_quarter_of_it() {
-        assert_eq!(room(400, 400), Room::Enough);
-        assert_eq!(room(399, 400), Room::LittleDisk);
-        assert_eq!(room(100, 400), Room::LittleDisk);
-        assert_eq!(room(99, 400), Room::NoDisk);
-        assert_eq!(room(0, 0), Room::Enough, "a reserve of 0 disables the guard");
+    fn growth_stops_at_the_reserve_and_all_writes_at_a_quarter() {
+        assert_eq!(capacity(400, 400), Room::Enough);
+        assert_eq!(capacity(399, 400), Room::LittleDisk);
+        assert_eq!(capacity(100, 400), Room::LittleDisk);
+        assert_eq!(capacity(99, 400), Room::NoDisk);
+        assert_eq!(capacity(0, 0), Room::Enough, "a reserve of 0 disables the guard");
     }
 }

@@ -17,11 +17,11 @@ use quorate_consensus::MemberRules;
 /// Every member of a cluster with its own id supports this version, because release 0.1.0 cannot join such a cluster.
 const OWN_ID_SINCE: Rules = Rules(2);
 /// The retry interval of a new cluster's first upgrade.
-const LOOK: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of an upgrade or dry run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Upgrade {
+pub struct UpgradeReport {
     /// The cluster version before the call.
     pub before: Rules,
     /// The cluster version after the call.
@@ -38,7 +38,7 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
-    pub async fn upgrade(&self, is_dry_run: bool) -> Result<Upgrade, Error> {
+    pub async fn upgrade(&self, is_dry_run: bool) -> Result<UpgradeReport, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
         let before = self.coordinator.local().with_state(|state| state.rules());
         let members = self.coordinator.replica().rules_of_members().await;
@@ -47,11 +47,11 @@ impl ClusterAdmin {
         let release = release.map_or_else(String::new, |member| member.release.clone());
         let members: Vec<_> =
             members.into_iter().map(|member| (problem(&member, newest, &release), member)).collect();
-        let may_raise = members.iter().all(|(problem, _)| problem.is_none()) && newest > before;
-        if may_raise && !is_dry_run {
-            self.raise(newest).await?;
+        let may_upgrade = members.iter().all(|(problem, _)| problem.is_none()) && newest > before;
+        if may_upgrade && !is_dry_run {
+            self.set_cluster_version(newest).await?;
         }
-        Ok(Upgrade {
+        Ok(UpgradeReport {
             before,
             now: self.coordinator.local().with_state(|state| state.rules()),
             newest,
@@ -68,19 +68,19 @@ impl ClusterAdmin {
     /// Retries the first upgrade until it succeeds. Does not wait for unreachable members: boot counters are
     /// recorded only after this upgrade, and without them a rolled-back data directory cannot be detected.
     async fn upgrade_new_cluster(self) {
-        while self.coordinator.is_unraised() {
+        while self.coordinator.awaits_first_upgrade() {
             let members = self.coordinator.replica().rules_of_members().await;
             let common = members.iter().map(|member| member.newest.unwrap_or(OWN_ID_SINCE)).min();
             if let Some(common) = common.filter(|common| *common > Rules::FIRST)
-                && let Err(error) = self.raise(common).await
+                && let Err(error) = self.set_cluster_version(common).await
             {
                 tracing::debug!(%error, "failed to set the new cluster's version; will retry");
             }
-            sleep(LOOK).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
-    async fn raise(&self, rules: Rules) -> Result<(), Error> {
+    async fn set_cluster_version(&self, rules: Rules) -> Result<(), Error> {
         let Some(release) = rules.release() else {
             let reason = format!(
                 "this member does not support cluster version {rules}; send the request to a member that does"
@@ -115,19 +115,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_cannot_follow_is_told_what_to_do() {
+    fn a_member_that_blocks_an_upgrade_is_named_with_a_remedy() {
         let member = |newest: Option<u32>| MemberRules {
             member: MemberId(3),
             release: "0.1.0".into(),
             newest: newest.map(Rules),
         };
         assert_eq!(problem(&member(Some(2)), Rules(2), "0.2.0"), None);
-        let behind = problem(&member(Some(1)), Rules(2), "0.2.0").expect("an old release blocks the upgrade");
+        let outdated =
+            problem(&member(Some(1)), Rules(2), "0.2.0").expect("an old release blocks the upgrade");
         assert!(
-            behind.contains("member 3 runs release 0.1.0") && behind.ends_with("install release 0.2.0 there")
+            outdated.contains("member 3 runs release 0.1.0")
+                && outdated.ends_with("install release 0.2.0 there")
         );
-        let silent =
+        let unreachable =
             problem(&member(None), Rules(2), "0.2.0").expect("an unreachable member blocks the upgrade");
-        assert!(silent.contains("member 3 is unreachable"), "{silent}");
+        assert!(unreachable.contains("member 3 is unreachable"), "{unreachable}");
     }
 }

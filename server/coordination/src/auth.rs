@@ -26,7 +26,7 @@ const IDENTITIES_MAX: usize = 64;
 /// Maximum size of a credential, in bytes.
 const CREDENTIAL_BYTES_MAX: usize = 64 << 10;
 /// Errors truncate the name of an unknown scheme to this many characters.
-const SCHEME_TOLD: usize = 32;
+const SCHEME_CHARS_SHOWN: usize = 32;
 
 /// Turns credentials into identities.
 #[derive(Clone, Debug, Default)]
@@ -59,7 +59,7 @@ impl Authenticator {
     pub fn prove(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         let failed = |detail: String| Err(Error::new(ErrorKind::AuthFailed, detail));
         if scheme != "digest" {
-            let scheme: String = scheme.chars().take(SCHEME_TOLD).collect();
+            let scheme: String = scheme.chars().take(SCHEME_CHARS_SHOWN).collect();
             return failed(format!("unsupported scheme {scheme:?}: use \"digest\""));
         }
         if credential.len() > CREDENTIAL_BYTES_MAX {
@@ -88,9 +88,9 @@ impl Authenticator {
 /// # Errors
 /// `TooLarge` if the total would exceed the limit. In that case `known` is unchanged.
 pub fn gather(known: &mut Vec<Identity>, proved: &[Identity]) -> Result<(), Error> {
-    let further: Vec<_> = proved.iter().filter(|identity| !known.contains(identity)).cloned().collect();
-    check_count("identities", known.len() + further.len())?;
-    known.extend(further);
+    let added: Vec<_> = proved.iter().filter(|identity| !known.contains(identity)).cloned().collect();
+    check_count("identities", known.len() + added.len())?;
+    known.extend(added);
     Ok(())
 }
 
@@ -113,28 +113,28 @@ pub fn ip_identity(address: Option<IpAddr>) -> Vec<Identity> {
 mod tests {
     use super::*;
 
-    fn refusal(scheme: &str, credential: &str) -> Error {
+    fn auth_error(scheme: &str, credential: &str) -> Error {
         let proved = Authenticator::default().prove(scheme, credential.as_bytes());
         proved.expect_err("authentication must fail")
     }
 
     #[test]
-    fn what_is_proved_is_no_longer_than_what_an_acl_may_name() {
+    fn an_authenticated_identity_fits_in_an_acl() {
         let user = |bytes| "u".repeat(bytes);
         // The id adds a colon and the 28 characters of the digest.
         let longest = user(ID_BYTES_MAX - 29);
         let proved = Authenticator::default().prove("digest", longest.as_bytes()).expect("authenticated");
         assert_eq!(proved[0].id.len(), ID_BYTES_MAX);
         for credential in [user(ID_BYTES_MAX - 28), user(1 << 20), format!("u:{}", user(1 << 20))] {
-            let error = refusal("digest", &credential);
+            let error = auth_error("digest", &credential);
             assert_eq!(error.kind, ErrorKind::AuthFailed);
             assert!(error.detail.contains("at most"), "{error}");
         }
-        assert!(refusal(&user(1 << 20), "u:p").detail.len() < 100, "the error must truncate the scheme");
+        assert!(auth_error(&user(1 << 20), "u:p").detail.len() < 100, "the error must truncate the scheme");
     }
 
     #[test]
-    fn a_caller_has_each_identity_once_and_not_too_many() {
+    fn identities_are_deduplicated_and_limited() {
         let identity = |index: usize| Identity { scheme: "digest".into(), id: index.to_string() };
         let mut known = Vec::new();
         for index in (0..IDENTITIES_MAX).chain(0..IDENTITIES_MAX) {

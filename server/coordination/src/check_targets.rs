@@ -65,9 +65,9 @@ impl FromStr for Network {
         };
         let bad = || format!("{text:?} is not a network such as 10.0.0.0/8 or fd00::/8");
         let address: IpAddr = address.parse().map_err(|_| bad())?;
-        let most = if address.is_ipv4() { 32 } else { 128 };
-        let prefix = prefix.map_or(Ok(most), |prefix| prefix.parse().map_err(|_| bad()))?;
-        if prefix > most {
+        let prefix_max = if address.is_ipv4() { 32 } else { 128 };
+        let prefix = prefix.map_or(Ok(prefix_max), |prefix| prefix.parse().map_err(|_| bad()))?;
+        if prefix > prefix_max {
             return Err(bad());
         }
         Ok(Network { address, prefix })
@@ -92,8 +92,8 @@ impl CheckTargets {
             CheckTargets::Networks(networks) => networks.iter().any(|network| network.contains(address)),
             CheckTargets::Usual { with_loopback } if address.is_loopback() => *with_loopback,
             CheckTargets::Usual { .. } => match address {
-                IpAddr::V4(address) => is_usual_v4(address),
-                IpAddr::V6(address) => is_usual_v6(address),
+                IpAddr::V4(address) => is_default_target_v4(address),
+                IpAddr::V6(address) => is_default_target_v6(address),
             },
         }
     }
@@ -107,13 +107,13 @@ impl CheckTargets {
         if instance.check.is_none() {
             return Ok(());
         }
-        let refused = |field: &str, why: &str| {
+        let rejected = |field: &str, why: &str| {
             Err(Error::new(ErrorKind::BadArguments, format!("instance.{field}: {why}")))
         };
         match instance.address.parse::<IpAddr>() {
-            _ if self.is_none() => refused("check", "this cluster's check_targets allow no checks"),
+            _ if self.is_none() => rejected("check", "this cluster's check_targets allow no checks"),
             Ok(address) if !self.allow(address) => {
-                refused("address", &format!("{address} is not among this cluster's check_targets"))
+                rejected("address", &format!("{address} is not among this cluster's check_targets"))
             }
             _ => Ok(()),
         }
@@ -124,11 +124,11 @@ impl CheckTargets {
     }
 }
 
-fn is_usual_v4(address: Ipv4Addr) -> bool {
+fn is_default_target_v4(address: Ipv4Addr) -> bool {
     !(address.octets()[0] == 0 || address.is_link_local() || address.is_multicast() || address.is_broadcast())
 }
 
-fn is_usual_v6(address: Ipv6Addr) -> bool {
+fn is_default_target_v6(address: Ipv6Addr) -> bool {
     !(address.is_unspecified()
         || address.is_unicast_link_local()
         || address.is_multicast()
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_hold_what_shares_their_first_bits() {
+    fn a_network_contains_the_addresses_with_its_prefix() {
         let targets = CheckTargets::parse("10.0.0.0/8, 192.168.7.9,fd00::/8, ::1").expect("valid");
         for address in ["10.0.0.0", "10.255.1.2", "192.168.7.9", "fdff::1", "::1", "::ffff:10.1.1.1"] {
             assert!(allowed(&targets, address), "{address}");
@@ -164,12 +164,12 @@ mod tests {
     }
 
     #[test]
-    fn by_themselves_checks_keep_away_from_what_is_only_the_members_to_reach() {
-        let usual = CheckTargets::Usual { with_loopback: false };
+    fn default_targets_exclude_host_local_addresses() {
+        let default_targets = CheckTargets::Usual { with_loopback: false };
         for address in ["10.0.0.1", "192.0.2.1", "172.17.0.2", "fd12::1", "2001:db8::1"] {
-            assert!(allowed(&usual, address), "{address}");
+            assert!(allowed(&default_targets, address), "{address}");
         }
-        let not = [
+        let forbidden = [
             "127.0.0.1",
             "127.9.9.9",
             "::1",
@@ -185,25 +185,25 @@ mod tests {
             "255.255.255.255",
             "ff02::1",
         ];
-        for address in not {
-            assert!(!allowed(&usual, address), "{address}");
+        for address in forbidden {
+            assert!(!allowed(&default_targets, address), "{address}");
         }
         assert!(allowed(&CheckTargets::Usual { with_loopback: true }, "127.0.0.1"));
         assert!(!allowed(&CheckTargets::Usual { with_loopback: true }, "169.254.169.254"));
     }
 
     #[test]
-    fn a_refusal_names_the_field() {
-        let usual = CheckTargets::Usual { with_loopback: false };
+    fn a_rejection_names_the_field() {
+        let default_targets = CheckTargets::Usual { with_loopback: false };
         let mut instance = Instance::new("a", "169.254.169.254", 80);
-        usual.check(&instance).expect("an instance without a check may have any address");
+        default_targets.check(&instance).expect("an instance without a check may have any address");
         instance.check = Some(Check::new(CheckKind::Http { path: "/latest/meta-data".into() }));
-        let refused = usual.check(&instance).expect_err("the address is forbidden");
-        assert_eq!(refused.kind, ErrorKind::BadArguments);
+        let rejected = default_targets.check(&instance).expect_err("the address is forbidden");
+        assert_eq!(rejected.kind, ErrorKind::BadArguments);
         let expected = "instance.address: 169.254.169.254 is not among this cluster's check_targets";
-        assert_eq!(refused.detail, expected);
+        assert_eq!(rejected.detail, expected);
         instance.address = "10.0.0.1".into();
-        usual.check(&instance).expect("allowed by default");
+        default_targets.check(&instance).expect("allowed by default");
         let none = CheckTargets::parse("").expect("valid").check(&instance).expect_err("checks are disabled");
         assert_eq!(none.detail, "instance.check: this cluster's check_targets allow no checks");
     }

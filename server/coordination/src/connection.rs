@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::Coordinator;
 use crate::auth::gather;
-use crate::read::{check_paths, needed};
+use crate::read::{check_paths, required_consistency};
 use quorate_consensus::serving::Serving;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_state::local_state::Attaching;
@@ -33,12 +33,12 @@ use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, Waiti
 use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, PROMISED_BYTES, outbox};
 
 /// Maximum number of requests taken from an inbox in one batch.
-const TAKE_MAX: usize = 512;
+const BATCH_MAX: usize = 512;
 /// How long a connecting client waits for this member to apply the last zxid that the client has seen.
-const CATCH_UP: Duration = Duration::from_millis(500);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A client whose outbox is full is disconnected if it consumes no response for this long.
-const TAKES_NOTHING: Duration = Duration::from_secs(10);
+const SLOW_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The parameters of a client's connect request.
 #[derive(Clone, Debug)]
@@ -98,7 +98,7 @@ impl Coordinator {
     /// an unknown session or a wrong password; `Unavailable` without a quorum.
     pub async fn connect(&self, connect: Connect) -> Result<Connection, Error> {
         self.ensure_serving().await?;
-        self.wait_zxid(connect.last_zxid_seen, CATCH_UP).await?;
+        self.wait_zxid(connect.last_zxid_seen, CATCH_UP_TIMEOUT).await?;
         let timeout_ms = self.shared.limits.session_timeout_ms(connect.timeout_ms);
         let member = self.shared.member;
         let operation = match connect.resume {
@@ -177,7 +177,7 @@ impl Coordinator {
     /// expires.
     pub fn abandon_session(&self, session: SessionId, password: [u8; 16]) {
         let reason = CloseReason::ByPassword(password);
-        if let Err(error) = self.propose_for_nobody(Operation::CloseSession { session, reason }) {
+        if let Err(error) = self.propose_without_waiting(Operation::CloseSession { session, reason }) {
             tracing::debug!(%session, %error, "failed to close an abandoned session; it will expire");
         }
     }
@@ -190,7 +190,7 @@ impl Coordinator {
     /// Queues a client's heartbeat. The response is sent once the leader has received the heartbeat, after
     /// all watch events queued until then. It does not wait for pending requests.
     pub fn heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
-        self.shared.heartbeats.expect_answer(session, epoch, sequence);
+        self.shared.heartbeats.queue_heartbeat(session, epoch, sequence);
     }
 
     /// Renews a session that has no connection, such as a lease, and returns its timeout in milliseconds.
@@ -230,7 +230,7 @@ struct SessionLoop {
 }
 
 /// Signals that the connection has lost its session. The frontend gets the reason from the outbox.
-struct Ended;
+struct Detached;
 
 impl SessionLoop {
     async fn run(mut self, requests: InboxReceiver) {
@@ -240,20 +240,21 @@ impl SessionLoop {
         }
     }
 
-    async fn serve(&mut self, mut requests: InboxReceiver) -> Result<(), Ended> {
-        let (coordinator, (session, epoch), slice) = (self.coordinator.clone(), self.id, self.timeout / 3);
+    async fn serve(&mut self, mut requests: InboxReceiver) -> Result<(), Detached> {
+        let (coordinator, (session, epoch), touch_interval) =
+            (self.coordinator.clone(), self.id, self.timeout / 3);
         let mut taken = Vec::new();
-        while requests.recv_many(&mut taken, TAKE_MAX).await > 0 {
+        while requests.recv_many(&mut taken, BATCH_MAX).await > 0 {
             // Stop serving a client that no longer receives responses.
             if self.outbox.is_closed() {
-                return Err(Ended);
+                return Err(Detached);
             }
             coordinator.touch(session, epoch);
             // The client's heartbeats may be queued after this batch, so keep touching the session until the
             // batch has been served.
-            let mut serving = std::pin::pin!(self.serve_some(&mut taken));
+            let mut serving = std::pin::pin!(self.serve_batch(&mut taken));
             loop {
-                match timeout(slice, &mut serving).await {
+                match timeout(touch_interval, &mut serving).await {
                     Ok(served) => break served?,
                     Err(_) => coordinator.touch(session, epoch),
                 }
@@ -262,7 +263,7 @@ impl SessionLoop {
         Ok(())
     }
 
-    async fn serve_some(&mut self, taken: &mut Vec<Waiting>) -> Result<(), Ended> {
+    async fn serve_batch(&mut self, taken: &mut Vec<Waiting>) -> Result<(), Detached> {
         let (session, epoch) = self.id;
         let mut reads = Vec::new();
         for waiting in taken.drain(..) {
@@ -285,19 +286,19 @@ impl SessionLoop {
                         let local = &self.coordinator.shared.local;
                         local.rearm_for_session(session, epoch, &self.identities, since, &watches);
                     }
-                    self.answer_read(xid, checked.map(|()| ReadResult::Watch));
+                    self.respond_to_read(xid, checked.map(|()| ReadResult::Watch));
                 }
                 Incoming::Identified { xid, identities } => {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
-                    let gathered = gather(&mut self.identities, &identities);
+                    let merged = gather(&mut self.identities, &identities);
                     self.coordinator.shared.local.identify(session, epoch, &self.identities);
-                    self.answer_read(xid, gathered.map(|()| ReadResult::Identities(identities)));
+                    self.respond_to_read(xid, merged.map(|()| ReadResult::Identities(identities)));
                 }
                 Incoming::Refused { xid, error } => {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
-                    self.answer_read(xid, Err(error));
+                    self.respond_to_read(xid, Err(error));
                 }
             }
         }
@@ -309,7 +310,7 @@ impl SessionLoop {
         number: WriteNumber,
         acknowledged: WriteNumber,
         operation: Operation,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Detached> {
         if number <= self.submitted {
             return Ok(()); // resent after a reconnect: the reply comes from the reply cache
         }
@@ -318,7 +319,7 @@ impl SessionLoop {
                 ErrorKind::BadArguments,
                 format!("write_number: {} follows {}; numbers must grow by 1", number.0, self.submitted.0),
             ));
-            return Err(Ended);
+            return Err(Detached);
         }
         self.coordinator.ensure_serving().await.map_err(|error| self.end(error))?;
         let limits = self.coordinator.limits();
@@ -329,12 +330,15 @@ impl SessionLoop {
             .coordinator
             .write_for_session(self.id, &self.identities, number, acknowledged, operation)
             .await;
-        if accepted { Ok(()) } else { Err(Ended) }
+        if accepted { Ok(()) } else { Err(Detached) }
     }
 
     /// Serves a run of consecutive reads, ordered after the session's earlier writes and sharing one read
     /// barrier.
-    async fn serve_reads(&mut self, reads: &mut Vec<(u64, ReadRequest, Consistency)>) -> Result<(), Ended> {
+    async fn serve_reads(
+        &mut self,
+        reads: &mut Vec<(u64, ReadRequest, Consistency)>,
+    ) -> Result<(), Detached> {
         if reads.is_empty() {
             return Ok(());
         }
@@ -344,7 +348,7 @@ impl SessionLoop {
         let mut is_linearizable = false;
         let mut at_least = None;
         for (_, request, consistency) in reads.iter() {
-            match needed(request, *consistency) {
+            match required_consistency(request, *consistency) {
                 Consistency::Linearizable => is_linearizable = true,
                 Consistency::AtLeast(zxid) => at_least = at_least.max(Some(zxid)),
                 Consistency::Session => {}
@@ -365,22 +369,24 @@ impl SessionLoop {
         let waiting_max = (PROMISED_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
         for (xid, request, consistency) in reads.drain(..) {
             if !self.outbox.has_room() {
-                self.wait_room().await?;
+                self.wait_outbox_capacity().await?;
             }
-            let refusal = match &fresh {
-                Err(error) if needed(&request, consistency) != Consistency::Session => Some(error.clone()),
+            let rejection = match &fresh {
+                Err(error) if required_consistency(&request, consistency) != Consistency::Session => {
+                    Some(error.clone())
+                }
                 _ => check_paths(&self.coordinator, &request).err(),
             };
-            match refusal {
+            match rejection {
                 None => {
                     let read = || local.read_for_session(self.id, xid, &request, waiting_max);
-                    while !self.coordinator.in_turn(&request, read).await {
+                    while !self.coordinator.run_read(&request, read).await {
                         self.progress.notified().await;
                     }
                 }
                 Some(error) => {
                     self.wait_in_flight(0, 0).await?;
-                    self.answer_read(xid, Err(error));
+                    self.respond_to_read(xid, Err(error));
                 }
             }
             if matches!(request, ReadRequest::AddWatch { since: Some(_), .. }) {
@@ -392,45 +398,45 @@ impl SessionLoop {
     }
 
     /// Waits until the outbox has capacity. Reads complete faster than the network can send their responses,
-    /// so they need this backpressure. Disconnects a client that consumes nothing for [`TAKES_NOTHING`].
-    async fn wait_room(&self) -> Result<(), Ended> {
+    /// so they need this backpressure. Disconnects a client that consumes nothing for [`SLOW_CLIENT_TIMEOUT`].
+    async fn wait_outbox_capacity(&self) -> Result<(), Detached> {
         let mut taken = Instant::now();
         while !self.outbox.has_room() {
             match timeout(self.timeout / 3, self.outbox.taken()).await {
                 Ok(()) => taken = Instant::now(),
-                Err(_) if taken.elapsed() < TAKES_NOTHING => {}
+                Err(_) if taken.elapsed() < SLOW_CLIENT_TIMEOUT => {}
                 Err(_) => self.outbox.close(Error::new(
                     ErrorKind::Overloaded,
                     format!(
                         "client reads too slowly: no response was consumed for {} s",
-                        TAKES_NOTHING.as_secs()
+                        SLOW_CLIENT_TIMEOUT.as_secs()
                     ),
                 )),
             }
             if self.outbox.is_closed() {
-                return Err(Ended);
+                return Err(Detached);
             }
         }
         Ok(())
     }
 
-    fn end(&self, reason: Error) -> Ended {
+    fn end(&self, reason: Error) -> Detached {
         self.outbox.close(reason);
-        Ended
+        Detached
     }
 
-    fn answer_read(&self, xid: u64, result: Result<ReadResult, Error>) {
+    fn respond_to_read(&self, xid: u64, result: Result<ReadResult, Error>) {
         let zxid = self.coordinator.shared.local.progress_now().zxid;
         self.outbox.push(Outgoing::Read { xid, reply: ReadReply { zxid, result } });
     }
 
     /// Waits until the session's in-flight writes number at most `count_max` and weigh at most `weight_max`
     /// bytes.
-    async fn wait_in_flight(&self, count_max: usize, weight_max: usize) -> Result<(), Ended> {
+    async fn wait_in_flight(&self, count_max: usize, weight_max: usize) -> Result<(), Detached> {
         let (session, epoch) = self.id;
         loop {
             match self.coordinator.shared.local.in_flight(session, epoch) {
-                None => return Err(Ended),
+                None => return Err(Detached),
                 Some((count, weight)) if count <= count_max && weight <= weight_max => return Ok(()),
                 Some(_) => self.progress.notified().await,
             }
@@ -442,5 +448,5 @@ impl SessionLoop {
 fn is_between_writes(request: &ReadRequest, consistency: Consistency) -> bool {
     let is_of_one_node =
         matches!(request, ReadRequest::Get { .. } | ReadRequest::Exists { .. } | ReadRequest::GetAcl { .. });
-    is_of_one_node && needed(request, consistency) == Consistency::Session
+    is_of_one_node && required_consistency(request, consistency) == Consistency::Session
 }

@@ -11,11 +11,11 @@ use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_core::state::SessionView;
 use tokio::time::Instant;
 
-use crate::next_due::Calm;
+use crate::next_due::NextDue;
 use quorate_consensus::SessionTouches;
 
 /// An expiry that has not been applied after this time, for example without a quorum, is proposed again.
-const PROPOSE_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The expiry deadline of every session. Only the leader's copy is meaningful.
 #[derive(Debug, Default)]
@@ -25,14 +25,14 @@ pub struct Deadlines {
 
 #[derive(Debug, Default)]
 struct Timers {
-    heard: BTreeMap<SessionId, Heard>,
+    by_session: BTreeMap<SessionId, Timer>,
     /// Heartbeats do not invalidate this, because they only postpone deadlines.
-    calm: Calm,
+    next_due: NextDue,
 }
 
 /// A timed-out session whose expiry the leader must propose.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Ending {
+pub(super) struct Expiry {
     pub session: SessionId,
     pub epoch: AttachEpoch,
     /// Whether this is the first proposal rather than a retry.
@@ -41,7 +41,7 @@ pub(super) struct Ending {
 
 /// The leader's timer for one session.
 #[derive(Clone, Copy, Debug)]
-struct Heard {
+struct Timer {
     epoch: AttachEpoch,
     since: Instant,
     /// When the session's expiry was last proposed. Once this is set, heartbeats no longer renew the session.
@@ -51,17 +51,17 @@ struct Heard {
 impl SessionTouches for Deadlines {
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)> {
         let now = Instant::now();
-        let heard = &mut self.lock().heard;
+        let timers = &mut self.lock().by_session;
         let mut ending = Vec::new();
         for (session, epoch) in sessions {
             // Skip sessions without a timer: they get a full timeout when the next scan finds them.
-            if let Some(entry) = heard.get_mut(session)
+            if let Some(entry) = timers.get_mut(session)
                 && entry.epoch <= *epoch
             {
                 if entry.ending.is_some() && entry.epoch == *epoch {
                     ending.push((*session, *epoch));
                 } else {
-                    *entry = Heard { epoch: *epoch, since: now, ending: None };
+                    *entry = Timer { epoch: *epoch, since: now, ending: None };
                 }
             }
         }
@@ -69,36 +69,40 @@ impl SessionTouches for Deadlines {
     }
 
     fn silence(&self, session: SessionId) -> Option<Duration> {
-        self.lock().heard.get(&session).map(|heard| heard.since.elapsed())
+        self.lock().by_session.get(&session).map(|timer| timer.since.elapsed())
     }
 }
 
 impl Deadlines {
     /// Returns whether any session has timed out. `sessions` must be all sessions at log index `index`, in id
     /// order.
-    pub(super) fn any_silent(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> bool {
+    pub(super) fn any_timed_out(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> bool {
         let mut any = false;
-        self.lock().visit_silent(index, sessions, |_, _| any = true);
+        self.lock().visit_timed_out(index, sessions, |_, _| any = true);
         any
     }
 
     /// Marks the timed-out sessions as expiring and returns them. Their heartbeats get no response from now
     /// on.
-    pub(super) fn end_silent(&self, index: u64, sessions: impl Iterator<Item = SessionView>) -> Vec<Ending> {
-        let (now, mut endings) = (Instant::now(), Vec::new());
-        self.lock().visit_silent(index, sessions, |session, heard| {
-            let is_new = heard.ending.replace(now).is_none();
-            endings.push(Ending { session, epoch: heard.epoch, is_new });
+    pub(super) fn mark_timed_out(
+        &self,
+        index: u64,
+        sessions: impl Iterator<Item = SessionView>,
+    ) -> Vec<Expiry> {
+        let (now, mut expiries) = (Instant::now(), Vec::new());
+        self.lock().visit_timed_out(index, sessions, |session, timer| {
+            let is_new = timer.ending.replace(now).is_none();
+            expiries.push(Expiry { session, epoch: timer.epoch, is_new });
         });
-        endings
+        expiries
     }
 
     /// Restarts all timers within the same term. Sessions whose expiry was already proposed may still expire,
     /// so their heartbeats continue to get no response.
     pub(super) fn restart(&self) {
         let mut timers = self.lock();
-        timers.heard.retain(|_, heard| heard.ending.is_some());
-        timers.calm = Calm::default();
+        timers.by_session.retain(|_, timer| timer.ending.is_some());
+        timers.next_due = NextDue::default();
     }
 
     /// Discards all timers at the start of a new term.
@@ -114,38 +118,38 @@ impl Deadlines {
 impl Timers {
     /// Calls `visit` for each timed-out session, unless its expiry was proposed recently. Also starts timers
     /// for new sessions and drops the timers of closed ones.
-    fn visit_silent(
+    fn visit_timed_out(
         &mut self,
         index: u64,
         sessions: impl Iterator<Item = SessionView>,
-        mut visit: impl FnMut(SessionId, &mut Heard),
+        mut visit: impl FnMut(SessionId, &mut Timer),
     ) {
         let now = Instant::now();
-        if self.calm.lasts(index, now) {
+        if self.next_due.can_skip_scan(index, now) {
             return;
         }
-        self.calm = Calm::at(index);
-        let mut judge = |session: &SessionView, heard: &mut Heard| {
-            let deadline = heard.since + timeout_of(session);
-            self.calm.end_by(deadline);
-            if now > deadline && heard.ending.is_none_or(|at| now >= at + PROPOSE_AGAIN) {
-                visit(session.session, heard);
+        self.next_due = NextDue::at(index);
+        let mut check = |session: &SessionView, timer: &mut Timer| {
+            let deadline = timer.since + timeout_of(session);
+            self.next_due.add_deadline(deadline);
+            if now > deadline && timer.ending.is_none_or(|at| now >= at + RETRY_INTERVAL) {
+                visit(session.session, timer);
             }
         };
         // The timers and the sessions are both sorted by id, so they can be merged in one pass.
         let (mut sessions, mut new) = (sessions.peekable(), Vec::new());
-        self.heard.retain(|id, heard| {
+        self.by_session.retain(|id, timer| {
             new.extend(std::iter::from_fn(|| sessions.next_if(|next| next.session < *id)));
-            let same = sessions.next_if(|next| next.session == *id && next.epoch <= heard.epoch);
-            same.inspect(|session| judge(session, heard)).is_some()
+            let same = sessions.next_if(|next| next.session == *id && next.epoch <= timer.epoch);
+            same.inspect(|session| check(session, timer)).is_some()
         });
         for session in new.into_iter().chain(sessions) {
-            let mut heard = Heard { epoch: session.epoch, since: now, ending: None };
+            let mut timer = Timer { epoch: session.epoch, since: now, ending: None };
             if is_broken(Break::NewLeaderExpiresAll) {
-                heard.since = now.checked_sub(2 * timeout_of(&session)).unwrap_or(now);
+                timer.since = now.checked_sub(2 * timeout_of(&session)).unwrap_or(now);
             }
-            judge(&session, &mut heard);
-            self.heard.insert(session.session, heard);
+            check(&session, &mut timer);
+            self.by_session.insert(session.session, timer);
         }
     }
 }
@@ -174,58 +178,58 @@ mod tests {
         })
     }
 
-    fn ids(endings: &[Ending]) -> Vec<u64> {
-        endings.iter().filter(|ending| ending.is_new).map(|ending| ending.session.0).collect()
+    fn ids(expiries: &[Expiry]) -> Vec<u64> {
+        expiries.iter().filter(|ending| ending.is_new).map(|ending| ending.session.0).collect()
     }
 
     #[tokio::test(start_paused = true)]
-    async fn behind_a_lost_quorum_a_session_has_its_whole_time_again_unless_its_end_may_come() {
+    async fn a_restart_renews_sessions_unless_their_expiry_was_proposed() {
         let deadlines = Deadlines::default();
-        let silent = || deadlines.any_silent(1, sessions(&[(1, 1)]));
-        assert!(!silent());
+        let is_timed_out = || deadlines.any_timed_out(1, sessions(&[(1, 1)]));
+        assert!(!is_timed_out());
         sleep(Duration::from_secs(11)).await;
-        assert!(silent());
+        assert!(is_timed_out());
         deadlines.restart();
-        assert!(!silent());
+        assert!(!is_timed_out());
         sleep(Duration::from_secs(11)).await;
 
-        assert_eq!(ids(&deadlines.end_silent(1, sessions(&[(1, 1)]))), [1]);
+        assert_eq!(ids(&deadlines.mark_timed_out(1, sessions(&[(1, 1)]))), [1]);
         deadlines.restart();
-        let heard = (SessionId(1), AttachEpoch(1));
-        assert_eq!(deadlines.touch(&[heard]), [heard], "an expiring session is not renewed");
-        assert!(!silent(), "the expiry was just proposed");
-        sleep(PROPOSE_AGAIN).await;
-        assert!(silent());
+        let touch = (SessionId(1), AttachEpoch(1));
+        assert_eq!(deadlines.touch(&[touch]), [touch], "an expiring session is not renewed");
+        assert!(!is_timed_out(), "the expiry was just proposed");
+        sleep(RETRY_INTERVAL).await;
+        assert!(is_timed_out());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_session_is_counted_from_when_it_came_moved_or_was_heard() {
+    async fn a_timer_starts_when_a_session_opens_moves_or_is_touched() {
         let deadlines = Deadlines::default();
-        assert!(!deadlines.any_silent(1, sessions(&[(2, 1), (3, 1), (4, 1), (6, 1), (7, 1)])));
+        assert!(!deadlines.any_timed_out(1, sessions(&[(2, 1), (3, 1), (4, 1), (6, 1), (7, 1)])));
         sleep(Duration::from_secs(6)).await;
         deadlines.touch(&[(SessionId(7), AttachEpoch(1))]);
         let later = [(1, 1), (2, 1), (4, 2), (5, 1), (6, 1), (7, 1), (8, 1)];
-        assert!(!deadlines.any_silent(2, sessions(&later)));
+        assert!(!deadlines.any_timed_out(2, sessions(&later)));
         assert_eq!(deadlines.silence(SessionId(3)), None, "a closed session has no timer");
         sleep(Duration::from_secs(6)).await;
-        assert_eq!(ids(&deadlines.end_silent(2, sessions(&later))), [2, 6]);
+        assert_eq!(ids(&deadlines.mark_timed_out(2, sessions(&later))), [2, 6]);
         sleep(Duration::from_secs(6)).await;
-        assert_eq!(ids(&deadlines.end_silent(2, sessions(&later))), [1, 4, 5, 7, 8]);
+        assert_eq!(ids(&deadlines.mark_timed_out(2, sessions(&later))), [1, 4, 5, 7, 8]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn sessions_are_looked_through_only_after_a_change_or_at_a_deadline() {
+    async fn sessions_are_scanned_only_after_a_change_or_at_a_deadline() {
         let deadlines = Deadlines::default();
-        let looks = |index| {
-            let mut has_looked = false;
-            deadlines.any_silent(index, sessions(&[(1, 1)]).inspect(|_| has_looked = true));
-            has_looked
+        let scans = |index| {
+            let mut has_scanned = false;
+            deadlines.any_timed_out(index, sessions(&[(1, 1)]).inspect(|_| has_scanned = true));
+            has_scanned
         };
-        assert!(looks(1));
+        assert!(scans(1));
         sleep(Duration::from_secs(9)).await;
-        assert!(!looks(1));
-        assert!(looks(2));
+        assert!(!scans(1));
+        assert!(scans(2));
         sleep(Duration::from_secs(1)).await;
-        assert!(looks(2));
+        assert!(scans(2));
     }
 }

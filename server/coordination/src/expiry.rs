@@ -18,14 +18,14 @@ use quorate_core::state::{Expirable, ExpirableNode};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Coordinator;
-use crate::deadlines::Ending;
-use crate::next_due::Calm;
+use crate::deadlines::Expiry;
+use crate::next_due::NextDue;
 
 /// How often sessions are checked. An expiry is at most this late.
 const SESSION_TICK: Duration = Duration::from_millis(200);
 /// A leader that gets no response from a quorum within this time assumes that it has lost the quorum, and
 /// expires nothing.
-const QUORUM_PATIENCE: Duration = Duration::from_secs(1);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
 const TTL_TICK: Duration = Duration::from_secs(1);
 /// How often followers scan nodes. A node that changed just before a leader change may live this much longer.
@@ -36,18 +36,18 @@ const CONTAINER_TICK: Duration = Duration::from_secs(60);
 const CONTAINER_UNUSED: Duration = Duration::from_secs(300);
 /// Maximum number of containers, and of TTL nodes, removed per scan, so that the removals do not fill the
 /// proposal queue.
-const NODES_A_LOOK: usize = 3_000;
+const REMOVALS_PER_SCAN_MAX: usize = 3_000;
 
 /// Tracks how long this member has seen each TTL and container node unchanged.
 #[derive(Debug, Default)]
 struct NodeAges {
-    seen: BTreeMap<String, Seen>,
-    calm: Calm,
+    seen: BTreeMap<String, NodeAge>,
+    next_due: NextDue,
 }
 
 /// A version of a node, and when this member first saw it.
 #[derive(Debug)]
-struct Seen {
+struct NodeAge {
     changed: (Zxid, Zxid),
     since: Instant,
 }
@@ -55,17 +55,17 @@ struct Seen {
 impl NodeAges {
     /// Updates the ages from the `nodes` that exist at log index `index`, and returns the nodes that are due
     /// for removal.
-    fn look(
+    fn scan(
         &mut self,
         index: u64,
         nodes: impl IntoIterator<Item = ExpirableNode>,
         now: Instant,
     ) -> Vec<ExpirableNode> {
-        if self.calm.lasts(index, now) {
+        if self.next_due.can_skip_scan(index, now) {
             return Vec::new();
         }
-        self.calm = Calm::at(index);
-        let mut still = BTreeMap::new();
+        self.next_due = NextDue::at(index);
+        let mut remaining = BTreeMap::new();
         let mut due = Vec::new();
         for node in nodes {
             let changed = (node.czxid, node.mzxid);
@@ -73,24 +73,24 @@ impl NodeAges {
                 Some(seen) if seen.changed == changed => seen.since,
                 _ => now,
             };
-            let last_moment = match node.kind {
+            let deadline = match node.kind {
                 _ if !node.childless => None,
                 Expirable::Ttl { ttl_ms } => since.checked_add(Duration::from_millis(ttl_ms.max(0) as u64)),
                 Expirable::Container { ever_used: false } => Some(since + CONTAINER_UNUSED),
                 Expirable::Container { ever_used: true } => Some(now),
             };
-            if let Some(moment) = last_moment {
-                self.calm.end_by(moment);
+            if let Some(moment) = deadline {
+                self.next_due.add_deadline(moment);
             }
             let is_used = matches!(node.kind, Expirable::Container { ever_used: true });
-            if last_moment.is_some_and(|moment| is_used || now > moment) {
-                still.insert(node.path.clone(), Seen { changed, since });
+            if deadline.is_some_and(|moment| is_used || now > moment) {
+                remaining.insert(node.path.clone(), NodeAge { changed, since });
                 due.push(node);
             } else {
-                still.insert(node.path, Seen { changed, since });
+                remaining.insert(node.path, NodeAge { changed, since });
             }
         }
-        self.seen = still;
+        self.seen = remaining;
         due
     }
 }
@@ -136,7 +136,7 @@ impl Coordinator {
             let due = self
                 .shared
                 .local
-                .with_applied_state(|index, state| ages.look(index, state.expirable_nodes(), now));
+                .with_applied_state(|index, state| ages.scan(index, state.expirable_nodes(), now));
             if leads {
                 let with_containers = now >= containers_next;
                 let is_done = self.expire_nodes(current.term, due, with_containers).await;
@@ -150,7 +150,7 @@ impl Coordinator {
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
     async fn expire_sessions(&self, term: u64) {
         let (local, deadlines) = (&self.shared.local, &self.shared.deadlines);
-        if !local.with_applied_state(|index, state| deadlines.any_silent(index, state.sessions())) {
+        if !local.with_applied_state(|index, state| deadlines.any_timed_out(index, state.sessions())) {
             return;
         }
         if !self.has_quorum().await {
@@ -162,14 +162,15 @@ impl Coordinator {
         }
         // Let heartbeats that were waiting for the same quorum arrive first; they may be a few batches later.
         sleep(SESSION_TICK).await;
-        let endings = local.with_applied_state(|index, state| deadlines.end_silent(index, state.sessions()));
-        for Ending { session, .. } in endings.iter().filter(|ending| ending.is_new) {
+        let expiries =
+            local.with_applied_state(|index, state| deadlines.mark_timed_out(index, state.sessions()));
+        for Expiry { session, .. } in expiries.iter().filter(|ending| ending.is_new) {
             tracing::info!(%session, "session timed out; expiring it");
             self.shared.metrics.sessions_expired.inc();
         }
-        for Ending { session, epoch, .. } in endings {
+        for Expiry { session, epoch, .. } in expiries {
             let reason = CloseReason::Expired { epoch };
-            if self.propose_for_house(term, Operation::CloseSession { session, reason }).is_err() {
+            if self.propose_internal(term, Operation::CloseSession { session, reason }).is_err() {
                 return; // overloaded: a later scan retries
             }
         }
@@ -178,7 +179,7 @@ impl Coordinator {
     /// Returns whether a quorum currently responds. Nothing may be expired without one.
     async fn has_quorum(&self) -> bool {
         is_broken(Break::ExpireByLocalClock)
-            || matches!(timeout(QUORUM_PATIENCE, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
+            || matches!(timeout(QUORUM_TIMEOUT, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
     }
 
     /// Proposes the removal of due nodes. Returns `false` if some are left for a later scan.
@@ -194,13 +195,13 @@ impl Coordinator {
         if !self.has_quorum().await {
             return false;
         }
-        let is_all = containers.len() <= NODES_A_LOOK && with_ttl.len() <= NODES_A_LOOK;
-        containers.truncate(NODES_A_LOOK);
-        with_ttl.truncate(NODES_A_LOOK);
+        let is_all = containers.len() <= REMOVALS_PER_SCAN_MAX && with_ttl.len() <= REMOVALS_PER_SCAN_MAX;
+        containers.truncate(REMOVALS_PER_SCAN_MAX);
+        with_ttl.truncate(REMOVALS_PER_SCAN_MAX);
         for node in containers.into_iter().chain(with_ttl) {
             let ExpirableNode { path, czxid, mzxid, pzxid, .. } = node;
             let operation = Operation::ExpireNode { path, czxid, mzxid, pzxid };
-            if self.propose_for_house(term, operation).is_err() {
+            if self.propose_internal(term, operation).is_err() {
                 return false; // overloaded: a later scan retries
             }
         }
@@ -225,37 +226,37 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_ttl_nodes_age_is_what_this_member_has_seen_of_it_since_its_last_change() {
+    async fn a_ttl_node_ages_from_when_its_last_change_was_first_seen() {
         let (mut ages, begin) = (NodeAges::default(), Instant::now());
         let grain = Duration::from_millis(1);
         // The age ignores the node's mtime and the log's time, because both come from wall clocks.
-        assert!(ages.look(1, with_ttl(1), begin).is_empty());
-        assert!(ages.look(1, with_ttl(1), begin + TTL).is_empty());
-        assert_eq!(ages.look(1, with_ttl(1), begin + TTL + grain), with_ttl(1));
-        assert!(ages.look(2, with_ttl(2), begin + TTL + grain).is_empty(), "a change resets the age");
-        assert_eq!(ages.look(2, with_ttl(2), begin + 2 * (TTL + grain)), with_ttl(2));
-        ages.look(3, Vec::new(), begin + 3 * TTL);
-        assert!(ages.look(4, with_ttl(2), begin + 3 * TTL).is_empty(), "a reappearing node starts at age 0");
+        assert!(ages.scan(1, with_ttl(1), begin).is_empty());
+        assert!(ages.scan(1, with_ttl(1), begin + TTL).is_empty());
+        assert_eq!(ages.scan(1, with_ttl(1), begin + TTL + grain), with_ttl(1));
+        assert!(ages.scan(2, with_ttl(2), begin + TTL + grain).is_empty(), "a change resets the age");
+        assert_eq!(ages.scan(2, with_ttl(2), begin + 2 * (TTL + grain)), with_ttl(2));
+        ages.scan(3, Vec::new(), begin + 3 * TTL);
+        assert!(ages.scan(4, with_ttl(2), begin + 3 * TTL).is_empty(), "a reappearing node starts at age 0");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_container_goes_once_it_was_used_or_has_waited_long() {
+    async fn an_empty_container_expires_after_use_or_a_grace_period() {
         let (mut ages, begin) = (NodeAges::default(), Instant::now());
         let container = |ever_used| vec![node("/container", 1, Expirable::Container { ever_used })];
         let soon = begin + Duration::from_secs(1);
-        assert!(ages.look(1, container(false), begin).is_empty());
-        assert!(ages.look(1, container(false), begin + CONTAINER_UNUSED).is_empty());
-        assert_eq!(ages.look(2, container(true), soon), container(true));
-        assert_eq!(ages.look(3, container(false), soon + CONTAINER_UNUSED).len(), 1);
+        assert!(ages.scan(1, container(false), begin).is_empty());
+        assert!(ages.scan(1, container(false), begin + CONTAINER_UNUSED).is_empty());
+        assert_eq!(ages.scan(2, container(true), soon), container(true));
+        assert_eq!(ages.scan(3, container(false), soon + CONTAINER_UNUSED).len(), 1);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nodes_are_not_looked_through_while_nothing_changes_or_is_due() {
+    async fn nodes_are_not_scanned_while_nothing_changes_or_is_due() {
         let (mut ages, begin) = (NodeAges::default(), Instant::now());
         let forever = node("/forever", 1, Expirable::Ttl { ttl_ms: i64::MAX });
-        ages.look(1, [with_ttl(1), vec![forever]].concat(), begin);
+        ages.scan(1, [with_ttl(1), vec![forever]].concat(), begin);
         let mut unread = with_ttl(1).into_iter();
-        assert!(ages.look(1, &mut unread, begin + TTL / 2).is_empty());
+        assert!(ages.scan(1, &mut unread, begin + TTL / 2).is_empty());
         assert_eq!(unread.len(), 1);
     }
 }

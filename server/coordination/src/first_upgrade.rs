@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use crate::Coordinator;
 
 /// How long a write to roles or links waits for the first upgrade of a new cluster.
-const RAISED: Duration = Duration::from_secs(5);
+const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Coordinator {
     /// Authorizes a write to roles or links at cluster version 1, where the state machine lets every client
@@ -22,10 +22,10 @@ impl Coordinator {
     /// # Errors
     /// `Unavailable` if the first upgrade does not complete in time; `NoAuth` if the caller is not an admin
     /// and the operator has not upgraded the cluster yet.
-    pub(super) async fn guard_roles(&self, identities: &[Identity]) -> Result<(), Error> {
+    pub(super) async fn authorize_role_write(&self, identities: &[Identity]) -> Result<(), Error> {
         let mut applied = self.shared.local.progress();
-        let raised = async { while self.is_unraised() && applied.changed().await.is_ok() {} };
-        timeout(RAISED, raised).await.map_err(|_| {
+        let upgraded = async { while self.awaits_first_upgrade() && applied.changed().await.is_ok() {} };
+        timeout(UPGRADE_TIMEOUT, upgraded).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
                 "cannot change roles or links until the new cluster has elected its first leader; try again",
@@ -38,7 +38,7 @@ impl Coordinator {
     }
 
     /// Returns whether this is a new cluster that has not set its cluster version yet.
-    pub fn is_unraised(&self) -> bool {
+    pub fn awaits_first_upgrade(&self) -> bool {
         self.shared.replica.has_own_id()
             && self.shared.local.with_state(|state| state.rules()) == Rules::FIRST
     }

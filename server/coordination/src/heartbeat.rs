@@ -16,23 +16,23 @@ use tokio::time::{Instant, sleep};
 use crate::Coordinator;
 
 /// How long heartbeats are collected into one batch.
-const GATHER: Duration = Duration::from_millis(25);
+const BATCH_DELAY: Duration = Duration::from_millis(25);
 /// Backoff after a batch failed to reach a leader.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum number of heartbeats awaiting a response. Further ones get none, and their clients send new ones.
 const WAITING_MAX: usize = 200_000;
 
 /// The touches and heartbeats queued for the next batch.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<Batch>,
     ready: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct Batch {
     touched: HashSet<(SessionId, AttachEpoch)>,
-    to_answer: Vec<(SessionId, AttachEpoch, u64)>,
+    awaiting_response: Vec<(SessionId, AttachEpoch, u64)>,
 }
 
 impl Heartbeats {
@@ -43,21 +43,21 @@ impl Heartbeats {
     }
 
     /// Queues a heartbeat whose response is sent after the leader has confirmed the batch.
-    pub(super) fn expect_answer(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
+    pub(super) fn queue_heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
         let mut waiting = self.lock();
         waiting.touched.insert((session, epoch));
-        if waiting.to_answer.len() < WAITING_MAX {
-            waiting.to_answer.push((session, epoch, sequence));
+        if waiting.awaiting_response.len() < WAITING_MAX {
+            waiting.awaiting_response.push((session, epoch, sequence));
         }
         drop(waiting);
         self.ready.notify_one();
     }
 
-    fn take(&self) -> Waiting {
+    fn take(&self) -> Batch {
         std::mem::take(&mut *self.lock())
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Waiting> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, Batch> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -67,7 +67,7 @@ impl Coordinator {
     pub async fn run_heartbeats(self) {
         loop {
             self.shared.heartbeats.ready.notified().await;
-            sleep(GATHER).await;
+            sleep(BATCH_DELAY).await;
             let waiting = self.shared.heartbeats.take();
             let mut sessions: Vec<_> = waiting.touched.into_iter().collect();
             sessions.sort_unstable();
@@ -81,7 +81,7 @@ impl Coordinator {
                     }
                     sessions.retain(|session| touched.ending.binary_search(session).is_err());
                     self.shared.local.confirm_sessions(&sessions, sent_at);
-                    for (session, epoch, sequence) in waiting.to_answer {
+                    for (session, epoch, sequence) in waiting.awaiting_response {
                         // An expiring session gets no response. If the session survives, its client sends
                         // another heartbeat.
                         if touched.ending.binary_search(&(session, epoch)).is_err() {
@@ -97,12 +97,12 @@ impl Coordinator {
                             self.shared.heartbeats.touch(session, epoch);
                         }
                     }
-                    for (session, epoch, sequence) in waiting.to_answer {
+                    for (session, epoch, sequence) in waiting.awaiting_response {
                         if is_attached(session, epoch) {
-                            self.shared.heartbeats.expect_answer(session, epoch, sequence);
+                            self.shared.heartbeats.queue_heartbeat(session, epoch, sequence);
                         }
                     }
-                    sleep(RETRY).await;
+                    sleep(RETRY_BACKOFF).await;
                 }
             }
         }

@@ -67,8 +67,8 @@ impl Default for Limits {
 
 impl Limits {
     /// Clamps a session timeout into the granted range.
-    pub fn session_timeout_ms(&self, asked: u32) -> u32 {
-        asked.clamp(self.session_timeout_min_ms, self.session_timeout_max_ms)
+    pub fn session_timeout_ms(&self, requested: u32) -> u32 {
+        requested.clamp(self.session_timeout_min_ms, self.session_timeout_max_ms)
     }
 
     /// Rejects a write that exceeds a limit.
@@ -85,7 +85,7 @@ impl Limits {
             Operation::Delete { path, .. } => self.check_path(path),
             Operation::DeleteRecursive { path, limit, .. } => {
                 if *limit > DELETE_LIMIT_MAX {
-                    return Err(over("limit", *limit as usize, DELETE_LIMIT_MAX as usize));
+                    return Err(too_large("limit", *limit as usize, DELETE_LIMIT_MAX as usize));
                 }
                 self.check_path(path)
             }
@@ -106,7 +106,7 @@ impl Limits {
     /// Rejects a transaction with too many operations. Frontends call this before they decode the operations.
     pub fn check_operations(&self, count: usize) -> Result<(), Error> {
         if count > self.transaction_operations {
-            return Err(over("operations of a transaction", count, self.transaction_operations));
+            return Err(too_large("operations of a transaction", count, self.transaction_operations));
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Limits {
         self.check_path_length(path.len())?;
         let depth = path.bytes().filter(|byte| *byte == b'/').count();
         if depth > self.path_depth {
-            return Err(over("elements of path", depth, self.path_depth));
+            return Err(too_large("elements of path", depth, self.path_depth));
         }
         Ok(())
     }
@@ -124,7 +124,7 @@ impl Limits {
     /// Rejects an encoded command that exceeds the request size limit.
     pub fn check_encoded(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.request_bytes {
-            return Err(over("bytes of request", bytes, self.request_bytes));
+            return Err(too_large("bytes of request", bytes, self.request_bytes));
         }
         Ok(())
     }
@@ -153,26 +153,26 @@ impl Limits {
 
     fn check_path_length(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.path_bytes {
-            return Err(over("bytes of path", bytes, self.path_bytes));
+            return Err(too_large("bytes of path", bytes, self.path_bytes));
         }
         Ok(())
     }
 
     fn check_data(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.znode_bytes {
-            return Err(over("bytes of data", bytes, self.znode_bytes));
+            return Err(too_large("bytes of data", bytes, self.znode_bytes));
         }
         Ok(())
     }
 
     fn check_acl(&self, entries: usize) -> Result<(), Error> {
         if entries > self.acl_entries {
-            return Err(over("entries of acl", entries, self.acl_entries));
+            return Err(too_large("entries of acl", entries, self.acl_entries));
         }
         Ok(())
     }
 }
 
-fn over(field: &str, found: usize, limit: usize) -> Error {
+fn too_large(field: &str, found: usize, limit: usize) -> Error {
     Error::new(ErrorKind::TooLarge, format!("{field}: {found}, at most {limit}"))
 }

@@ -60,12 +60,12 @@ impl Coordinator {
         &self,
         identities: &[Identity],
         after: &str,
-        most: usize,
+        page_size: usize,
     ) -> Result<(Vec<Lock>, bool), Error> {
-        let paths = self.one_at_a_time(|| self.shared.local.with_state(|state| state.lock_paths())).await;
+        let paths = self.run_long_read(|| self.shared.local.with_state(|state| state.lock_paths())).await;
         let mut found = Vec::new();
         for path in paths.into_iter().filter(|path| path.as_str() > after) {
-            if found.len() == most {
+            if found.len() == page_size {
                 return Ok((found, true));
             }
             match self.lock(identities, &path).await {

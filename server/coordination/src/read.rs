@@ -23,9 +23,9 @@ use quorate_runtime::traces::TARGET;
 /// How long a read waits for this member to reach the zxid that the client names.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a readiness check waits for a quorum.
-const READY_PATIENCE: Duration = Duration::from_millis(1500);
+const READY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The resolution of tokio's timers. Shorter pauses yield instead of sleeping.
-const TIMER_GRAIN: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
 impl Coordinator {
     /// Executes a read without a session.
@@ -41,8 +41,8 @@ impl Coordinator {
     ) -> Result<ReadReply, Error> {
         let _started = self.shared.metrics.read.start_timer();
         check_paths(self, request)?;
-        self.wait_fresh(needed(request, consistency)).await?;
-        Ok(self.in_turn(request, || self.shared.local.read(identities, request)).await)
+        self.wait_fresh(required_consistency(request, consistency)).await?;
+        Ok(self.run_read(request, || self.shared.local.read(identities, request)).await)
     }
 
     /// Reads this member's local state, which may be stale. Works without a quorum.
@@ -53,22 +53,22 @@ impl Coordinator {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
-    /// Runs `read`. Requests that scan a whole subtree are [throttled](Self::one_at_a_time).
-    pub(super) async fn in_turn<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
+    /// Runs `read`. Requests that scan a whole subtree are [throttled](Self::run_long_read).
+    pub(super) async fn run_read<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
         match request {
-            ReadRequest::CountDescendants { .. } => self.one_at_a_time(read).await,
+            ReadRequest::CountDescendants { .. } => self.run_long_read(read).await,
             _ => read(),
         }
     }
 
     /// Runs long reads one at a time. After each, pauses for as long as it took, so that applies and other
     /// reads get the state lock at least half of the time.
-    pub(super) async fn one_at_a_time<T>(&self, read: impl FnOnce() -> T) -> T {
-        let _turn = self.shared.long_read.acquire().await;
+    pub(super) async fn run_long_read<T>(&self, read: impl FnOnce() -> T) -> T {
+        let _permit = self.shared.long_read.acquire().await;
         let began = Instant::now();
         let found = read();
         match began.elapsed() {
-            took if took < TIMER_GRAIN => tokio::task::yield_now().await,
+            took if took < TIMER_RESOLUTION => tokio::task::yield_now().await,
             took => sleep(took).await,
         }
         found
@@ -82,8 +82,8 @@ impl Coordinator {
         if let Some(why) = self.shared.replica.refusal() {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
-        let answered = timeout(READY_PATIENCE, self.shared.replica.read_barrier()).await;
-        answered.unwrap_or_else(|_| {
+        let confirmed = timeout(READY_TIMEOUT, self.shared.replica.read_barrier()).await;
+        confirmed.unwrap_or_else(|_| {
             Err(Error::new(ErrorKind::Unavailable, "no quorum answered; are a majority of members up?"))
         })
     }
@@ -118,9 +118,9 @@ impl Coordinator {
     }
 
     /// Waits until this member has applied `zxid`.
-    pub async fn wait_zxid(&self, zxid: Zxid, patience: Duration) -> Result<(), Error> {
+    pub async fn wait_zxid(&self, zxid: Zxid, wait_max: Duration) -> Result<(), Error> {
         let mut progress = self.shared.local.progress();
-        match timeout(patience, progress.wait_for(|progress| progress.zxid >= zxid)).await {
+        match timeout(wait_max, progress.wait_for(|progress| progress.zxid >= zxid)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::MemberBehind,
@@ -134,14 +134,14 @@ impl Coordinator {
 }
 
 /// Returns the consistency that a request needs, given the requested one. A sync is always linearizable.
-pub(super) fn needed(request: &ReadRequest, asked: Consistency) -> Consistency {
+pub(super) fn required_consistency(request: &ReadRequest, requested: Consistency) -> Consistency {
     match request {
         ReadRequest::Sync { .. } => Consistency::Linearizable,
         // Watches and identities are local to the connection, so they cannot be stale.
         ReadRequest::RemoveWatch { .. } | ReadRequest::CheckWatch { .. } | ReadRequest::WhoAmI => {
             Consistency::Session
         }
-        _ => asked,
+        _ => requested,
     }
 }
 

@@ -29,9 +29,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long after a leader change a call without a request id may still complete before it fails.
 const CALL_GRACE: Duration = Duration::from_secs(2);
 /// Unapplied writes are proposed again when nothing has applied or been in flight for this long.
-const SILENCE: Duration = Duration::from_secs(2);
+const RESEND_AFTER: Duration = Duration::from_secs(2);
 /// How often the resend conditions are checked. The check slows down once nothing has been applied for
-/// [`SILENCE`].
+/// [`RESEND_AFTER`].
 const RESEND_TICK: Duration = Duration::from_millis(100);
 
 impl Coordinator {
@@ -58,7 +58,7 @@ impl Coordinator {
         self.shared.limits.check(operation)?;
         if roles::touches_guarded(operation) {
             // Boxed, as it is rare and would enlarge every write's future.
-            Box::pin(self.guard_roles(identities)).await?;
+            Box::pin(self.authorize_role_write(identities)).await?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;
@@ -94,7 +94,7 @@ impl Coordinator {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
         let _started = self.shared.metrics.proposal.start_timer();
-        let answer = self.shared.local.expect_call(ticket, attaching, is_resent.then(|| command.clone()));
+        let response = self.shared.local.expect_call(ticket, attaching, is_resent.then(|| command.clone()));
         let _forget = ForgetCall { coordinator: self, ticket };
         if let Some(term) = fence {
             self.shared.replica.try_propose_as_leader(term, command)?;
@@ -102,13 +102,13 @@ impl Coordinator {
             // not overtake it.
             return tokio::select! {
                 biased;
-                Ok(result) = answer => result,
+                Ok(result) = response => result,
                 error = self.term_ended(term) => Err(error),
             };
         }
         self.shared.replica.try_propose(command)?;
         let committed =
-            timeout(CALL_TIMEOUT, answer).instrument(trace_span!(target: TARGET, "commit and apply"));
+            timeout(CALL_TIMEOUT, response).instrument(trace_span!(target: TARGET, "commit and apply"));
         match committed.await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(Error::new(
@@ -124,7 +124,7 @@ impl Coordinator {
     /// Proposes an internal command, such as an expiry, without waiting. The command names the state that it
     /// is based on, so applying it late is harmless. It is fenced by `term`, because a later leader may have
     /// newer information.
-    pub(super) fn propose_for_house(&self, term: u64, operation: Operation) -> Result<(), Error> {
+    pub(super) fn propose_internal(&self, term: u64, operation: Operation) -> Result<(), Error> {
         let command = Command { origin: Origin::House, identities: Vec::new(), operation };
         if is_broken(Break::ExpireByLocalClock) {
             return self.shared.replica.try_propose(command.encoded());
@@ -133,7 +133,7 @@ impl Coordinator {
     }
 
     /// Proposes a command without waiting for its result.
-    pub fn propose_for_nobody(&self, operation: Operation) -> Result<(), Error> {
+    pub fn propose_without_waiting(&self, operation: Operation) -> Result<(), Error> {
         let origin = Origin::Call { member: self.shared.member, ticket: self.next_ticket(), request: None };
         self.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }
@@ -150,14 +150,14 @@ impl Coordinator {
     ) -> bool {
         let operation = match self.admit(&operation, identities).await {
             Ok(()) => operation,
-            Err(refusal) => Operation::Refused(refusal),
+            Err(rejection) => Operation::Refused(rejection),
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
         let mut command = Command { origin, identities: identities.to_vec(), operation };
         let mut encoded = command.encoded();
-        if let Err(refusal) = self.shared.limits.check_encoded(encoded.len()) {
+        if let Err(rejection) = self.shared.limits.check_encoded(encoded.len()) {
             // Drop the identities too, because they may be what exceeds the limit.
-            (command.identities, command.operation) = (Vec::new(), Operation::Refused(refusal));
+            (command.identities, command.operation) = (Vec::new(), Operation::Refused(rejection));
             encoded = command.encoded();
         }
         self.shared.local.expect_write(&command, encoded.clone())
@@ -171,11 +171,11 @@ impl Coordinator {
         let mut known = *leadership.borrow_and_update();
         let mut applied = self.shared.local.progress();
         let mut progress_seen = *applied.borrow_and_update();
-        let (mut moved, mut silent_since) = (Instant::now(), Instant::now());
+        let (mut moved, mut stalled_since) = (Instant::now(), Instant::now());
         let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
         loop {
-            let is_quiet = moved.elapsed() > SILENCE && calls_lost.is_empty();
-            let pause = if is_quiet { SILENCE } else { RESEND_TICK };
+            let is_quiet = moved.elapsed() > RESEND_AFTER && calls_lost.is_empty();
+            let pause = if is_quiet { RESEND_AFTER } else { RESEND_TICK };
             let (changed, broken) = tokio::select! {
                 changed = leadership.changed() => match changed {
                     Ok(()) => (true, false),
@@ -188,7 +188,7 @@ impl Coordinator {
             let now = Instant::now();
             let progress = *applied.borrow_and_update();
             if progress != progress_seen {
-                (progress_seen, moved, silent_since) = (progress, now, now);
+                (progress_seen, moved, stalled_since) = (progress, now, now);
             }
             let mut resend = self.shared.local.gap_seen() || broken;
             let mut may_be_lost = broken;
@@ -210,9 +210,9 @@ impl Coordinator {
             if self.shared.replica.has_commands_in_flight() {
                 // Commands in flight are slow, not lost. Resending them would add load to a connection that
                 // is already busy.
-                silent_since = now;
-            } else if now.duration_since(silent_since) > SILENCE {
-                (silent_since, resend) = (now, true);
+                stalled_since = now;
+            } else if now.duration_since(stalled_since) > RESEND_AFTER {
+                (stalled_since, resend) = (now, true);
             }
             while let Some((when, ticket)) = calls_lost.front().copied()
                 && now >= when

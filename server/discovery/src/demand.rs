@@ -17,13 +17,13 @@ use crate::Discovery;
 
 const ROOT: &str = "/quorate/demand";
 /// How long a report stays valid, in milliseconds.
-const KEPT_MS: i64 = 60_000;
+const REPORT_TTL_MS: i64 = 60_000;
 /// An unchanged report is rewritten only after this many milliseconds.
-const SAME_MS: i64 = 20_000;
+const REFRESH_INTERVAL_MS: i64 = 20_000;
 /// Maximum number of callers with a report for one service.
 const CALLERS_MAX: usize = 1_000;
 
-fn place(service: &ServiceName) -> String {
+fn demand_path(service: &ServiceName) -> String {
     format!("{ROOT}/{}/{}", service.namespace(), service.service())
 }
 
@@ -42,12 +42,12 @@ impl Discovery {
     ) -> Result<(), Error> {
         check_label("caller", caller)?;
         self.check_open(service, identities)?;
-        let parent = place(service);
+        let parent = demand_path(service);
         let path = format!("{parent}/{caller}");
         let known = self.reports_of(&parent)?;
         let now = self.coordinator.local().with_state(|state| state.time().0);
         let own = known.iter().find(|(name, ..)| name == caller);
-        if own.is_some_and(|(_, said, at)| *said == waiting && now - at < SAME_MS)
+        if own.is_some_and(|(_, reported, at)| *reported == waiting && now - at < REFRESH_INTERVAL_MS)
             || own.is_none() && waiting == 0
         {
             return Ok(());
@@ -71,7 +71,8 @@ impl Discovery {
             (parent.clone(), CreateMode::Container),
         ];
         self.coordinator.make_nodes(parents, identities).await?;
-        let create = Create { path, data, acl: AclEntry::open(), mode: CreateMode::Ttl { ttl_ms: KEPT_MS } };
+        let create =
+            Create { path, data, acl: AclEntry::open(), mode: CreateMode::Ttl { ttl_ms: REPORT_TTL_MS } };
         match self.coordinator.write(identities.to_vec(), Operation::Create(create), None).await?.result {
             // A concurrent report from the same caller created the node.
             Err(error) if error.kind == ErrorKind::NodeExists => Ok(()),
@@ -86,10 +87,10 @@ impl Discovery {
     pub async fn demand(&self, service: &ServiceName) -> Result<u64, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
         let now = self.coordinator.local().with_state(|state| state.time().0);
-        let reports = self.reports_of(&place(service))?;
+        let reports = self.reports_of(&demand_path(service))?;
         Ok(reports
             .iter()
-            .filter(|(_, _, at)| now - at < KEPT_MS)
+            .filter(|(_, _, at)| now - at < REPORT_TTL_MS)
             .map(|(_, waiting, _)| u64::from(*waiting))
             .sum())
     }

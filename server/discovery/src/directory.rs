@@ -33,14 +33,14 @@ use quorate_state::local_state::LocalState;
 use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outbox};
 
 /// Maximum number of watch events taken in one batch.
-const EVENTS: usize = 4096;
+const EVENT_BATCH_MAX: usize = 4096;
 /// How often a member checks whether the registry's root node has been created.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times one refresh may rebuild the catalog. The next refresh continues.
-const STARTS_MAX: usize = 3;
+const RELOADS_MAX: usize = 3;
 
 /// Capacity of the notification channel. A subscriber that lags further must rescan all services.
-const NEWS_MAX: usize = 4096;
+const NOTIFICATIONS_MAX: usize = 4096;
 
 /// A change notification for subscribers to the whole registry.
 #[derive(Clone, Debug)]
@@ -61,20 +61,20 @@ pub enum News {
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     inner: Mutex<Inner>,
-    wanted: Notify,
+    first_use: Notify,
 }
 
 #[derive(Debug)]
 struct Inner {
     /// Notifies the subscribers to the whole registry.
-    news: broadcast::Sender<News>,
-    /// Each service's shape at its last notification. Maintained only while `news` has subscribers.
+    notifications: broadcast::Sender<News>,
+    /// Each service's shape at its last notification. Maintained only while `notifications` has subscribers.
     shapes: HashMap<ServiceName, Shape>,
-    following: Option<Following>,
+    registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
     /// The zxid at which the catalog was last loaded in full.
     loaded: Zxid,
-    followers: HashMap<ServiceName, Followed>,
+    subscriptions: HashMap<ServiceName, Subscription>,
     /// A change counter, for tasks that poll the whole catalog.
     changes: u64,
     /// When this many services are watched, the entries without subscribers are removed.
@@ -83,7 +83,7 @@ struct Inner {
 
 /// A service that has subscribers.
 #[derive(Debug)]
-struct Followed {
+struct Subscription {
     now: watch::Sender<Arc<Service>>,
     /// The last two versions that were compared, and their delta.
     compared: Option<(Arc<Service>, Arc<Service>, Arc<Delta>)>,
@@ -96,12 +96,12 @@ type Shape = (Option<Zxid>, BTreeSet<String>);
 impl Default for Inner {
     fn default() -> Inner {
         Inner {
-            news: broadcast::Sender::new(NEWS_MAX),
+            notifications: broadcast::Sender::new(NOTIFICATIONS_MAX),
             shapes: HashMap::new(),
-            following: None,
+            registry_watch: None,
             catalog: Catalog::default(),
             loaded: Zxid(0),
-            followers: HashMap::new(),
+            subscriptions: HashMap::new(),
             changes: 0,
             sweep_at: 0,
         }
@@ -109,17 +109,17 @@ impl Default for Inner {
 }
 
 #[derive(Debug)]
-struct Following {
+struct RegistryWatch {
     watcher: WatcherId,
     reader: OutboxReader,
 }
 
-impl Following {
+impl RegistryWatch {
     /// Takes all queued watch events.
     fn take_all(&mut self) -> Option<Result<Vec<Outgoing>, Error>> {
-        let mut all = self.reader.try_take(EVENTS)?;
+        let mut all = self.reader.try_take(EVENT_BATCH_MAX)?;
         while let Ok(taken) = &mut all
-            && let Some(Ok(more)) = self.reader.try_take(EVENTS)
+            && let Some(Ok(more)) = self.reader.try_take(EVENT_BATCH_MAX)
             && !more.is_empty()
         {
             taken.extend(more);
@@ -161,14 +161,14 @@ impl Discovery {
     /// Subscribes to a service. The receiver starts with the current version.
     pub fn follow_service(&self, name: &ServiceName) -> watch::Receiver<Arc<Service>> {
         let mut inner = self.directory();
-        if inner.followers.len() >= inner.sweep_at {
-            inner.followers.retain(|_, followed| followed.now.receiver_count() > 0);
-            inner.sweep_at = 2 * inner.followers.len() + 64;
+        if inner.subscriptions.len() >= inner.sweep_at {
+            inner.subscriptions.retain(|_, subscription| subscription.now.receiver_count() > 0);
+            inner.sweep_at = 2 * inner.subscriptions.len() + 64;
         }
         let current = inner.service(name);
-        let followed = inner.followers.entry(name.clone());
-        followed
-            .or_insert_with(|| Followed { now: watch::Sender::new(current), compared: None })
+        let subscription = inner.subscriptions.entry(name.clone());
+        subscription
+            .or_insert_with(|| Subscription { now: watch::Sender::new(current), compared: None })
             .now
             .subscribe()
     }
@@ -177,12 +177,14 @@ impl Discovery {
     /// usually compare the same pair.
     pub fn delta(&self, old: &Arc<Service>, new: &Arc<Service>) -> Arc<Delta> {
         let mut inner = self.shared.directory.lock();
-        let Some(followed) = inner.followers.get_mut(new.name()) else { return Arc::new(new.since(old)) };
-        match &followed.compared {
+        let Some(subscription) = inner.subscriptions.get_mut(new.name()) else {
+            return Arc::new(new.since(old));
+        };
+        match &subscription.compared {
             Some((from, to, delta)) if Arc::ptr_eq(from, old) && Arc::ptr_eq(to, new) => delta.clone(),
             _ => {
                 let delta = Arc::new(new.since(old));
-                followed.compared = Some((old.clone(), new.clone(), delta.clone()));
+                subscription.compared = Some((old.clone(), new.clone(), delta.clone()));
                 delta
             }
         }
@@ -190,7 +192,7 @@ impl Discovery {
 
     /// Subscribes to change notifications for all services.
     pub fn follow_all(&self) -> broadcast::Receiver<News> {
-        self.directory().news.subscribe()
+        self.directory().notifications.subscribe()
     }
 
     /// Returns the services that roles allow the caller to read, sorted by name.
@@ -238,15 +240,15 @@ impl Discovery {
     }
 
     /// Runs a closure on the up-to-date catalog.
-    pub(crate) fn with_catalog<T>(&self, look: impl FnOnce(&Catalog) -> T) -> T {
-        look(&self.directory().catalog)
+    pub(crate) fn with_catalog<T>(&self, inspect: impl FnOnce(&Catalog) -> T) -> T {
+        inspect(&self.directory().catalog)
     }
 
     /// Returns a counter that increases whenever a service changes, or `None` while the registry is not being
     /// watched.
     pub(super) fn directory_changes(&self) -> Option<u64> {
-        let is_followed = self.shared.directory.lock().following.is_some();
-        is_followed.then(|| self.directory().changes)
+        let is_watching = self.shared.directory.lock().registry_watch.is_some();
+        is_watching.then(|| self.directory().changes)
     }
 
     /// Keeps the catalog up to date. Stays idle until the first registration or request.
@@ -259,12 +261,12 @@ impl Discovery {
                     drop(self.directory());
                 }
                 None => {
-                    if self.has_registry() && self.directory().following.is_some() {
+                    if self.has_registry() && self.directory().registry_watch.is_some() {
                         continue;
                     }
                     tokio::select! {
-                        () = self.shared.directory.wanted.notified() => {}
-                        () = self.coordinator.replica().beat().next(LOOK) => {}
+                        () = self.shared.directory.first_use.notified() => {}
+                        () = self.coordinator.replica().beat().next(POLL_INTERVAL) => {}
                     }
                 }
             }
@@ -281,10 +283,10 @@ impl Discovery {
     /// Locks the directory and brings it up to date with everything that this member has applied.
     fn directory(&self) -> MutexGuard<'_, Inner> {
         let mut inner = self.shared.directory.lock();
-        let is_first = inner.following.is_none();
+        let is_first = inner.registry_watch.is_none();
         inner.refresh(self.coordinator.local());
         if is_first {
-            self.shared.directory.wanted.notify_one();
+            self.shared.directory.first_use.notify_one();
         }
         inner
     }
@@ -298,7 +300,7 @@ impl Directory {
 
 impl Inner {
     fn signal(&self) -> Option<OutboxSignal> {
-        self.following.as_ref().map(|following| following.reader.signal())
+        self.registry_watch.as_ref().map(|registry_watch| registry_watch.reader.signal())
     }
 
     fn service(&self, name: &ServiceName) -> Arc<Service> {
@@ -308,24 +310,24 @@ impl Inner {
 
     /// Applies all queued watch events to the catalog, reloading it if the watch was lost.
     fn refresh(&mut self, local: &LocalState) {
-        let mut starts = 0;
+        let mut reloads = 0;
         loop {
-            if self.following.is_none() {
-                if starts == STARTS_MAX {
+            if self.registry_watch.is_none() {
+                if reloads == RELOADS_MAX {
                     return;
                 }
-                starts += 1;
-                self.start(local);
+                reloads += 1;
+                self.reload(local);
             }
-            let Some(following) = &mut self.following else { return };
+            let Some(registry_watch) = &mut self.registry_watch else { return };
             // Hold the state lock, so that the batch contains only whole transactions.
-            match local.with_state(|_| following.take_all()) {
+            match local.with_state(|_| registry_watch.take_all()) {
                 None => break,
-                Some(Ok(taken)) if !taken.is_empty() => self.take_in(local, taken),
+                Some(Ok(taken)) if !taken.is_empty() => self.apply_events(local, taken),
                 // The watch was closed by a snapshot install or a queue overflow, so reload everything.
                 Some(_) => {
-                    local.remove_watcher(following.watcher);
-                    self.following = None;
+                    local.remove_watcher(registry_watch.watcher);
+                    self.registry_watch = None;
                 }
             }
         }
@@ -333,7 +335,7 @@ impl Inner {
     }
 
     /// Adds the watch and then loads the whole registry. In this order no change is missed.
-    fn start(&mut self, local: &LocalState) {
+    fn reload(&mut self, local: &LocalState) {
         let (sender, reader) = outbox(None);
         let watcher = local.add_watcher(sender, vec![Identity::superuser()]);
         let add = ReadRequest::AddWatch {
@@ -355,19 +357,19 @@ impl Inner {
         for (path, data, stat) in nodes {
             self.catalog.put(&path, data.as_deref(), &stat);
         }
-        self.following = Some(Following { watcher, reader });
+        self.registry_watch = Some(RegistryWatch { watcher, reader });
         self.settle();
         // Sending fails only if there are no subscribers.
-        let _ = self.news.send(News::All);
+        let _ = self.notifications.send(News::All);
         // Services that were deleted meanwhile are reported as empty.
-        for (name, followed) in &self.followers {
+        for (name, subscription) in &self.subscriptions {
             if self.catalog.service(name).is_none() {
-                followed.now.send_replace(Arc::new(Service::empty(name.clone(), zxid)));
+                subscription.now.send_replace(Arc::new(Service::empty(name.clone(), zxid)));
             }
         }
     }
 
-    fn take_in(&mut self, local: &LocalState, taken: Vec<Outgoing>) {
+    fn apply_events(&mut self, local: &LocalState, taken: Vec<Outgoing>) {
         for outgoing in taken {
             let Outgoing::Event(event) = outgoing else { continue };
             let body = event.body;
@@ -395,8 +397,8 @@ impl Inner {
     }
 
     /// Notifies the subscribers to the whole registry that `service` has changed.
-    fn tell(&mut self, service: &Service) {
-        if self.news.receiver_count() == 0 {
+    fn notify_subscribers(&mut self, service: &Service) {
+        if self.notifications.receiver_count() == 0 {
             // A new subscriber starts with a full scan, so the shapes are not needed.
             return self.shapes.clear();
         }
@@ -412,22 +414,22 @@ impl Inner {
             }
         };
         // The last subscriber may just have been dropped.
-        let _ = self.news.send(News::Service { name: name.clone(), has_new_shape });
+        let _ = self.notifications.send(News::Service { name: name.clone(), has_new_shape });
     }
 
     fn settle(&mut self) {
         for service in self.catalog.settle() {
             self.changes += 1;
-            self.tell(&service);
-            if let Some(followed) = self.followers.get(service.name()) {
-                followed.now.send_replace(service);
+            self.notify_subscribers(&service);
+            if let Some(subscription) = self.subscriptions.get(service.name()) {
+                subscription.now.send_replace(service);
             }
         }
     }
 }
 
 /// A node's path, data and Stat.
-type Found = (String, Option<Bytes>, Stat);
+type LoadedNode = (String, Option<Bytes>, Stat);
 
 fn read_node(state: &State, path: &str) -> Option<(Option<Bytes>, Stat)> {
     let identities = [Identity::superuser()];
@@ -439,10 +441,10 @@ fn read_node(state: &State, path: &str) -> Option<(Option<Bytes>, Stat)> {
 }
 
 /// Returns all nodes below the registry's root, parents before children.
-fn read_all(state: &State) -> Vec<Found> {
+fn read_all(state: &State) -> Vec<LoadedNode> {
     let identities = [Identity::superuser()];
     let caller = Caller { identities: &identities, session: None };
-    let mut found: Vec<Found> = Vec::new();
+    let mut found: Vec<LoadedNode> = Vec::new();
     let mut parents = vec![layout::ROOT.to_string()];
     while let Some(parent) = parents.pop() {
         let mut after = None;
@@ -485,23 +487,23 @@ mod tests {
     use super::*;
 
     /// A member's state with a directory that is refreshed only on request.
-    struct World {
+    struct Fixture {
         local: LocalState,
         applied: u64,
         directory: Inner,
         orders: ServiceName,
     }
 
-    impl World {
-        fn new() -> World {
+    impl Fixture {
+        fn new() -> Fixture {
             let local = LocalState::new(MemberId(1), State::new(), 0);
             let orders: ServiceName = "orders".parse().expect("a valid name");
-            let mut world = World { local, applied: 0, directory: Inner::default(), orders };
-            for (path, _) in world.orders.parents() {
+            let mut fixture = Fixture { local, applied: 0, directory: Inner::default(), orders };
+            for (path, _) in fixture.orders.parents() {
                 let (acl, mode) = (AclEntry::open(), CreateMode::Persistent);
-                world.apply(Operation::Create(Create { path, data: None, acl, mode }));
+                fixture.apply(Operation::Create(Create { path, data: None, acl, mode }));
             }
-            world
+            fixture
         }
 
         /// Applies a write and returns its zxid.
@@ -556,31 +558,31 @@ mod tests {
     }
 
     #[test]
-    fn a_version_with_a_large_record_that_was_passed_over_is_never_anothers() {
-        let mut world = World::new();
-        world.refresh();
-        world.register(&large("a"));
-        let first = world.refresh();
+    fn a_skipped_version_of_a_large_record_is_reported_as_a_gap() {
+        let mut fixture = Fixture::new();
+        fixture.refresh();
+        fixture.register(&large("a"));
+        let first = fixture.refresh();
 
         // An instance is added and removed between two refreshes.
-        let with_b = world.register(&large("b"));
-        let without_b = world.remove("b");
-        assert_eq!(world.refresh(), without_b);
-        assert_eq!(world.at(with_b), Err(ErrorKind::WatchGap));
-        assert_eq!(world.at(first), shown(&[("a", 1)]));
+        let with_b = fixture.register(&large("b"));
+        let without_b = fixture.remove("b");
+        assert_eq!(fixture.refresh(), without_b);
+        assert_eq!(fixture.at(with_b), Err(ErrorKind::WatchGap));
+        assert_eq!(fixture.at(first), shown(&[("a", 1)]));
 
         // An instance changes twice between two refreshes.
-        let heavier = world.rewrite(&Instance { weight: 5, ..large("a") });
-        let loaded = world.rewrite(&Instance { weight: 5, load: Some(9), ..large("a") });
-        assert_eq!(world.refresh(), loaded);
-        assert_eq!(world.at(heavier), Err(ErrorKind::WatchGap));
-        assert_eq!(world.at(without_b), shown(&[("a", 1)]));
-        assert_eq!(world.at(loaded), shown(&[("a", 5)]));
+        let heavier = fixture.rewrite(&Instance { weight: 5, ..large("a") });
+        let loaded = fixture.rewrite(&Instance { weight: 5, load: Some(9), ..large("a") });
+        assert_eq!(fixture.refresh(), loaded);
+        assert_eq!(fixture.at(heavier), Err(ErrorKind::WatchGap));
+        assert_eq!(fixture.at(without_b), shown(&[("a", 1)]));
+        assert_eq!(fixture.at(loaded), shown(&[("a", 5)]));
 
         // Writing data to the service's own node does not create a version.
-        let (path, data) = (world.orders.path(), Some(vec![0; 2000].into()));
-        let noted = world.apply(Operation::SetData { path, data, version: -1 });
-        assert_eq!(world.refresh(), loaded);
-        assert_eq!(world.at(noted), shown(&[("a", 5)]));
+        let (path, data) = (fixture.orders.path(), Some(vec![0; 2000].into()));
+        let noted = fixture.apply(Operation::SetData { path, data, version: -1 });
+        assert_eq!(fixture.refresh(), loaded);
+        assert_eq!(fixture.at(noted), shown(&[("a", 5)]));
     }
 }

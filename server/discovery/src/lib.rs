@@ -28,7 +28,7 @@ pub struct Discovery {
 #[derive(Debug, Default)]
 struct Shared {
     directory: directory::Directory,
-    damper: registrar::Damper,
+    limiter: registrar::RegistrationLimiter,
     reports: reports::Reports,
 }
 

@@ -26,7 +26,7 @@ use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
 
 /// Maximum attempts for a write that conflicts with other clients' changes to the same node.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 /// Maximum registrations of one instance per [`WINDOW`]. Further ones are rejected with `Throttled`.
 const REGISTRATIONS_MAX: u32 = 20;
 /// The period over which [`REGISTRATIONS_MAX`] applies.
@@ -65,11 +65,11 @@ pub struct Registered {
 
 /// Rate-limits registrations per instance, to slow down an instance that is flapping.
 #[derive(Debug, Default)]
-pub(super) struct Damper {
+pub(super) struct RegistrationLimiter {
     counts: Mutex<HashMap<(ServiceName, String), (Instant, u32)>>,
 }
 
-impl Damper {
+impl RegistrationLimiter {
     fn admit(&self, service: &ServiceName, id: &str) -> Result<(), Error> {
         let now = Instant::now();
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,15 +155,15 @@ impl Discovery {
     ) -> Result<Registered, Error> {
         instance.validate()?;
         self.coordinator.limits().check_targets.check(&instance)?;
-        self.shared.damper.admit(service, &instance.id)?;
+        self.shared.limiter.admit(service, &instance.id)?;
         self.wait_directory(Consistency::Linearizable).await?;
         // Detect a conflicting registration before opening a session for this one.
-        let standing = self.service(service).entry(&instance.id).cloned();
-        if let (Some(standing), Lifetime::Leased { .. }, None) = (&standing, lifetime, &request) {
-            registration::register(service, &instance, Some(SessionId(0)), Some(standing))?;
+        let existing = self.service(service).entry(&instance.id).cloned();
+        if let (Some(existing), Lifetime::Leased { .. }, None) = (&existing, lifetime, &request) {
+            registration::register(service, &instance, Some(SessionId(0)), Some(existing))?;
         }
-        instance.begin(standing.as_ref().map(|standing| &standing.instance));
-        let mut abandon = None;
+        instance.begin(existing.as_ref().map(|existing| &existing.instance));
+        let mut guard = None;
         let mut lease = match lifetime {
             Lifetime::Lasting => None,
             Lifetime::Shared { session, password } => {
@@ -177,13 +177,13 @@ impl Discovery {
                     None => None,
                 };
                 let lease = self.connect_lease(resume, ttl_ms, &identities).await?;
-                abandon = Some(Abandon::new(&self.coordinator, &lease, request.as_ref()));
+                guard = Some(Abandon::new(&self.coordinator, &lease, request.as_ref()));
                 Some(lease)
             }
         };
         let registered = self.register_with(service, &instance, lease.as_mut(), &identities).await;
-        if let Some(abandon) = &mut abandon {
-            abandon.settle(&registered);
+        if let Some(guard) = &mut guard {
+            guard.settle(&registered);
         }
         let zxid = registered?;
         let lease = lease.map(|lease| lease.attachment);
@@ -200,9 +200,9 @@ impl Discovery {
     ) -> Result<Zxid, Error> {
         let session = lease.as_ref().map(|lease| lease.attachment.session);
         let mut last = Error::from(ErrorKind::Overloaded);
-        for _ in 0..TRIES {
-            let standing = self.service(service).entry(&instance.id).cloned();
-            let operation = registration::register(service, instance, session, standing.as_deref())?;
+        for _ in 0..ATTEMPTS_MAX {
+            let existing = self.service(service).entry(&instance.id).cloned();
+            let operation = registration::register(service, instance, session, existing.as_deref())?;
             let reply = match &mut lease {
                 None => self.coordinator.write(identities.to_vec(), operation, None).await?,
                 Some(lease) => self.write_in_lease(lease, operation).await?,
@@ -211,16 +211,16 @@ impl Discovery {
                 Ok(_) => return Ok(reply.zxid),
                 Err(error) => match error.kind {
                     ErrorKind::NoNode => {
-                        self.make_parents(service.parents(), identities).await?;
+                        self.create_parents(service.parents(), identities).await?;
                         last = error;
                     }
                     // Another client has changed the node meanwhile.
                     ErrorKind::NodeExists | ErrorKind::BadVersion | ErrorKind::GuardFailed => last = error,
-                    _ => return Err(of_the_whole(error)),
+                    _ => return Err(without_operation_index(error)),
                 },
             }
         }
-        Err(of_the_whole(last))
+        Err(without_operation_index(last))
     }
 
     /// Attaches to a lease's session, or opens a new session if `resume` is `None`.
@@ -264,8 +264,8 @@ impl Discovery {
         }
         loop {
             for outgoing in lease.outbox.take(16).await? {
-                if let Outgoing::Write { number: answered, reply } = outgoing
-                    && answered == number
+                if let Outgoing::Write { number: reply_number, reply } = outgoing
+                    && reply_number == number
                 {
                     return Ok(reply);
                 }
@@ -274,7 +274,7 @@ impl Discovery {
     }
 
     /// Creates a service's missing parent nodes. Each item is a path and whether it is a container node.
-    pub(crate) async fn make_parents(
+    pub(crate) async fn create_parents(
         &self,
         parents: Vec<(String, bool)>,
         identities: &[Identity],
@@ -292,9 +292,9 @@ impl Discovery {
         id: &str,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
-        let mut judged = None;
+        let mut registered_at = None;
         let removal = |entry: &Entry| {
-            let is_same = *judged.get_or_insert(entry.registered) == entry.registered;
+            let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
             Ok(is_same.then(|| registration::deregister(service, entry)))
         };
         match self.change_entry(service, id, identities, removal).await {
@@ -350,7 +350,7 @@ impl Discovery {
     ) -> Result<Zxid, Error> {
         self.wait_directory(Consistency::Linearizable).await?;
         let mut last = Error::from(ErrorKind::Overloaded);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let Some(entry) = self.service(service).entry(id).cloned() else {
                 return Err(Error::new(ErrorKind::NoNode, format!("{service} has no instance {id:?}")));
             };
@@ -367,11 +367,11 @@ impl Discovery {
                 Ok(_) => return Ok(reply.zxid),
                 Err(error) => match error.kind {
                     ErrorKind::BadVersion | ErrorKind::GuardFailed | ErrorKind::NoNode => last = error,
-                    _ => return Err(of_the_whole(error)),
+                    _ => return Err(without_operation_index(error)),
                 },
             }
         }
-        Err(of_the_whole(last))
+        Err(without_operation_index(last))
     }
 
     /// Sets a service's policy, or removes it.
@@ -393,22 +393,22 @@ impl Discovery {
             return match reply.result {
                 Ok(_) => Ok(reply.zxid),
                 Err(error) if error.kind == ErrorKind::NoNode && version.is_none() => Ok(Zxid(0)),
-                Err(error) => Err(of_policy(error, service)),
+                Err(error) => Err(policy_error(error, service)),
             };
         };
         policy.validate()?;
         let data = Some(policy.encode());
         let mut last = Error::from(ErrorKind::Overloaded);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let set =
                 Operation::SetData { path: path.clone(), data: data.clone(), version: version.unwrap_or(-1) };
             let reply = self.coordinator.write(identities.to_vec(), set, None).await?;
             match reply.result {
                 Ok(_) => return Ok(reply.zxid),
                 Err(error) if error.kind == ErrorKind::NoNode && version.is_none() => {}
-                Err(error) => return Err(of_policy(error, service)),
+                Err(error) => return Err(policy_error(error, service)),
             }
-            self.make_parents(service.parents(), identities).await?;
+            self.create_parents(service.parents(), identities).await?;
             let create = Create {
                 path: path.clone(),
                 data: data.clone(),
@@ -427,12 +427,12 @@ impl Discovery {
 }
 
 /// Removes the operation index from an error, because the caller did not send a multi.
-fn of_the_whole(error: Error) -> Error {
+fn without_operation_index(error: Error) -> Error {
     Error { operation: None, ..error }
 }
 
 /// Maps `NoNode` to `BadVersion`: a missing policy cannot have the expected version.
-fn of_policy(error: Error, service: &ServiceName) -> Error {
+fn policy_error(error: Error, service: &ServiceName) -> Error {
     match error.kind {
         ErrorKind::NoNode => Error::new(ErrorKind::BadVersion, format!("{service} has no policy")),
         _ => error,

@@ -1,8 +1,8 @@
 //! Coalesces the health and load that instances report, and writes the changes at a limited rate.
 //!
-//! A report that changes nothing causes no write. An instance's health is written at most once per
-//! `HEALTH_PACE`, and its load at most once per `LOAD_PACE`. The latest report wins, so an instance whose
-//! health changes a hundred times per second is written once per second.
+//! A report that changes nothing causes no write. An instance's health is written at most once per second,
+//! and its load at most once every five seconds. The latest report wins, so an instance whose health changes
+//! a hundred times per second is written once per second.
 //!
 //! A report that could not be written, for example without a leader, is retried until it succeeds, a newer
 //! report arrives or the registration is removed. The newer report may arrive at another member, so a delayed
@@ -26,9 +26,9 @@ use tokio::time::{Instant, sleep};
 use crate::Discovery;
 
 /// Minimum interval between two writes of an instance's health.
-const HEALTH_PACE: Duration = Duration::from_secs(1);
+const HEALTH_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two writes of an instance's load.
-const LOAD_PACE: Duration = Duration::from_secs(5);
+const LOAD_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 /// A report that is written this long after it was due was held up by an outage.
 const DELAYED_AFTER: Duration = Duration::from_secs(1);
 /// How often due reports are written.
@@ -36,7 +36,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of instances with pending reports. Reports for further instances are rejected.
 const REPORTED_MAX: usize = 65_536;
 /// Maximum number of concurrent writes.
-const WRITES: usize = 64;
+const WRITES_MAX: usize = 64;
 
 /// An instance's report of its own health and load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,13 +52,13 @@ pub struct Report {
 /// The pending reports, and when each instance's record was last written.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    waiting: Mutex<BTreeMap<(ServiceName, String), Waiting>>,
+    waiting: Mutex<BTreeMap<(ServiceName, String), PendingReport>>,
     /// Wakes the writer task when a report arrives.
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct PendingReport {
     /// The zxid of the registration that the report belongs to.
     registered: Zxid,
     health: Option<(Health, String)>,
@@ -81,31 +81,32 @@ impl Reports {
 
     /// Returns whether a report may replace `current`, and if so records the proposal. A delayed report must not
     /// overwrite one that another member has written meanwhile.
-    fn may_propose(&self, due: &Due, current: &Entry, proposal: &Instance) -> bool {
+    fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let waits = waiting.get_mut(&(due.service.clone(), due.id.clone()));
-        let is_own = waits.as_ref().is_some_and(|waits| waits.proposed.as_ref() == Some(&current.instance));
+        let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
+        let is_own =
+            pending.as_ref().is_some_and(|pending| pending.proposed.as_ref() == Some(&current.instance));
         let has_reported = due.base.as_ref().is_some_and(|base| may_have_reported(base, current));
         if due.since.elapsed() > DELAYED_AFTER && has_reported && !is_own {
             return false;
         }
-        if let Some(waits) = waits {
-            waits.proposed = Some(proposal.clone());
+        if let Some(pending) = pending {
+            pending.proposed = Some(proposal.clone());
         }
         true
     }
 }
 
-impl Waiting {
+impl PendingReport {
     fn is_due(&self, now: Instant) -> bool {
         let is_past =
-            |written: Option<Instant>, pace| written.is_none_or(|at| now.duration_since(at) >= pace);
-        self.health.is_some() && is_past(self.health_written, HEALTH_PACE)
-            || self.load.is_some() && is_past(self.load_written, LOAD_PACE)
+            |written: Option<Instant>, interval| written.is_none_or(|at| now.duration_since(at) >= interval);
+        self.health.is_some() && is_past(self.health_written, HEALTH_WRITE_INTERVAL)
+            || self.load.is_some() && is_past(self.load_written, LOAD_WRITE_INTERVAL)
     }
 
     /// Discards the pending report if the instance has re-registered. The rate limits carry over.
-    fn begin(&mut self, registered: Zxid) {
+    fn set_registration(&mut self, registered: Zxid) {
         if self.registered != registered {
             (self.registered, self.health, self.load) = (registered, None, None);
         }
@@ -115,7 +116,7 @@ impl Waiting {
         let last = self.health_written.max(self.load_written);
         self.health.is_none()
             && self.load.is_none()
-            && last.is_none_or(|at| now.duration_since(at) >= LOAD_PACE)
+            && last.is_none_or(|at| now.duration_since(at) >= LOAD_WRITE_INTERVAL)
     }
 }
 
@@ -162,12 +163,12 @@ impl Discovery {
         let unknown = given - known.len();
         let identities: Arc<[Identity]> = identities.into();
         for (entry, report) in known {
-            self.gather(service, entry, report, &identities)?;
+            self.enqueue(service, entry, report, &identities)?;
         }
         Ok(u32::try_from(unknown).unwrap_or(u32::MAX))
     }
 
-    fn gather(
+    fn enqueue(
         &self,
         service: &ServiceName,
         entry: &Arc<Entry>,
@@ -176,9 +177,9 @@ impl Discovery {
     ) -> Result<(), Error> {
         let key = (service.clone(), report.id.clone());
         let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_news = changed(&entry.instance, &report.health, report.load).is_some();
+        let is_change = changed(&entry.instance, &report.health, report.load).is_some();
         if !waiting.contains_key(&key) {
-            if !is_news {
+            if !is_change {
                 return Ok(());
             }
             if waiting.len() >= REPORTED_MAX {
@@ -188,34 +189,34 @@ impl Discovery {
                 return Err(Error::new(ErrorKind::Overloaded, detail));
             }
         }
-        let waits = waiting.entry(key).or_default();
-        waits.begin(entry.registered);
-        waits.health = report.health.or(waits.health.take());
-        waits.load = report.load.or(waits.load);
-        waits.identities = identities.clone();
-        (waits.base, waits.due_since) = (Some(entry.clone()), None);
+        let pending = waiting.entry(key).or_default();
+        pending.set_registration(entry.registered);
+        pending.health = report.health.or(pending.health.take());
+        pending.load = report.load.or(pending.load);
+        pending.identities = identities.clone();
+        (pending.base, pending.due_since) = (Some(entry.clone()), None);
         self.shared.reports.arrived.notify_one();
         Ok(())
     }
 
     /// Requeues a report that could not be written, unless a newer one has arrived. Drops it if the queue is
     /// full.
-    fn put_back(&self, due: &Due) {
+    fn requeue(&self, due: &DueReport) {
         let key = (due.service.clone(), due.id.clone());
         let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         if !waiting.contains_key(&key) && waiting.len() >= REPORTED_MAX {
             return;
         }
-        let waits = waiting.entry(key).or_insert_with(|| Waiting {
+        let pending = waiting.entry(key).or_insert_with(|| PendingReport {
             registered: due.registered,
             identities: due.identities.clone(),
             base: due.base.clone(),
             due_since: Some(due.since),
-            ..Waiting::default()
+            ..PendingReport::default()
         });
-        if waits.registered == due.registered {
-            waits.health = waits.health.take().or_else(|| due.health.clone());
-            waits.load = waits.load.or(due.load);
+        if pending.registered == due.registered {
+            pending.health = pending.health.take().or_else(|| due.health.clone());
+            pending.load = pending.load.or(due.load);
         }
     }
 
@@ -227,13 +228,13 @@ impl Discovery {
             }
             sleep(TICK).await;
             let due = self.take_due();
-            for some in due.chunks(WRITES) {
+            for some in due.chunks(WRITES_MAX) {
                 join_all(some.iter().map(|due| self.write_report(due))).await;
             }
         }
     }
 
-    fn take_due(&self) -> Vec<Due> {
+    fn take_due(&self) -> Vec<DueReport> {
         let now = Instant::now();
         let mut waiting = self.shared.reports.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let mut due = Vec::new();
@@ -249,25 +250,25 @@ impl Discovery {
                 let (registered, identities) = (waiting.registered, waiting.identities.clone());
                 let (service, id) = (service.clone(), id.clone());
                 let (base, since) = (waiting.base.clone(), *waiting.due_since.get_or_insert(now));
-                due.push(Due { service, id, registered, health, load, identities, base, since });
+                due.push(DueReport { service, id, registered, health, load, identities, base, since });
             }
             !waiting.is_idle(now)
         });
         due
     }
 
-    async fn write_report(&self, due: &Due) {
-        let news = |entry: &Entry| {
+    async fn write_report(&self, due: &DueReport) {
+        let updated = |entry: &Entry| {
             let is_same = entry.registered == due.registered;
             is_same.then(|| changed(&entry.instance, &due.health, due.load)).flatten()
         };
         let current = self.service(&due.service);
-        if current.entry(&due.id).and_then(|entry| news(entry)).is_none() {
+        if current.entry(&due.id).and_then(|entry| updated(entry)).is_none() {
             return;
         }
         let change = |entry: &Entry| {
             let instance =
-                news(entry).filter(|instance| self.shared.reports.may_propose(due, entry, instance));
+                updated(entry).filter(|instance| self.shared.reports.may_propose(due, entry, instance));
             instance.map(|instance| registration::change(&due.service, entry, &instance)).transpose()
         };
         let Err(error) = self.change_entry(&due.service, &due.id, &due.identities, change).await else {
@@ -276,7 +277,7 @@ impl Discovery {
         let (service, instance) = (&due.service, &due.id);
         if may_be_written_later(error.kind) {
             tracing::debug!(%service, instance, %error, "failed to write an instance report; will retry");
-            self.put_back(due);
+            self.requeue(due);
         } else if error.kind != ErrorKind::NoNode {
             tracing::warn!(%service, instance, %error, "instance report was rejected; dropping it");
         }
@@ -293,11 +294,11 @@ fn may_be_written_later(kind: ErrorKind) -> bool {
 /// Returns whether `identities` have the READ and WRITE permissions needed to update an instance's record.
 /// Returns `true` if the instance no longer exists.
 fn may_change(state: &State, path: &str, identities: &[Identity]) -> bool {
-    let may = |wanted| state.permits_path(path, wanted, identities).unwrap_or(true);
+    let may = |permissions| state.permits_path(path, permissions, identities).unwrap_or(true);
     may(Permissions::READ) && may(Permissions::WRITE)
 }
 
-struct Due {
+struct DueReport {
     service: ServiceName,
     id: String,
     registered: Zxid,

@@ -18,15 +18,15 @@ use serde::{Deserialize, Serialize};
 /// Number of files kept, including the current one.
 const FILES: u64 = 8;
 /// Maximum bytes queued for the writer thread. Further entries are dropped and counted.
-const WAITING_MAX: usize = 32 << 20;
+const QUEUE_BYTES_MAX: usize = 32 << 20;
 /// How many bytes at the end of a file are searched for the last entry.
-const TAIL: u64 = 8 << 20;
+const TAIL_BYTES: u64 = 8 << 20;
 /// Maximum length of the header line, in bytes.
-const HEAD_MAX: u64 = 4096;
+const HEADER_BYTES_MAX: u64 = 4096;
 
 /// The state of the queue between a [`Writer`] and its thread.
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueueState {
     bytes: AtomicUsize,
     /// Entries dropped because the queue was full, and not yet reported in the file.
     lost: AtomicU64,
@@ -36,14 +36,14 @@ struct Waiting {
 #[derive(Debug)]
 pub(super) struct Writer {
     lines: Mutex<Option<Sender<Vec<u8>>>>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<QueueState>,
     lost: IntCounter,
     thread: Option<JoinHandle<()>>,
 }
 
 /// The position in the Raft log that the audit files have reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Written {
+pub(super) struct LogPosition {
     /// The index of the last Raft log entry in the files.
     pub index: u64,
     /// The number of lines written for that entry.
@@ -59,7 +59,7 @@ struct Line {
 
 /// The first line of each file.
 #[derive(Serialize)]
-struct Head {
+struct Header {
     what: &'static str,
     cluster: String,
 }
@@ -78,17 +78,18 @@ impl Writer {
         bytes_max: u64,
         cluster: u128,
         lost: IntCounter,
-    ) -> io::Result<(Writer, Written)> {
+    ) -> io::Result<(Writer, LogPosition)> {
         let file = open(path)?;
         let cluster = format!("{cluster:032x}");
-        let bytes = cut_torn_line(&file)?;
+        let bytes = truncate_torn_line(&file)?;
         let mut files = Files { path: path.to_owned(), cluster, bytes, bytes_max: bytes_max / FILES, file };
-        let written = files.go_on()?;
+        let written = files.resume()?;
         let (sender, lines) = mpsc::channel();
-        let waiting = Arc::new(Waiting::default());
-        let behind = waiting.clone();
-        let thread =
-            thread::Builder::new().name("audit".into()).spawn(move || files.write_all(&lines, &behind))?;
+        let waiting = Arc::new(QueueState::default());
+        let thread_queue = waiting.clone();
+        let thread = thread::Builder::new()
+            .name("audit".into())
+            .spawn(move || files.write_all(&lines, &thread_queue))?;
         Ok((Writer { lines: Mutex::new(Some(sender)), waiting, lost, thread: Some(thread) }, written))
     }
 
@@ -96,7 +97,7 @@ impl Writer {
     pub(super) fn write(&self, entry: &impl Serialize) {
         let Ok(mut line) = serde_json::to_vec(entry) else { return };
         line.push(b'\n');
-        if self.waiting.bytes.load(Ordering::Relaxed) + line.len() > WAITING_MAX {
+        if self.waiting.bytes.load(Ordering::Relaxed) + line.len() > QUEUE_BYTES_MAX {
             self.waiting.lost.fetch_add(1, Ordering::Relaxed);
             self.lost.inc();
             return;
@@ -129,15 +130,15 @@ struct Files {
 }
 
 impl Files {
-    fn go_on(&mut self) -> io::Result<Written> {
+    fn resume(&mut self) -> io::Result<LogPosition> {
         if self.bytes == 0 {
-            self.begin()?;
+            self.write_header()?;
         } else if cluster_of(&self.path)?.as_ref() != Some(&self.cluster) {
             self.rotate()?;
         }
         let mut tail = tail(&self.path)?;
         let before = numbered(&self.path, 1);
-        if (tail.len() as u64) < TAIL
+        if (tail.len() as u64) < TAIL_BYTES
             && before.exists()
             && cluster_of(&before)?.as_ref() == Some(&self.cluster)
         {
@@ -147,14 +148,14 @@ impl Files {
         Ok(last_entry(&tail))
     }
 
-    fn begin(&mut self) -> io::Result<()> {
-        let mut head = serde_json::to_vec(&Head { what: "cluster", cluster: self.cluster.clone() })?;
+    fn write_header(&mut self) -> io::Result<()> {
+        let mut head = serde_json::to_vec(&Header { what: "cluster", cluster: self.cluster.clone() })?;
         head.push(b'\n');
         self.bytes = head.len() as u64;
         self.file.write_all(&head)
     }
 
-    fn write_all(mut self, lines: &Receiver<Vec<u8>>, waiting: &Waiting) {
+    fn write_all(mut self, lines: &Receiver<Vec<u8>>, waiting: &QueueState) {
         let mut has_failed = false;
         while let Ok(first) = lines.recv() {
             let mut batch = vec![first];
@@ -199,7 +200,7 @@ impl Files {
         }
         std::fs::rename(&self.path, numbered(&self.path, 1))?;
         self.file = open(&self.path)?;
-        self.begin()
+        self.write_header()
     }
 }
 
@@ -214,9 +215,9 @@ fn numbered(path: &Path, number: u64) -> PathBuf {
 }
 
 /// Truncates a partial last line left by a crash, and returns the resulting file length.
-fn cut_torn_line(file: &File) -> io::Result<u64> {
+fn truncate_torn_line(file: &File) -> io::Result<u64> {
     let length = file.metadata()?.len();
-    let start = length.saturating_sub(TAIL);
+    let start = length.saturating_sub(TAIL_BYTES);
     let mut tail = vec![0; (length - start) as usize];
     file.read_exact_at(&mut tail, start)?;
     let whole = start + tail.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end as u64 + 1);
@@ -229,24 +230,24 @@ fn cut_torn_line(file: &File) -> io::Result<u64> {
 fn tail(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = File::open(path)?;
     let length = file.metadata()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(TAIL)))?;
+    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
     let mut tail = Vec::new();
-    file.take(TAIL).read_to_end(&mut tail)?;
+    file.take(TAIL_BYTES).read_to_end(&mut tail)?;
     Ok(tail)
 }
 
 /// Returns the cluster id in a file's header line.
 fn cluster_of(path: &Path) -> io::Result<Option<String>> {
     let mut head = Vec::new();
-    BufReader::new(File::open(path)?.take(HEAD_MAX)).read_until(b'\n', &mut head)?;
+    BufReader::new(File::open(path)?.take(HEADER_BYTES_MAX)).read_until(b'\n', &mut head)?;
     Ok(serde_json::from_slice::<Line>(&head).ok().and_then(|line| line.cluster))
 }
 
-fn last_entry(tail: &[u8]) -> Written {
+fn last_entry(tail: &[u8]) -> LogPosition {
     let lines = tail.rsplit(|byte| *byte == b'\n');
     let mut indexes = lines.filter_map(|line| serde_json::from_slice::<Line>(line).ok()?.index);
-    let Some(index) = indexes.next() else { return Written::default() };
-    Written { index, lines: 1 + indexes.take_while(|earlier| *earlier == index).count() as u64 }
+    let Some(index) = indexes.next() else { return LogPosition::default() };
+    LogPosition { index, lines: 1 + indexes.take_while(|earlier| *earlier == index).count() as u64 }
 }
 
 #[cfg(test)]
@@ -254,16 +255,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_files_move_on_and_the_oldest_goes() {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let path = folder.path().join("audit.log");
+    fn rotation_deletes_the_oldest_file() {
+        let directory = tempfile::tempdir().expect("create a temporary directory");
+        let path = directory.path().join("audit.log");
         let lost = IntCounter::new("lost", "Lost.").expect("valid metric");
         for index in 0..20_u64 {
             // Dropping the writer flushes it, so each entry is a separate batch.
             let (writer, _) = Writer::open(&path, FILES * 70, 1, lost.clone()).expect("opened");
             writer.write(&serde_json::json!({ "index": index }));
         }
-        let mut names: Vec<_> = std::fs::read_dir(folder.path())
+        let mut names: Vec<_> = std::fs::read_dir(directory.path())
             .expect("read the directory")
             .map(|file| file.expect("a file").file_name())
             .collect();

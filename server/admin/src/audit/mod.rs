@@ -23,7 +23,7 @@ use quorate_core::request::ReadRequest;
 use quorate_core::state::{Answer, Applied, State};
 use serde::Serialize;
 
-use self::files::{Writer, Written};
+use self::files::{LogPosition, Writer};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::ApplyObserver;
@@ -68,7 +68,7 @@ pub struct Audit {
     writer: Arc<Writer>,
     environment: Environment,
     /// The Raft log position that the files had reached when they were opened.
-    written: Written,
+    written: LogPosition,
     /// How many lines of the entry at `written.index` have been replayed since the restart.
     repeated: Arc<AtomicU64>,
     has_reads: bool,
@@ -111,7 +111,7 @@ impl Audit {
 
     /// Returns whether the next line for log entry `index` is already in the files. This happens when a
     /// restarted member replays the tail of its log.
-    fn has(&self, index: u64) -> bool {
+    fn is_already_written(&self, index: u64) -> bool {
         index < self.written.index
             || index == self.written.index
                 && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
@@ -123,12 +123,12 @@ impl Audit {
     }
 
     /// Records that an administrative call was allowed or denied.
-    pub fn administration(&self, what: &'static str, identities: &[Identity], refusal: Option<ErrorKind>) {
+    pub fn administration(&self, what: &'static str, identities: &[Identity], rejection: Option<ErrorKind>) {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
             who: names(identities),
             what,
-            outcome: refusal.map_or_else(|| "allowed".into(), |kind| format!("{kind:?}")),
+            outcome: rejection.map_or_else(|| "allowed".into(), |kind| format!("{kind:?}")),
             ..Entry::default()
         });
     }
@@ -139,14 +139,14 @@ impl Audit {
         what: &'static str,
         identities: &[Identity],
         members: Vec<u64>,
-        refusal: Option<&Error>,
+        rejection: Option<&Error>,
     ) {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
             who: names(identities),
             what,
             members,
-            outcome: outcome(refusal),
+            outcome: outcome(rejection),
             ..Entry::default()
         });
     }
@@ -154,15 +154,15 @@ impl Audit {
 
 impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
-        let (zxid, refusal) = match (&applied.answer, &command.operation) {
+        let (zxid, rejection) = match (&applied.answer, &command.operation) {
             (Answer::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
             // A temporary rejection, for example by a quota, has no zxid.
             (Answer::Stale(error), Operation::Refused(_)) => (None, Some(error)),
             // In all other cases the command is a duplicate or has not taken effect yet.
             _ => return,
         };
-        if let Some(entry) = entry(command, &refusal, state.time())
-            && !self.has(index)
+        if let Some(entry) = entry(command, &rejection, state.time())
+            && !self.is_already_written(index)
         {
             self.writer.write(&Entry { zxid, index: Some(index), ..entry });
         }
@@ -178,12 +178,13 @@ impl ApplyObserver for Audit {
         reply: &ReadReply,
     ) {
         // Skip the member's internal reads, which have no identities.
-        let Some((what, path)) = reading(request).filter(|_| self.has_reads && !caller.is_empty()) else {
+        let Some((what, path)) = describe_read(request).filter(|_| self.has_reads && !caller.is_empty())
+        else {
             return;
         };
         let operations = match request {
             ReadRequest::Multi(parts) => {
-                let parts = parts.iter().filter_map(reading);
+                let parts = parts.iter().filter_map(describe_read);
                 parts.filter_map(|(what, path)| Some(Part { what, path: path? })).collect()
             }
             _ => Vec::new(),
@@ -201,12 +202,12 @@ impl ApplyObserver for Audit {
     }
 }
 
-fn outcome(refusal: Option<&Error>) -> String {
-    refusal.map_or_else(|| "done".into(), |error| format!("{:?}", error.kind))
+fn outcome(rejection: Option<&Error>) -> String {
+    rejection.map_or_else(|| "done".into(), |error| format!("{:?}", error.kind))
 }
 
 /// Returns the audit action and path of a read, or `None` for reads that reveal no node.
-fn reading(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
+fn describe_read(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
     let (what, path) = match request {
         ReadRequest::Get { path, .. } => ("get", path),
         ReadRequest::Exists { path, .. } => ("exists", path),
@@ -226,7 +227,7 @@ fn reading(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
 }
 
 /// Builds the audit entry for a command, or returns `None` for routine internal commands.
-fn entry<'a>(command: &'a Command, refusal: &Option<&Error>, time: Timestamp) -> Option<Entry<'a>> {
+fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) -> Option<Entry<'a>> {
     let (what, path) = match &command.operation {
         Operation::Create(Create { path, .. }) => ("create", Some(path)),
         Operation::Delete { path, .. } => ("delete", Some(path)),
@@ -264,7 +265,7 @@ fn entry<'a>(command: &'a Command, refusal: &Option<&Error>, time: Timestamp) ->
         what,
         path: path.map(String::as_str),
         operations,
-        outcome: outcome(*refusal),
+        outcome: outcome(*rejection),
         ..Entry::default()
     })
 }
@@ -340,9 +341,9 @@ mod tests {
     }
 
     #[test]
-    fn each_write_is_one_line_without_its_value_and_refusals_are_among_them() {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let path = folder.path().join("audit.log");
+    fn every_write_is_audited_without_its_value_even_if_rejected() {
+        let directory = tempfile::tempdir().expect("create a temporary directory");
+        let path = directory.path().join("audit.log");
         apply(&path, 0xc1, &[&[create("/a")], &[create("/a")], &[create("/b/c")]]);
         let mut lines = lines(&path);
         let cluster = "000000000000000000000000000000c1";
@@ -356,15 +357,15 @@ mod tests {
         assert_eq!(lines[0], first);
     }
 
-    fn places(path: &PathBuf) -> Vec<(u64, String)> {
-        let place = |line: &Value| Some((line["index"].as_u64()?, line["path"].as_str()?.to_owned()));
-        lines(path).iter().filter_map(place).collect()
+    fn indexed_paths(path: &PathBuf) -> Vec<(u64, String)> {
+        let indexed_path = |line: &Value| Some((line["index"].as_u64()?, line["path"].as_str()?.to_owned()));
+        lines(path).iter().filter_map(indexed_path).collect()
     }
 
     #[test]
-    fn a_member_that_applies_its_log_again_writes_nothing_twice_and_leaves_nothing_out() {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let path = folder.path().join("audit.log");
+    fn replaying_the_log_neither_duplicates_nor_omits_entries() {
+        let directory = tempfile::tempdir().expect("create a temporary directory");
+        let path = directory.path().join("audit.log");
         let last = [create("/b"), create("/c"), create("/d")];
         apply(&path, 1, &[&[create("/a")], &last]);
         let whole = std::fs::read_to_string(&path).expect("the file");
@@ -376,18 +377,18 @@ mod tests {
         {
             std::fs::write(&path, &whole[..killed_at]).expect("written");
             apply(&path, 1, &[&[create("/a")], &last, &[create("/e")]]);
-            assert_eq!(places(&path), all, "killed at {killed_at}");
+            assert_eq!(indexed_paths(&path), all, "killed at {killed_at}");
         }
     }
 
     #[test]
     fn another_cluster_gets_a_file_of_its_own() {
-        let folder = tempfile::tempdir().expect("create a temporary directory");
-        let path = folder.path().join("audit.log");
+        let directory = tempfile::tempdir().expect("create a temporary directory");
+        let path = directory.path().join("audit.log");
         apply(&path, 1, &[&[create("/a")], &[create("/b")]]);
         apply(&path, 2, &[&[create("/c")]]);
-        assert_eq!(places(&path), [(1, "/c".to_owned())]);
-        let before = folder.path().join("audit.log.1");
-        assert_eq!(places(&before), [(1, "/a".to_owned()), (2, "/b".to_owned())]);
+        assert_eq!(indexed_paths(&path), [(1, "/c".to_owned())]);
+        let before = directory.path().join("audit.log.1");
+        assert_eq!(indexed_paths(&before), [(1, "/a".to_owned()), (2, "/b".to_owned())]);
     }
 }

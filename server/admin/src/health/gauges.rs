@@ -41,8 +41,8 @@ impl Monitor {
             }
         }
         gauges.backups.reset();
-        for (name, reach) in self.backups.backups() {
-            gauges.backups.with_label_values(&[&name]).set(reach.time_ms / 1000);
+        for (name, progress) in self.backups.list() {
+            gauges.backups.with_label_values(&[&name]).set(progress.time_ms / 1000);
         }
         self.refresh_link_gauges();
         gauges.log_bytes.set(status.log_bytes as i64);
@@ -55,11 +55,11 @@ impl Monitor {
 
     /// Updates the gauges for open file descriptors and their limit.
     pub fn refresh_file_gauges(&self) {
-        let [open, may_be_open] = &self.coordinator.metrics().gauges.open_files;
+        let [open, open_max] = &self.coordinator.metrics().gauges.open_files;
         if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
             open.set(files.count() as i64);
         }
-        may_be_open.set(getrlimit(Resource::Nofile).current.map_or(i64::MAX, |most| most as i64));
+        open_max.set(getrlimit(Resource::Nofile).current.map_or(i64::MAX, |limit| limit as i64));
     }
 
     fn refresh_link_gauges(&self) {
@@ -71,11 +71,11 @@ impl Monitor {
         for (link, lag_ms) in &self.last_link_lags() {
             lags.with_label_values(&[link]).set(*lag_ms as f64 / 1000.0);
         }
-        for (link, standing) in self.links.known_links().unwrap_or_default() {
-            let is_connected = standing.is_some_and(|standing| standing.state == State::Connected);
+        for (link, link_status) in self.links.known_links().unwrap_or_default() {
+            let is_connected = link_status.is_some_and(|link_status| link_status.state == State::Connected);
             connected.with_label_values(&[&link.name]).set(is_connected.into());
-            let silent = self.links.import_counts(&link.name).stale_services;
-            stale.with_label_values(&[&link.name]).set(silent as i64);
+            let stale_services = self.links.import_counts(&link.name).stale_services;
+            stale.with_label_values(&[&link.name]).set(stale_services as i64);
         }
     }
 }

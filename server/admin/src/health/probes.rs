@@ -101,7 +101,7 @@ impl Monitor {
 
     /// Proposes an entry that changes no data, the way a client's write is proposed.
     pub(super) fn send_test_write(&self) {
-        if let Err(error) = self.coordinator.propose_for_nobody(Operation::DigestMark) {
+        if let Err(error) = self.coordinator.propose_without_waiting(Operation::DigestMark) {
             tracing::debug!(%error, "failed to queue a test write");
         }
     }

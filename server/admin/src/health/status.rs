@@ -24,7 +24,7 @@ const REMOVED_RUNNING_MAX: usize = 16;
 impl Monitor {
     /// Returns this member's status.
     pub fn status(&self) -> v1::StatusResponse {
-        let backups = self.backups.backups().into_iter().map(|(name, backup)| v1::Backup {
+        let backups = self.backups.list().into_iter().map(|(name, backup)| v1::Backup {
             name,
             time_ms: backup.time_ms,
             zxid: backup.zxid,

@@ -21,9 +21,9 @@ use super::values::Value;
 use crate::directory::News;
 
 /// Minimum interval between two messages to an importer.
-const PACE: Duration = Duration::from_secs(1);
+const SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between two messages. An empty message serves as a heartbeat.
-const SILENCE: Duration = Duration::from_secs(2);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Links {
     /// Allows the linked cluster named `to` to import `service`. With `stop`, revokes that permission.
@@ -40,9 +40,9 @@ impl Links {
         check_label("to", to)?;
         let path = service.export_path(to);
         if stop {
-            return self.withdraw(path, identities).await;
+            return self.revoke_export(path, identities).await;
         }
-        self.discovery.make_parents(service.export_parents(), identities).await?;
+        self.discovery.create_parents(service.export_parents(), identities).await?;
         let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
         match self.coordinator.write(identities.to_vec(), Operation::Create(create), None).await?.result {
             Err(error) if error.kind != ErrorKind::NodeExists => Err(error),
@@ -71,15 +71,15 @@ pub struct Importer {
     name: String,
     identities: Vec<Identity>,
     /// The services that the importer already has.
-    told: BTreeMap<ServiceName, Told>,
-    told_values: BTreeMap<String, Zxid>,
-    news: broadcast::Receiver<News>,
+    sent: BTreeMap<ServiceName, SentService>,
+    sent_values: BTreeMap<String, Zxid>,
+    notifications: broadcast::Receiver<News>,
     last: Option<Instant>,
 }
 
 /// The state of a service as last sent to the importer.
 #[derive(Debug, Default)]
-struct Told {
+struct SentService {
     version: Zxid,
     /// `None` if the importer received this version before it opened this stream.
     instances: Option<Vec<Arc<Entry>>>,
@@ -110,12 +110,13 @@ impl Importer {
         name: String,
         identities: Vec<Identity>,
         versions: BTreeMap<ServiceName, Zxid>,
-        told_values: BTreeMap<String, Zxid>,
+        sent_values: BTreeMap<String, Zxid>,
     ) -> Importer {
-        let told = versions.into_iter().map(|(name, version)| (name, Told { version, instances: None }));
-        let told = told.collect();
-        let news = links.discovery.follow_all();
-        Importer { links, name, identities, told, told_values, news, last: None }
+        let sent =
+            versions.into_iter().map(|(name, version)| (name, SentService { version, instances: None }));
+        let sent = sent.collect();
+        let notifications = links.discovery.follow_all();
+        Importer { links, name, identities, sent, sent_values, notifications, last: None }
     }
 
     /// Returns the next batch of changes. The batch is empty if nothing changes within the heartbeat
@@ -125,13 +126,13 @@ impl Importer {
     /// This member cannot reach a quorum, so its data may be stale.
     pub async fn next(&mut self) -> Result<Exported, Error> {
         if let Some(last) = self.last {
-            sleep_until(last + PACE).await;
+            sleep_until(last + SEND_INTERVAL).await;
             tokio::select! {
                 // A lagged receiver also means that something has changed.
-                _ = self.news.recv() => {}
-                () = sleep(SILENCE - PACE) => {}
+                _ = self.notifications.recv() => {}
+                () = sleep(HEARTBEAT_INTERVAL - SEND_INTERVAL) => {}
             }
-            while self.news.try_recv().is_ok() {}
+            while self.notifications.try_recv().is_ok() {}
         }
         self.links.discovery.wait_directory(Consistency::Linearizable).await?;
         let is_first = self.last.replace(Instant::now()).is_none();
@@ -139,27 +140,27 @@ impl Importer {
             self.links.discovery.with_catalog(|catalog| catalog.exported(&self.name).cloned().collect());
         let mut exported = Exported::default();
         let names: BTreeSet<&ServiceName> = services.iter().map(|service| service.name()).collect();
-        exported.removed = self.told.keys().filter(|name| !names.contains(name)).cloned().collect();
+        exported.removed = self.sent.keys().filter(|name| !names.contains(name)).cloned().collect();
         for name in &exported.removed {
-            self.told.remove(name);
+            self.sent.remove(name);
         }
         for service in &services {
             let (name, version) = (service.name().clone(), service.version());
-            let told = self.told.entry(name.clone()).or_default();
-            if told.version == version {
+            let sent = self.sent.entry(name.clone()).or_default();
+            if sent.version == version {
                 if is_first {
                     exported.unchanged.push((name, version));
                 }
                 continue;
             }
-            told.version = version;
+            sent.version = version;
             let own = service.entries().iter().filter(|entry| !entry.is_imported());
             let visible = self.links.discovery.visible(&name, own, &self.identities);
             let visible: Vec<Arc<Entry>> = visible.into_iter().cloned().collect();
             // Skip versions that leave the exported instances unchanged, such as a change of the policy or of
             // imports.
-            if told.instances.as_ref() != Some(&visible) {
-                told.instances = Some(visible.clone());
+            if sent.instances.as_ref() != Some(&visible) {
+                sent.instances = Some(visible.clone());
                 exported.put.push((name, version, visible));
             }
         }
@@ -170,15 +171,15 @@ impl Importer {
     fn compare_values(&mut self, exported: &mut Exported, is_first: bool) {
         let now = self.links.values_for(&self.name);
         exported.removed_values =
-            self.told_values.keys().filter(|name| !now.contains_key(*name)).cloned().collect();
-        self.told_values.retain(|name, _| now.contains_key(name));
+            self.sent_values.keys().filter(|name| !now.contains_key(*name)).cloned().collect();
+        self.sent_values.retain(|name, _| now.contains_key(name));
         for (name, version) in now {
-            if self.told_values.get(&name) == Some(&version) {
+            if self.sent_values.get(&name) == Some(&version) {
                 if is_first {
                     exported.unchanged_values.push((name, version));
                 }
             } else if let Some(value) = self.links.value(&name, &self.identities) {
-                self.told_values.insert(name.clone(), value.version);
+                self.sent_values.insert(name.clone(), value.version);
                 exported.values.push((name, value));
             }
         }

@@ -16,80 +16,84 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::Links;
 use super::imports::Change;
 use super::record::{Link, Standing, State};
-use super::stream::{Conversation, End, LinkConnector, SILENCE};
+use super::stream::{ImportStream, LinkConnector, RESPONSE_TIMEOUT, StreamError};
 use super::values::Mirroring;
 
 /// Clock skew above this many milliseconds is reported as a problem. Imports do not depend on the clocks.
-const CLOCKS_MS_MAX: u64 = 10_000;
-const CLOCKS_DIFFER: &str =
+const CLOCK_SKEW_MAX_MS: u64 = 10_000;
+const CLOCK_SKEW_PROBLEM: &str =
     "the clocks of the two clusters differ by more than ten seconds: check their time synchronization";
 /// Imported instances are marked stale when no remote member has responded for this long.
-const STALE: Duration = Duration::from_secs(10);
+const STALE_AFTER: Duration = Duration::from_secs(10);
 /// Pause before the next member is tried.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The leader's task that imports from one linked cluster.
 #[derive(Debug)]
-pub struct Follower {
+pub struct ImportTask {
     links: Links,
     connector: Arc<dyn LinkConnector>,
     link: Link,
-    standing: Standing,
+    status: Standing,
     /// When the last message from the linked cluster arrived.
-    heard: watch::Sender<Instant>,
+    last_contact: watch::Sender<Instant>,
 }
 
-impl Follower {
+impl ImportTask {
     /// Creates the task for `link`, resuming from its stored status.
     pub fn new(
         links: Links,
         connector: Arc<dyn LinkConnector>,
         link: Link,
-        standing: Option<Standing>,
-    ) -> Follower {
-        let heard = watch::Sender::new(Instant::now());
-        let standing = standing.unwrap_or_default();
-        if !standing.cluster.is_empty() {
+        status: Option<Standing>,
+    ) -> ImportTask {
+        let last_contact = watch::Sender::new(Instant::now());
+        let status = status.unwrap_or_default();
+        if !status.cluster.is_empty() {
             // Start the lag from the stored status, because the link may already have been down under the
             // previous leader.
-            let silent = match standing.state {
+            let down_ms = match status.state {
                 State::Connected | State::New => 0,
-                State::Silent | State::Refused => links.coordinator.replica().time().0 - standing.since_ms,
+                State::Silent | State::Refused => links.coordinator.replica().time().0 - status.since_ms,
             };
-            let reached = Duration::from_millis(silent.max(0).unsigned_abs());
+            let reached = Duration::from_millis(down_ms.max(0).unsigned_abs());
             let reached = Instant::now().checked_sub(reached);
             links.coordinator.replica().link_lags().reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
-        Follower { links, connector, link, standing, heard }
+        ImportTask { links, connector, link, status, last_contact }
     }
 
     /// Imports from the linked cluster until the future is dropped.
     pub async fn run(mut self) {
-        let marking = mark_when_silent(self.links.clone(), self.link.name.clone(), self.heard.subscribe());
+        let marking = mark_stale_when_unreachable(
+            self.links.clone(),
+            self.link.name.clone(),
+            self.last_contact.subscribe(),
+        );
         tokio::select! {
             () = marking => {}
-            () = self.converse() => {}
+            () = self.follow_endpoints() => {}
         }
     }
 
-    async fn converse(&mut self) {
+    async fn follow_endpoints(&mut self) {
         for endpoint in self.link.endpoints.clone().iter().cycle() {
             let (state, problem) = match self.follow(endpoint).await {
                 Ok(never) => match never {},
-                Err(End::Silent(why)) => (State::Silent, format!("{endpoint}: {why}")),
-                Err(End::Refused(why)) => (State::Refused, format!("{endpoint}: {why}")),
+                Err(StreamError::Unreachable(why)) => (State::Silent, format!("{endpoint}: {why}")),
+                Err(StreamError::Rejected(why)) => (State::Refused, format!("{endpoint}: {why}")),
             };
             // The failure of one remote member does not mean that its cluster is down, so record it only
             // after a timeout.
-            if state == State::Refused || self.heard.borrow().elapsed() > SILENCE {
-                self.note(Standing { state, problem, ..self.standing.clone() }).await;
+            if state == State::Refused || self.last_contact.borrow().elapsed() > RESPONSE_TIMEOUT {
+                self.store_status(Standing { state, problem, ..self.status.clone() }).await;
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_BACKOFF).await;
         }
     }
 
     /// Streams changes from the remote member at `endpoint` until the stream fails.
-    async fn follow(&mut self, endpoint: &str) -> Result<std::convert::Infallible, End> {
+    async fn follow(&mut self, endpoint: &str) -> Result<std::convert::Infallible, StreamError> {
         let known = self.links.imports_of(&self.link.name);
         let mirrored = self.links.mirrored(&self.link);
         let known_cluster = known.values().next().map(|state| format!("{:032x}", state.cluster));
@@ -111,76 +115,76 @@ impl Follower {
                 .collect(),
             known_cluster_id: known_cluster,
         };
-        let mut conversation =
-            Conversation::open(self.connector.as_ref(), endpoint, &self.link, request).await?;
+        let mut stream = ImportStream::open(self.connector.as_ref(), endpoint, &self.link, request).await?;
         // Collects the services of the initial sync. When it completes, any other imported service is no
         // longer exported.
-        let mut named = Some(BTreeSet::new());
+        let mut synced = Some(BTreeSet::new());
         let mut values = Mirroring::default();
         let mut too_large = BTreeMap::new();
         loop {
-            let mut message = conversation.next().await?;
-            self.recognise(&message)?;
-            let heard = Instant::now();
-            self.heard.send_replace(heard);
+            let mut message = stream.next().await?;
+            self.verify_cluster(&message)?;
+            let last_contact = Instant::now();
+            self.last_contact.send_replace(last_contact);
             let cluster = message.cluster_id.clone();
             let ahead = message.time_ms.abs_diff(self.links.coordinator.replica().time().0);
-            let mirrored = values.take_in(&self.links, &self.link, &mut message).await;
-            let problem = mirrored.map_err(unwritten)?;
-            self.take_in(message, &mut named, &mut too_large).await?;
+            let mirrored = values.apply_message(&self.links, &self.link, &mut message).await;
+            let problem = mirrored.map_err(write_error)?;
+            self.apply_message(message, &mut synced, &mut too_large).await?;
             // Imported data may be stale until the initial sync has completed.
-            if named.is_none() {
-                self.links.coordinator.replica().link_lags().reached(&self.link.name, heard);
+            if synced.is_none() {
+                self.links.coordinator.replica().link_lags().reached(&self.link.name, last_contact);
             }
             let problem = problem.or_else(|| too_large.values().next().cloned());
-            let clocks = (ahead > CLOCKS_MS_MAX).then(|| CLOCKS_DIFFER.to_owned());
+            let clocks = (ahead > CLOCK_SKEW_MAX_MS).then(|| CLOCK_SKEW_PROBLEM.to_owned());
             let problem = problem.or(clocks).unwrap_or_default();
             let endpoint = endpoint.to_owned();
-            self.note(Standing { state: State::Connected, problem, cluster, endpoint, since_ms: 0 }).await;
+            self.store_status(Standing { state: State::Connected, problem, cluster, endpoint, since_ms: 0 })
+                .await;
         }
     }
 
     /// Rejects a response from the wrong cluster: this cluster itself, an unexpected one, or one that another
     /// link already imports from.
-    fn recognise(&self, message: &v1::FollowResponse) -> Result<(), End> {
+    fn verify_cluster(&self, message: &v1::FollowResponse) -> Result<(), StreamError> {
         let name = &self.link.name;
-        let there = &message.cluster_id;
+        let remote_id = &message.cluster_id;
         let own = format!("{:032x}", self.links.coordinator.replica().cluster());
-        if *there == own {
-            return Err(End::Refused(format!(
+        if *remote_id == own {
+            return Err(StreamError::Rejected(format!(
                 "the link points to this cluster itself; run: quorate link remove {name}"
             )));
         }
-        let known = &self.standing.cluster;
-        if !known.is_empty() && known != there && !message.former_cluster_ids.contains(known) {
-            return Err(End::Refused(format!(
-                "the endpoint belongs to cluster {there}, expected {known}; if this is intended, run: quorate link create {name} … --replace"
+        let known = &self.status.cluster;
+        if !known.is_empty() && known != remote_id && !message.former_cluster_ids.contains(known) {
+            return Err(StreamError::Rejected(format!(
+                "the endpoint belongs to cluster {remote_id}, expected {known}; if this is intended, run: quorate link create {name} … --replace"
             )));
         }
         let links = self.links.known_links().unwrap_or_default();
         // If two links point to the same cluster, the one that connected first wins, and then the lower name.
         let is_earlier =
-            |link: &Link| link.name < *name || self.standing.cluster.is_empty() && link.name != *name;
-        let twin = links.iter().find(|(link, standing)| {
-            is_earlier(link) && standing.as_ref().is_some_and(|standing| standing.cluster == *there)
+            |link: &Link| link.name < *name || self.status.cluster.is_empty() && link.name != *name;
+        let duplicate = links.iter().find(|(link, status)| {
+            is_earlier(link) && status.as_ref().is_some_and(|status| status.cluster == *remote_id)
         });
-        match twin {
-            Some((twin, _)) => Err(End::Refused(format!(
+        match duplicate {
+            Some((duplicate, _)) => Err(StreamError::Rejected(format!(
                 "link {} already points to the same cluster: remove one of them with `quorate link remove`",
-                twin.name
+                duplicate.name
             ))),
             None => Ok(()),
         }
     }
 
-    async fn take_in(
+    async fn apply_message(
         &self,
         message: v1::FollowResponse,
-        named: &mut Option<BTreeSet<ServiceName>>,
+        synced: &mut Option<BTreeSet<ServiceName>>,
         too_large: &mut BTreeMap<ServiceName, String>,
-    ) -> Result<(), End> {
+    ) -> Result<(), StreamError> {
         let malformed =
-            |why: String| End::Refused(format!("invalid response from the linked cluster: {why}"));
+            |why: String| StreamError::Rejected(format!("invalid response from the linked cluster: {why}"));
         let cluster =
             u128::from_str_radix(&message.cluster_id, 16).map_err(|error| malformed(error.to_string()))?;
         let mut changes = BTreeMap::new();
@@ -188,8 +192,8 @@ impl Follower {
             let service = exported.service.unwrap_or_default();
             let name = ServiceName::new(&service.namespace, &service.service);
             let name = name.map_err(|error| malformed(error.detail))?;
-            if let Some(named) = named {
-                named.insert(name.clone());
+            if let Some(synced) = synced {
+                synced.insert(name.clone());
             }
             if exported.unchanged {
                 changes.insert(name, Change::Unmark);
@@ -212,12 +216,12 @@ impl Follower {
         }
         let known = self.links.imports_of(&self.link.name);
         if message.complete
-            && let Some(named) = named.take()
+            && let Some(synced) = synced.take()
         {
-            let gone = known.keys().filter(|name| !named.contains(name));
+            let gone = known.keys().filter(|name| !synced.contains(name));
             changes.extend(gone.map(|name| (name.clone(), Change::Remove)));
         }
-        if named.is_none() {
+        if synced.is_none() {
             // Clear stale marks that were set while this message was in flight.
             let marked = known.iter().filter(|(_, state)| state.stale_since.is_some());
             for (name, _) in marked {
@@ -226,36 +230,36 @@ impl Follower {
         }
         too_large.retain(|name, _| !changes.contains_key(name));
         let write = self.links.import(&self.link.name, changes);
-        too_large.extend(write.await.map_err(unwritten)?);
+        too_large.extend(write.await.map_err(write_error)?);
         Ok(())
     }
 
     /// Logs and stores the link's status if it has changed.
-    async fn note(&mut self, standing: Standing) {
+    async fn store_status(&mut self, status: Standing) {
         let is_same = |one: &Standing, other: &Standing| {
             (one.state, &one.problem, &one.cluster, &one.endpoint)
                 == (other.state, &other.problem, &other.cluster, &other.endpoint)
         };
         // Each remote endpoint may fail with a different error, so do not rewrite the status while the link
         // stays unreachable.
-        let goes_on = standing.state == State::Silent && self.standing.state == State::Silent;
-        if is_same(&standing, &self.standing) || goes_on {
+        let still_unreachable = status.state == State::Silent && self.status.state == State::Silent;
+        if is_same(&status, &self.status) || still_unreachable {
             return;
         }
-        let since_ms = match standing.state == self.standing.state {
-            true => self.standing.since_ms,
+        let since_ms = match status.state == self.status.state {
+            true => self.status.since_ms,
             false => self.links.coordinator.replica().time().0,
         };
-        let standing = Standing { since_ms, ..standing };
+        let status = Standing { since_ms, ..status };
         let link = &self.link.name;
-        match standing.state {
+        match status.state {
             State::Connected => {
-                tracing::info!(link, endpoint = standing.endpoint, "connected to linked cluster")
+                tracing::info!(link, endpoint = status.endpoint, "connected to linked cluster")
             }
-            _ => tracing::warn!(link, "cannot import from linked cluster: {}", standing.problem),
+            _ => tracing::warn!(link, "cannot import from linked cluster: {}", status.problem),
         }
-        let data = serde_json::to_vec(&standing).ok().map(Into::into);
-        let path = self.link.standing_path();
+        let data = serde_json::to_vec(&status).ok().map(Into::into);
+        let path = self.link.status_path();
         let create = Create {
             path: path.clone(),
             data: data.clone(),
@@ -269,7 +273,7 @@ impl Follower {
             let operation = Operation::Multi(vec![MultiOperation::Guard(unchanged.clone()), write]);
             let written = self.links.coordinator.write(vec![Identity::superuser()], operation, None).await;
             if written.is_ok_and(|reply| reply.result.is_ok()) {
-                self.standing = standing;
+                self.status = status;
                 return;
             }
         }
@@ -277,10 +281,10 @@ impl Follower {
 }
 
 /// Converts the error from writing imported data to the local log into a stream error.
-fn unwritten(error: Error) -> End {
+fn write_error(error: Error) -> StreamError {
     match error.kind.is_retryable() {
-        true => End::Silent(format!("failed to write imported data: {error}")),
-        false => End::Refused(format!("this cluster rejected the imported data: {error}")),
+        true => StreamError::Unreachable(format!("failed to write imported data: {error}")),
+        false => StreamError::Rejected(format!("this cluster rejected the imported data: {error}")),
     }
 }
 
@@ -288,13 +292,13 @@ fn version(name: &ServiceName, version: u64) -> v1::ServiceVersion {
     v1::ServiceVersion { namespace: name.namespace().into(), service: name.service().into(), version }
 }
 
-/// Marks a link's imported instances as stale whenever the linked cluster has been unreachable for [`STALE`].
-async fn mark_when_silent(links: Links, link: String, mut heard: watch::Receiver<Instant>) {
+/// Marks a link's imported instances as stale whenever the linked cluster has been unreachable for [`STALE_AFTER`].
+async fn mark_stale_when_unreachable(links: Links, link: String, mut last_contact: watch::Receiver<Instant>) {
     loop {
-        let last = *heard.borrow_and_update();
+        let last = *last_contact.borrow_and_update();
         tokio::select! {
-            () = sleep_until(last + STALE) => {}
-            changed = heard.changed() => match changed {
+            () = sleep_until(last + STALE_AFTER) => {}
+            changed = last_contact.changed() => match changed {
                 Ok(()) => continue,
                 Err(_) => return,
             },
@@ -306,12 +310,12 @@ async fn mark_when_silent(links: Links, link: String, mut heard: watch::Receiver
         match links.import(&link, changes).await {
             Ok(_) => {
                 tracing::warn!(link, services, "linked cluster is unreachable; marked its instances stale");
-                if heard.changed().await.is_err() {
+                if last_contact.changed().await.is_err() {
                     return;
                 }
             }
             // The write failed, for example because this cluster has no quorum. Retry.
-            Err(_) => sleep(AGAIN).await,
+            Err(_) => sleep(RETRY_BACKOFF).await,
         }
     }
 }

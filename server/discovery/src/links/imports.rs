@@ -20,9 +20,9 @@ use super::{Links, create_readable, delete};
 const SERVICES_MAX: usize = 500;
 const BYTES_MAX: usize = 1 << 20;
 /// Maximum attempts for a transaction that conflicts with concurrent writes.
-const TRIES: usize = 8;
+const ATTEMPTS_MAX: usize = 8;
 /// A linked cluster's instances are removed after they have been stale for this long.
-const FORGOTTEN: Duration = Duration::from_secs(24 * 3600);
+const REMOVE_AFTER: Duration = Duration::from_secs(24 * 3600);
 
 /// A change to one imported service.
 #[derive(Clone, Debug)]
@@ -113,17 +113,17 @@ impl Links {
                 bytes <= BYTES_MAX
             };
             let count = left.iter().take(SERVICES_MAX).take_while(fits).count().max(1);
-            let part: Vec<(ServiceName, Change)> = left.drain(..count).collect();
-            self.write_part(link, &part).await?;
+            let batch: Vec<(ServiceName, Change)> = left.drain(..count).collect();
+            self.write_batch(link, &batch).await?;
         }
         Ok(too_large)
     }
 
-    async fn write_part(&self, link: &str, part: &[(ServiceName, Change)]) -> Result<(), Error> {
+    async fn write_batch(&self, link: &str, batch: &[(ServiceName, Change)]) -> Result<(), Error> {
         let mut last = Error::from(ErrorKind::Overloaded);
-        for _ in 0..TRIES {
+        for _ in 0..ATTEMPTS_MAX {
             let mut made = BTreeSet::new();
-            let operations: Vec<MultiOperation> = part
+            let operations: Vec<MultiOperation> = batch
                 .iter()
                 .flat_map(|(name, change)| self.operations(link, name, change, &mut made))
                 .collect();
@@ -160,15 +160,15 @@ impl Links {
     ) -> Vec<MultiOperation> {
         let path = name.import_path(link);
         let mark = format!("{path}/stale");
-        let (standing, is_marked) = (self.data_of(&path), self.data_of(&mark).is_some());
+        let (stored, is_marked) = (self.data_of(&path), self.data_of(&mark).is_some());
         match change {
             Change::Put(import, data) => {
                 let data = data.clone();
                 let mut operations = Vec::new();
-                match standing {
+                match stored {
                     // Skip a change of the version alone. Otherwise two clusters that import from each other
                     // would write forever.
-                    Some(standing) if is_same(standing.as_deref(), import) => {}
+                    Some(stored) if is_same(stored.as_deref(), import) => {}
                     Some(_) => {
                         operations.push(MultiOperation::SetData {
                             path: path.clone(),
@@ -190,10 +190,10 @@ impl Links {
                 operations.extend(is_marked.then(|| delete(mark)));
                 operations
             }
-            Change::Remove if standing.is_some() => {
+            Change::Remove if stored.is_some() => {
                 is_marked.then(|| delete(mark)).into_iter().chain([delete(path)]).collect()
             }
-            Change::MarkStale if standing.is_some() && !is_marked => {
+            Change::MarkStale if stored.is_some() && !is_marked => {
                 vec![create_empty(mark, CreateMode::Persistent)]
             }
             Change::Unmark if is_marked => vec![delete(mark)],
@@ -211,20 +211,21 @@ impl Links {
 
     /// Removes services imported through links that no longer exist, and services that have been stale for a
     /// day.
-    pub(super) async fn forget_imports(&self, links: &[&str]) {
+    pub(super) async fn remove_expired_imports(&self, links: &[&str]) {
         let now = self.coordinator.replica().time().0;
-        let is_over = |link: &str, state: &ImportState| {
+        let is_expired = |link: &str, state: &ImportState| {
             // A stale mark with a time of 0 has an unknown age, so it does not count as expired.
             let since = state.stale_since.filter(|since| since.0 > 0);
-            !links.contains(&link) || since.is_some_and(|since| now - since.0 > FORGOTTEN.as_millis() as i64)
+            !links.contains(&link)
+                || since.is_some_and(|since| now - since.0 > REMOVE_AFTER.as_millis() as i64)
         };
-        let mut over: BTreeMap<String, BTreeMap<ServiceName, Change>> = BTreeMap::new();
+        let mut expired: BTreeMap<String, BTreeMap<ServiceName, Change>> = BTreeMap::new();
         self.discovery.with_catalog(|catalog| {
-            for (name, link, _) in catalog.imports().filter(|(_, link, state)| is_over(link, state)) {
-                over.entry(link.to_owned()).or_default().insert(name.clone(), Change::Remove);
+            for (name, link, _) in catalog.imports().filter(|(_, link, state)| is_expired(link, state)) {
+                expired.entry(link.to_owned()).or_default().insert(name.clone(), Change::Remove);
             }
         });
-        for (link, changes) in over {
+        for (link, changes) in expired {
             let services = changes.len();
             match self.import(&link, changes).await {
                 Ok(_) => tracing::info!(link, services, "removed the instances of a linked cluster"),
@@ -236,9 +237,9 @@ impl Links {
     }
 }
 
-fn is_same(standing: Option<&[u8]>, import: &Import) -> bool {
-    Import::decode(standing.unwrap_or_default())
-        .is_ok_and(|standing| (standing.cluster, &standing.instances) == (import.cluster, &import.instances))
+fn is_same(stored: Option<&[u8]>, import: &Import) -> bool {
+    Import::decode(stored.unwrap_or_default())
+        .is_ok_and(|stored| (stored.cluster, &stored.instances) == (import.cluster, &import.instances))
 }
 
 fn create_empty(path: String, mode: CreateMode) -> MultiOperation {

@@ -36,7 +36,7 @@ use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::znode::CreateMode;
 use tokio::time::{Instant, sleep};
 
-use self::follower::Follower;
+use self::follower::ImportTask;
 use self::record::{Link, Standing};
 use self::stream::LinkConnector;
 use crate::Discovery;
@@ -44,9 +44,9 @@ use quorate_coordination::Coordinator;
 use quorate_runtime::tasks::TaskGuard;
 
 /// How long creating a link waits for a new cluster's first upgrade.
-const FIRST_UPGRADE: Duration = Duration::from_secs(5);
+const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks for added, changed and removed links.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Manages links to other clusters, and the services and configuration that cross them. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -74,8 +74,8 @@ impl Links {
         let link = link.complete()?;
         let knows_links = || self.coordinator.local().with_state(|state| state.rules().knows_links());
         // A new cluster upgrades its cluster version automatically, shortly after it starts.
-        let founded = Instant::now();
-        while !knows_links() && founded.elapsed() < FIRST_UPGRADE {
+        let started = Instant::now();
+        while !knows_links() && started.elapsed() < FIRST_UPGRADE_TIMEOUT {
             sleep(Duration::from_millis(100)).await;
         }
         if !knows_links() {
@@ -93,10 +93,10 @@ impl Links {
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
             // The new link may point to a different cluster, so delete the status, which pins the cluster id.
-            Some((_, standing)) => {
-                let forget = delete(link.standing_path());
+            Some((_, status)) => {
+                let forget = delete(link.status_path());
                 let set = MultiOperation::SetData { path: link.path(), data, version: -1 };
-                standing.is_some().then_some(forget).into_iter().chain([set]).collect()
+                status.is_some().then_some(forget).into_iter().chain([set]).collect()
             }
             None => {
                 let (acl, mode) = (AclEntry::open(), CreateMode::Persistent);
@@ -117,7 +117,7 @@ impl Links {
     /// `NoNode` if the link does not exist.
     pub async fn remove_link(&self, name: &str) -> Result<(), Error> {
         let link = Link { name: name.to_owned(), ..Link::default() };
-        self.keep_values(&link).await?;
+        self.release_mirrored_values(&link).await?;
         let all = Operation::DeleteRecursive { path: link.path(), version: -1, limit: 100_000 };
         match self.coordinator.write(vec![Identity::superuser()], all, None).await?.result {
             Err(error) if error.kind == ErrorKind::NoNode => Err(Error::new(
@@ -156,18 +156,18 @@ impl Links {
             // Skip nodes that are not valid link records, such as manually written ones.
             let link = child.data.and_then(|data| serde_json::from_slice::<Link>(&data).ok());
             let Some(link) = link.map(|link| Link { name: child.name, changed, ..link }) else { continue };
-            let standing =
-                match self.coordinator.peek(&ReadRequest::Get { path: link.standing_path(), watch: None }) {
+            let status =
+                match self.coordinator.peek(&ReadRequest::Get { path: link.status_path(), watch: None }) {
                     Ok(ReadResult::Data { data: Some(data), .. }) => serde_json::from_slice(&data).ok(),
                     _ => None,
                 };
-            links.push((link, standing));
+            links.push((link, status));
         }
         Ok(links)
     }
 
     /// Revokes an export by deleting its node. Succeeds if the node does not exist.
-    async fn withdraw(&self, path: String, identities: &[Identity]) -> Result<(), Error> {
+    async fn revoke_export(&self, path: String, identities: &[Identity]) -> Result<(), Error> {
         let delete = Operation::Delete { path, version: -1 };
         match self.coordinator.write(identities.to_vec(), delete, None).await?.result {
             Err(error) if error.kind != ErrorKind::NoNode => Err(error),
@@ -188,19 +188,19 @@ impl Links {
         loop {
             if let Ok(links) = self.known_links() {
                 running.retain(|_, (link, _)| links.iter().any(|(known, _)| known == link));
-                for (link, standing) in &links {
+                for (link, status) in &links {
                     if !running.contains_key(&link.name) {
                         let follower =
-                            Follower::new(self.clone(), connector.clone(), link.clone(), standing.clone());
+                            ImportTask::new(self.clone(), connector.clone(), link.clone(), status.clone());
                         let task = TaskGuard::spawn("link", follower.run());
                         running.insert(link.name.clone(), (link.clone(), task));
                     }
                 }
                 let names: Vec<&str> = links.iter().map(|(link, _)| link.name.as_str()).collect();
                 self.coordinator.replica().link_lags().keep(&names);
-                self.forget_imports(&names).await;
+                self.remove_expired_imports(&names).await;
             }
-            self.coordinator.replica().beat().next(LOOK).await;
+            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
         }
     }
 }

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 /// Maximum number of endpoints per link.
 const ENDPOINTS_MAX: usize = 32;
 /// Maximum size of a link's CA certificates, in bytes.
-const AUTHORITIES_BYTES_MAX: usize = 256 * 1024;
+const CA_BYTES_MAX: usize = 256 * 1024;
 
 /// The configuration of a link to another cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,14 +60,12 @@ impl Link {
             let count = self.endpoints.len();
             return Err(bad(format!("link.endpoints: {count}, must be 1 to {ENDPOINTS_MAX}")));
         }
-        if self.authorities.len() > AUTHORITIES_BYTES_MAX {
-            let detail = format!(
-                "bytes of link.authorities: {}, at most {AUTHORITIES_BYTES_MAX}",
-                self.authorities.len()
-            );
+        if self.authorities.len() > CA_BYTES_MAX {
+            let detail =
+                format!("bytes of link.authorities: {}, at most {CA_BYTES_MAX}", self.authorities.len());
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
-        self.believed()?;
+        self.trusted_cas()?;
         let is_encrypted = !self.authorities.is_empty() || !self.server_name.is_empty();
         let scheme = if is_encrypted { "https" } else { "http" };
         for endpoint in &mut self.endpoints {
@@ -98,7 +96,7 @@ impl Link {
     ///
     /// # Errors
     /// `BadArguments` if the text contains no valid PEM certificate.
-    pub fn believed(&self) -> Result<Option<RootCertStore>, Error> {
+    pub fn trusted_cas(&self) -> Result<Option<RootCertStore>, Error> {
         if self.authorities.is_empty() {
             return Ok(None);
         }
@@ -122,7 +120,7 @@ impl Link {
     }
 
     /// Returns the path of the node that stores the link's status.
-    pub fn standing_path(&self) -> String {
+    pub fn status_path(&self) -> String {
         format!("{}/standing", self.path())
     }
 }
@@ -167,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_link_lacks_is_named() {
+    fn validation_names_the_invalid_field() {
         let link = Link {
             name: "west".into(),
             own_name: "east".into(),
@@ -179,7 +177,7 @@ mod tests {
         let encrypted =
             Link { server_name: "west.example".into(), endpoints: vec!["a:1".into()], ..link.clone() };
         assert_eq!(encrypted.complete().expect("a valid link").endpoints, ["https://a:1"]);
-        for (bad, said) in [
+        for (bad, expected) in [
             (Link { name: "West".into(), ..link.clone() }, "link.name"),
             (Link { own_name: "west".into(), ..link.clone() }, "own_name: west"),
             (Link { endpoints: Vec::new(), ..link.clone() }, "link.endpoints: 0"),
@@ -188,8 +186,8 @@ mod tests {
             (Link { authorities: "hello".into(), ..link.clone() }, "no PEM file"),
             (Link { server_name: "w".into(), ..link.clone() }, "plain text"),
         ] {
-            let error = bad.complete().expect_err(said);
-            assert!(error.detail.contains(said), "{error}");
+            let error = bad.complete().expect_err(expected);
+            assert!(error.detail.contains(expected), "{error}");
         }
     }
 }

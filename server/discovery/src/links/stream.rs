@@ -21,29 +21,29 @@ use super::record::Link;
 use quorate_transport::security::link_dialer::LinkDialer;
 
 /// If a remote member sends nothing for this long, the next endpoint is tried.
-pub const SILENCE: Duration = Duration::from_secs(5);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of one response message, in bytes.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 
 /// The reason why a stream ended.
 #[derive(Debug)]
-pub enum End {
+pub enum StreamError {
     /// The remote member is unreachable or unavailable. Another member may respond.
-    Silent(String),
+    Unreachable(String),
     /// The link is misconfigured, or one of the clusters rejected it.
-    Refused(String),
+    Rejected(String),
 }
 
-impl From<Status> for End {
-    fn from(status: Status) -> End {
+impl From<Status> for StreamError {
+    fn from(status: Status) -> StreamError {
         match status.code() {
             Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition => {
-                End::Refused(error_from_status(&status).detail)
+                StreamError::Rejected(error_from_status(&status).detail)
             }
-            Code::Unimplemented => End::Refused(
+            Code::Unimplemented => StreamError::Rejected(
                 "the linked cluster runs a release that does not support links: upgrade it".into(),
             ),
-            code => End::Silent(match status.message() {
+            code => StreamError::Unreachable(match status.message() {
                 "" => format!("{code:?}"),
                 message => message.to_owned(),
             }),
@@ -52,7 +52,7 @@ impl From<Status> for End {
 }
 
 /// The responses of one `Links.Follow` call.
-pub type Responses = BoxStream<'static, Result<v1::FollowResponse, End>>;
+pub type Responses = BoxStream<'static, Result<v1::FollowResponse, StreamError>>;
 
 /// Calls `Links.Follow` on a member of a linked cluster: over gRPC, or in the simulator. The caller enforces the
 /// timeouts.
@@ -63,7 +63,7 @@ pub trait LinkConnector: Send + Sync + fmt::Debug + 'static {
         endpoint: &'a str,
         link: &'a Link,
         request: v1::FollowRequest,
-    ) -> BoxFuture<'a, Result<Responses, End>>;
+    ) -> BoxFuture<'a, Result<Responses, StreamError>>;
 }
 
 impl LinkConnector for LinkDialer {
@@ -72,33 +72,34 @@ impl LinkConnector for LinkDialer {
         endpoint: &'a str,
         link: &'a Link,
         request: v1::FollowRequest,
-    ) -> BoxFuture<'a, Result<Responses, End>> {
+    ) -> BoxFuture<'a, Result<Responses, StreamError>> {
         Box::pin(async move {
-            let uri: Uri =
-                endpoint.parse().map_err(|error| End::Refused(format!("invalid endpoint: {error}")))?;
-            let believed = link.believed().map_err(|error| End::Refused(error.detail))?;
-            let way = self.way(&uri, believed, &link.server_name).map_err(End::Refused)?;
+            let uri: Uri = endpoint
+                .parse()
+                .map_err(|error| StreamError::Rejected(format!("invalid endpoint: {error}")))?;
+            let trusted_cas = link.trusted_cas().map_err(|error| StreamError::Rejected(error.detail))?;
+            let way = self.way(&uri, trusted_cas, &link.server_name).map_err(StreamError::Rejected)?;
             // The dialer performs the TLS handshake itself, so tonic is given a plain-text URL.
             let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
             let endpoint = Endpoint::from_shared(format!("http://{authority}"));
-            let endpoint = endpoint.map_err(|error| End::Refused(error.to_string()))?;
+            let endpoint = endpoint.map_err(|error| StreamError::Rejected(error.to_string()))?;
             let connector = service_fn(move |_: Uri| {
                 let way = way.clone();
                 async move { way.connect().await.map(TokioIo::new) }
             });
             let channel = endpoint.connect_with_connector(connector).await;
-            let channel = channel.map_err(|error| End::Silent(cause(&error)))?;
+            let channel = channel.map_err(|error| StreamError::Unreachable(cause(&error)))?;
             let mut client = LinksClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
             let responses = client.follow(request).await?.into_inner();
-            Ok(responses.map_err(End::from).boxed())
+            Ok(responses.map_err(StreamError::from).boxed())
         })
     }
 }
 
 /// An open `Links.Follow` stream, with a timeout on each message.
-pub struct Conversation(Responses);
+pub struct ImportStream(Responses);
 
-impl Conversation {
+impl ImportStream {
     /// Connects to `endpoint` and requests the linked cluster's exports.
     ///
     /// # Errors
@@ -108,19 +109,20 @@ impl Conversation {
         endpoint: &str,
         link: &Link,
         request: v1::FollowRequest,
-    ) -> Result<Conversation, End> {
-        let responses = timeout(SILENCE, connector.follow(endpoint, link, request)).await;
-        Ok(Conversation(responses.map_err(|_| End::Silent("connection timed out".into()))??))
+    ) -> Result<ImportStream, StreamError> {
+        let responses = timeout(RESPONSE_TIMEOUT, connector.follow(endpoint, link, request)).await;
+        Ok(ImportStream(responses.map_err(|_| StreamError::Unreachable("connection timed out".into()))??))
     }
 
     /// Waits for the next message.
     ///
     /// # Errors
     /// The stream failed, timed out or was closed.
-    pub async fn next(&mut self) -> Result<v1::FollowResponse, End> {
-        let message = timeout(SILENCE, self.0.next()).await;
-        let message = message.map_err(|_| End::Silent("timed out waiting for a response".into()))?;
-        message.ok_or_else(|| End::Silent("the remote member closed the stream".into()))?
+    pub async fn next(&mut self) -> Result<v1::FollowResponse, StreamError> {
+        let message = timeout(RESPONSE_TIMEOUT, self.0.next()).await;
+        let message =
+            message.map_err(|_| StreamError::Unreachable("timed out waiting for a response".into()))?;
+        message.ok_or_else(|| StreamError::Unreachable("the remote member closed the stream".into()))?
     }
 }
 

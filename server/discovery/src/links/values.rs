@@ -57,7 +57,7 @@ impl Links {
         configuration::path(prefix)?;
         let path = format!("{EXPORTS}/{to}/{prefix}");
         if stop {
-            return self.withdraw(path, identities).await;
+            return self.revoke_export(path, identities).await;
         }
         let above = ["/quorate".to_owned(), EXPORTS.to_owned(), format!("{EXPORTS}/{to}"), path];
         self.coordinator.make_nodes(above.map(|path| (path, CreateMode::Persistent)), identities).await
@@ -132,10 +132,10 @@ impl Links {
         let path = configuration::path(name)?;
         let is_marked = self.is_mirrored(link, name);
         let Some((last, contents)) = value.revisions.last() else { return Ok(()) };
-        let wanted = i32::try_from(*last).unwrap_or(i32::MAX) - 1;
+        let target_version = i32::try_from(*last).unwrap_or(i32::MAX) - 1;
         loop {
-            let standing = self.version(&path);
-            if standing.is_some() && !is_marked {
+            let stored = self.version(&path);
+            if stored.is_some() && !is_marked {
                 let detail = format!(
                     "cannot mirror configuration value {name}: a value of that name already exists; remove it with \
                      `quorate delete -r {path}`"
@@ -147,8 +147,8 @@ impl Links {
                 self.children(&path, false).into_iter().map(|child| child.name).collect();
             // If the local version is ahead, the linked cluster was restored from a backup, so recreate the
             // node.
-            let mut version = standing.filter(|version| *version <= wanted);
-            if standing.is_some() && version.is_none() {
+            let mut version = stored.filter(|version| *version <= target_version);
+            if stored.is_some() && version.is_none() {
                 operations.extend(kept.iter().map(|revision| delete(format!("{path}/{revision}"))));
                 operations.push(delete(path.clone()));
                 kept.clear();
@@ -162,7 +162,7 @@ impl Links {
                 version = Some(0);
             }
             let now = version.unwrap_or(0);
-            let next = wanted.min(now.saturating_add(SETS_MAX));
+            let next = target_version.min(now.saturating_add(SETS_MAX));
             for step in now..next {
                 // The earlier sets only increment the version, so only the last one carries data.
                 let data = (step + 1 == next).then(|| contents.clone());
@@ -181,7 +181,7 @@ impl Links {
                 .write(vec![Identity::superuser()], Operation::Multi(operations), None)
                 .await?
                 .result?;
-            if next == wanted {
+            if next == target_version {
                 return Ok(());
             }
         }
@@ -192,9 +192,8 @@ impl Links {
         let path = configuration::path(name)?;
         let revisions =
             self.children(&path, false).into_iter().map(|child| delete(format!("{path}/{}", child.name)));
-        let standing = self.version(&path).map(|_| delete(path.clone()));
-        let operations =
-            revisions.chain(standing).chain([delete(format!("{}/{name}", marks(link)))]).collect();
+        let stored = self.version(&path).map(|_| delete(path.clone()));
+        let operations = revisions.chain(stored).chain([delete(format!("{}/{name}", marks(link)))]).collect();
         self.coordinator
             .write(vec![Identity::superuser()], Operation::Multi(operations), None)
             .await?
@@ -204,7 +203,7 @@ impl Links {
 
     /// Makes the values mirrored through `link` writable, so that this cluster owns them once the link is
     /// removed.
-    pub(super) async fn keep_values(&self, link: &Link) -> Result<(), Error> {
+    pub(super) async fn release_mirrored_values(&self, link: &Link) -> Result<(), Error> {
         for name in self.mirrored(link).into_keys() {
             let path = configuration::path(&name)?;
             let revisions =
@@ -259,7 +258,7 @@ fn list(path: &str, with_data: bool) -> ReadRequest {
 #[derive(Debug, Default)]
 pub(super) struct Mirroring {
     /// The values seen during the initial sync. When it completes, any other mirrored value is removed.
-    named: BTreeSet<String>,
+    synced: BTreeSet<String>,
     is_complete: bool,
     /// Values that have not been written yet, for example because a local value has the same name.
     waiting: BTreeMap<String, Value>,
@@ -271,7 +270,7 @@ impl Mirroring {
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
-    pub(super) async fn take_in(
+    pub(super) async fn apply_message(
         &mut self,
         links: &Links,
         link: &Link,
@@ -280,11 +279,14 @@ impl Mirroring {
         for exported in std::mem::take(&mut message.values) {
             let v1::ValueVersion { name, version } = exported.value.unwrap_or_default();
             if !self.is_complete {
-                self.named.insert(name.clone());
+                self.synced.insert(name.clone());
             }
             if !exported.unchanged {
-                let revisions =
-                    exported.revisions.into_iter().map(|told| (told.revision, told.data)).collect();
+                let revisions = exported
+                    .revisions
+                    .into_iter()
+                    .map(|received| (received.revision, received.data))
+                    .collect();
                 self.waiting.insert(name, Value { version: Zxid(version), revisions });
             }
         }
@@ -292,8 +294,8 @@ impl Mirroring {
         if message.complete && !self.is_complete {
             self.is_complete = true;
             let known = links.mirrored(link).into_keys();
-            gone.extend(known.filter(|name| !self.named.contains(name)));
-            self.named.clear();
+            gone.extend(known.filter(|name| !self.synced.contains(name)));
+            self.synced.clear();
         }
         for name in gone {
             self.waiting.remove(&name);
