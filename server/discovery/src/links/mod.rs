@@ -2,7 +2,7 @@
 //! log.
 //!
 //! - [`record`]: a link's configuration and status, as stored in the tree;
-//! - [`follower`]: the leader's task that imports from one cluster, over a [`stream`] from one of its
+//! - [`import_task`]: the leader's task that imports from one cluster, over a [`stream`] from one of its
 //!   members;
 //! - [`imports`]: writes imported services to the tree;
 //! - [`exports`]: serves local services to linked clusters; [`values`]: mirrors configuration.
@@ -16,7 +16,7 @@
 //! - Imported instances are not re-exported.
 
 pub mod exports;
-pub mod follower;
+pub mod import_task;
 pub mod imports;
 pub mod record;
 pub mod stream;
@@ -36,7 +36,7 @@ use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::znode::CreateMode;
 use tokio::time::{Instant, sleep};
 
-use self::follower::ImportTask;
+use self::import_task::ImportTask;
 use self::record::{Link, Standing};
 use self::stream::LinkConnector;
 use crate::Discovery;
