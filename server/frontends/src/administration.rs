@@ -1,4 +1,4 @@
-//! Who may look after the cluster: asked by every door that shows or changes its members.
+//! Authorises and audits administrative requests, for every frontend that shows or changes the cluster.
 
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
@@ -10,19 +10,20 @@ use quorate_admin::audit::Audit;
 use quorate_coordination::Coordinator;
 use quorate_transport::security::AdminAccess;
 
-/// How a member lets others look after it.
+/// The authorisation settings and shared state that administrative requests need.
 #[derive(Clone, Debug)]
 pub struct Administration {
-    /// Who may.
+    /// Whether administrative requests are open to all callers or require a role.
     pub access: AdminAccess,
-    /// Where it is noted.
+    /// The audit log, if one is configured.
     pub audit: Option<Audit>,
-    /// Who follows services over xDS.
+    /// The xDS clients connected to this member.
     pub xds: Clients,
 }
 
 impl Administration {
-    /// Lets a caller in who has the role, and notes it where that matters.
+    /// Checks that the caller has `role`. Rejections, and all requests that need more than the reader role,
+    /// are written to the audit log under the operation name `what`.
     ///
     /// # Errors
     /// `NoAuth` names the role that is missing.
@@ -42,10 +43,11 @@ impl Administration {
         judged
     }
 
-    /// Runs a change of these members for a caller who is an admin, and notes how it ended.
+    /// Runs a membership change if the caller is an admin, and writes the outcome and the affected `members`
+    /// to the audit log.
     ///
     /// # Errors
-    /// `NoAuth`, or those of the change.
+    /// `NoAuth` if the caller is not an admin, or the error that `change` returns.
     pub async fn change_members<T>(
         &self,
         coordinator: &Coordinator,
@@ -72,7 +74,8 @@ impl Administration {
             return Ok(());
         }
         if role == Role::Admin {
-            // A right that was taken away counts no more. Without a quorum nothing could be changed anyway.
+            // Read the latest state, so that a revoked role no longer counts. This needs a quorum, but so
+            // does any admin operation.
             coordinator.wait_fresh(Consistency::Linearizable).await?;
         }
         if coordinator.with_state(|state| state.has_role(identities, role)) {

@@ -1,7 +1,8 @@
-//! By which names an HTTP port may be asked for.
+//! An allowlist for the `Host` header of HTTP requests, as a defence against DNS rebinding.
 //!
-//! A web page can point a name of its own to any address, and then read what is served there as if it were its own
-//! (DNS rebinding). The browser still says the page's name in `Host`.
+//! A malicious site can point its own DNS name at any address, and its scripts can then read responses from
+//! that address as same-origin. The browser still sends the site's name in `Host`, so such requests can be
+//! rejected.
 
 use std::net::IpAddr;
 
@@ -10,30 +11,31 @@ use axum::http::{StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-/// Names that are let in, beside IP addresses and names without a dot, which no page can have.
+/// The allowed host names. IP addresses, `*.localhost` and names without a dot are always allowed, because a
+/// public site cannot use them for rebinding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Hosts(Vec<String>);
 
 impl Hosts {
-    /// Whatever the name.
+    /// Allows every host name.
     pub fn any() -> Hosts {
         Hosts(vec!["*".into()])
     }
 
-    /// These names, separated by commas.
+    /// Allows the host names in a comma-separated list.
     pub fn named(names: &str) -> Hosts {
         let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
         Hosts(names.map(str::to_ascii_lowercase).collect())
     }
 
-    /// The name that a request asks for and may not.
+    /// Returns the request's `Host` header or URI authority if it is not allowed.
     pub fn refused<'a>(&self, request: &'a Request) -> Option<&'a str> {
         let named = request.headers().get(header::HOST).map(|host| host.to_str().unwrap_or("."));
         let authority = request.uri().authority().map(|authority| authority.as_str());
         [named, authority].into_iter().flatten().find(|host| !self.admits(host))
     }
 
-    /// Whether somebody may ask for `HOST` or `HOST:PORT`.
+    /// Returns whether `authority` (`HOST` or `HOST:PORT`) is allowed.
     pub fn admits(&self, authority: &str) -> bool {
         let host = match authority.strip_prefix('[') {
             Some(rest) => rest.split(']').next().unwrap_or_default(),
@@ -47,10 +49,10 @@ impl Hosts {
     }
 }
 
-/// Refuses requests for other names.
+/// Middleware that responds with 421 Misdirected Request if the host name is not allowed.
 pub async fn guard(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
     if let Some(host) = hosts.refused(&request) {
-        let why = format!("this port does not answer to the name {host:?}: add it to http_hosts\n");
+        let why = format!("host name {host:?} is not allowed on this port: add it to http_hosts\n");
         return (StatusCode::MISDIRECTED_REQUEST, why).into_response();
     }
     next.run(request).await

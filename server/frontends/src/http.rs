@@ -1,12 +1,12 @@
 //! The HTTP frontend: `/metrics` for Prometheus, `/healthz` and `/readyz` for supervisors and load balancers.
 //!
-//! - `/healthz`: the process runs and its disk has not failed;
-//! - `/commands/ruok`: the same for probes made for ZooKeeper;
-//! - `/v1/prometheus/targets`: services for Prometheus to scrape ([`targets`]);
-//! - `/readyz`: this member is [current](quorate_consensus::serving) and is not stopping.
+//! - `/healthz`: the process is running and its disk has not failed;
+//! - `/commands/ruok`: the same check, for probes written for ZooKeeper;
+//! - `/v1/prometheus/targets`: service instances for Prometheus to scrape ([`targets`]);
+//! - `/readyz`: this member is [current](quorate_coordination::serving) and is not stopping.
 //!
-//! The port is open before the member has joined its cluster. A member that waits for others is healthy, but
-//! not ready.
+//! The port opens before the member has joined its cluster. A member that is waiting for its peers is healthy
+//! but not ready.
 
 use std::sync::{Arc, OnceLock};
 
@@ -24,20 +24,20 @@ use quorate_runtime::metrics::Metrics;
 use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
 
-/// What the HTTP frontend shows.
+/// State shared by the HTTP handlers.
 #[derive(Clone)]
 pub struct Door {
-    /// The member's meters.
+    /// The member's metrics registry.
     pub metrics: Metrics,
-    /// Empty until the member is part of its cluster.
+    /// Unset until the member has joined its cluster.
     pub backend: Arc<OnceLock<Backend>>,
-    /// Says for whom the member waits until then.
+    /// Reports which peers the member is waiting for before it has joined.
     pub switch: PeerSwitch,
-    /// True once the member stops; so it does when the sender has gone.
+    /// Becomes true when shutdown begins. A dropped sender also means shutdown.
     pub stopping: watch::Receiver<bool>,
 }
 
-/// Serves until the future is dropped.
+/// Serves HTTP requests until the future is dropped.
 pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
     let router = Router::new()
         .route("/metrics", get(metrics))
@@ -48,11 +48,12 @@ pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
         .with_state(door)
         .layer(middleware::from_fn_with_state(hosts, hosts::guard));
     if let Err(error) = axum::serve(arrivals, router).await {
-        tracing::error!(%error, "the HTTP port has closed");
+        tracing::error!(%error, "the HTTP server failed");
     }
 }
 
-/// What ZooKeeper's admin server says there: charts and probes made for it ask.
+/// Mimics the `ruok` command of ZooKeeper's AdminServer, which Helm charts and probes written for ZooKeeper
+/// call.
 async fn zookeeper_ruok() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], "{\"command\":\"ruok\",\"error\":null}\n")
 }
@@ -73,10 +74,10 @@ async fn ready(State(door): State<Door>) -> impl IntoResponse {
 }
 
 impl Door {
-    /// Whether this member can serve clients.
+    /// Checks whether this member can serve clients.
     ///
     /// # Errors
-    /// Why not, for people.
+    /// A human-readable reason why the member is not ready.
     pub fn readiness(&self) -> Result<(), String> {
         if *self.stopping.borrow() || self.stopping.has_changed().is_err() {
             return Err("this member is stopping".to_owned());

@@ -1,8 +1,11 @@
 //! Frontends: each translates one wire protocol into calls on the [`Backend`].
 //!
 //! - [`grpc`] serves the native API, and hosts [`xds`], [`linkerd`] and [`scaler`] (KEDA) on the same port;
-//! - [`zookeeper`], [`dns`], [`http`] (metrics and probes) and [`console`] have their own ports;
-//! - [`peer_port`] accepts other members; [`administration`] authorises operators; [`requests`] counts requests.
+//! - [`zookeeper`], [`dns`], [`http`] (metrics, probes and Prometheus [`targets`]) and [`console`] have their
+//!   own ports;
+//! - [`peer_port`] accepts connections from other members;
+//! - [`administration`] authorises operators, [`hosts`] checks HTTP host names, and [`requests`] counts
+//!   requests.
 //!
 //! Frontends do not depend on consensus, storage or the local state.
 

@@ -1,4 +1,5 @@
-//! The door for other members: frames ([`quorate_transport::frames`]), and gRPC for members of release 0.1.0.
+//! The peer listener. It serves the framed peer protocol ([`quorate_transport::frames`]), and gRPC for
+//! members that run release 0.1.0.
 
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
@@ -12,7 +13,7 @@ use quorate_transport::grpc_server::peer_server;
 use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
 
-/// Connections on their way to the gRPC server.
+/// Capacity of the queue of connections waiting to be handed to the gRPC server.
 const ON_THE_WAY: usize = 16;
 
 /// Serves other members until the future is dropped.
@@ -26,7 +27,8 @@ pub async fn serve(mut arrivals: Arrivals, switch: PeerSwitch) {
             arrival = arrivals.next() => {
                 let (switch, grpc) = (switch.clone(), grpc.clone());
                 connections.spawn(async move {
-                    // gRPC has the words to tell a member that it lacks TLS.
+                    // Plaintext connections to a TLS port go to the gRPC server, which returns an error that
+                    // explains the problem.
                     let other = match arrival.lacks_tls {
                         true => Some(arrival),
                         false => answer(arrival, &switch).await.map(|(mut socket, read)| {
@@ -35,7 +37,7 @@ pub async fn serve(mut arrivals: Arrivals, switch: PeerSwitch) {
                         }),
                     };
                     if let Some(other) = other {
-                        // Fails only if the port closes.
+                        // Sending fails only while the listener is shutting down.
                         let _ = grpc.send(other).await;
                     }
                 });

@@ -1,7 +1,8 @@
-//! Counts requests by door, method and outcome, for `quorate_requests_total`.
+//! Counts requests by frontend, method and outcome, for `quorate_requests_total`.
 //!
-//! The outcome is gRPC's code in every protocol: `unavailable` and `internal` are failures, and `cancelled` is a client that
-//! gave up a call or has ended a stream. The grpc door counts its calls in [`crate::grpc::counting`].
+//! The outcome is a gRPC status code in every protocol. `unavailable` and `internal` are server failures, and
+//! `cancelled` means that the client abandoned a call or closed a stream. gRPC calls are counted in
+//! [`crate::grpc::request_metrics`].
 
 use prometheus::{IntCounter, IntCounterVec};
 use quorate_core::error::Error;
@@ -10,24 +11,24 @@ use quorate_proto::convert::errors::{code, name_of};
 use quorate_coordination::outbox::Outgoing;
 use quorate_runtime::metrics::Metrics;
 
-/// Counts what the clients of one door's sessions are answered.
+/// Counts the responses that one frontend sends on its sessions.
 #[derive(Clone, Debug)]
 pub struct Answers {
     door: &'static str,
     all: IntCounterVec,
-    /// Reads and writes that were done, at hand: they are most of all.
+    /// Cached counters for successful reads and writes, which avoids a label lookup in the common case.
     done: [IntCounter; 2],
 }
 
 impl Answers {
-    /// At this door.
+    /// Creates the counters, labelled with the frontend's name.
     pub fn new(metrics: &Metrics, door: &'static str) -> Answers {
         let all = metrics.requests.clone();
         let done = ["read", "write"].map(|method| all.with_label_values(&[door, method, "ok"]));
         Answers { door, all, done }
     }
 
-    /// Counts a message to a client, if it is an answer.
+    /// Counts `outgoing` if it is a response to a read or write. Events and heartbeats are ignored.
     pub fn note(&self, outgoing: &Outgoing) {
         let [read, write] = &self.done;
         let (done, method, refusal) = match outgoing {

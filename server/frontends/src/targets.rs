@@ -1,7 +1,7 @@
-//! Instances as Prometheus' HTTP service discovery takes them: one target each, and what is known of it as labels.
+//! Prometheus HTTP service discovery: one target per instance, with the instance's attributes as labels.
 //!
-//! Callers prove nothing here, so they see what everybody may read. While the member does not know whether it is up to
-//! date, it answers with an error: Prometheus then keeps the targets that it has.
+//! Callers are not authenticated, so they see only world-readable instances. A member that cannot confirm
+//! that it is up to date returns an error, and Prometheus then keeps its current targets.
 
 use std::collections::BTreeMap;
 
@@ -14,26 +14,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::http::Door;
 
-/// Which instances.
+/// Query parameters that select instances and their port.
 #[derive(Debug, Default, Deserialize)]
 pub struct Wanted {
-    /// Of this namespace only.
+    /// Returns only instances in this namespace.
     namespace: Option<String>,
-    /// Of this service only.
+    /// Returns only instances of this service.
     service: Option<String>,
-    /// This port of each; without it, the main one.
+    /// The named port to scrape. Defaults to each instance's main port.
     #[serde(default)]
     port: String,
 }
 
-/// One target.
+/// A target group in Prometheus' format, holding a single instance.
 #[derive(Debug, Serialize)]
 pub struct Target {
     targets: [String; 1],
     labels: BTreeMap<String, String>,
 }
 
-/// All targets that were asked for.
+/// Handles `GET /v1/prometheus/targets`: returns the targets that match the query.
 pub async fn targets(
     State(door): State<Door>,
     Query(wanted): Query<Wanted>,
@@ -79,7 +79,7 @@ fn labels(instance: &Instance) -> BTreeMap<String, String> {
         ("protocol", &instance.protocol),
     ];
     let own = own.into_iter().map(|(key, value)| (format!("__meta_quorate_{key}"), value.to_owned()));
-    // A label's name has letters, digits and _.
+    // Prometheus label names may contain only letters, digits and underscores.
     let plain = |key: &str| key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     let metadata = instance.metadata.iter();
     own.chain(metadata.map(|(key, value)| (format!("__meta_quorate_metadata_{}", plain(key)), value.clone())))

@@ -1,10 +1,12 @@
-//! Answers to questions.
+//! Builds DNS responses from the service registry.
 //!
-//! - A service is answered with the nearest instances that serve, in random order. The caller's zone follows from its
-//!   network, or is the member's.
-//! - "Nobody" is not "no such name": resolvers would drop the IPv4 address of a service that has no IPv6 one.
+//! - A service name resolves to its nearest serving instances, in random order. The client's zone is derived
+//!   from its network, and defaults to this member's zone.
+//! - A name without matching records gets NODATA, not NXDOMAIN. Otherwise resolvers would drop the IPv4
+//!   address of a service that has no IPv6 address.
 //! - A stale member still responds, and marks its responses with an extended error (RFC 8914).
-//! - What does not fit is marked as cut short, always, so that callers ask again over TCP.
+//! - A UDP response whose answers do not all fit always has the TC flag set, so that the client retries over
+//!   TCP.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,11 +26,11 @@ use quorate_coordination::serving::Serving;
 use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
 
-/// An answer over TCP may be so long.
+/// Maximum size of a response over TCP.
 pub const TCP_BYTES_MAX: usize = u16::MAX as usize;
-/// An answer over UDP without EDNS.
+/// Maximum size of a UDP response without EDNS.
 const UDP_BYTES: u16 = 512;
-/// One with EDNS at most: what passes through all networks in one piece.
+/// Maximum size of a UDP response with EDNS, chosen to avoid IP fragmentation.
 const EDNS_BYTES_MAX: u16 = 1232;
 /// The highest weight in a SRV record.
 const SRV_WEIGHT_MAX: u64 = 65_535;
@@ -39,22 +41,22 @@ const STALE_ANSWER: u16 = 3;
 const NOT_READY: u16 = 14;
 const STALE_NXDOMAIN: u16 = 19;
 
-/// How this port answers.
+/// Configuration of the DNS frontend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DnsSettings {
-    /// Where it listens.
+    /// The listen address, for both UDP and TCP.
     pub listen: String,
-    /// The domain, as labels in small letters.
+    /// The domain that this server is authoritative for, as lowercase labels.
     pub domain: Vec<String>,
-    /// How long answers may be kept, in seconds.
+    /// The TTL of records, in seconds.
     pub ttl: u32,
     /// A stale member responds with SERVFAIL once its data is older than this.
     pub max_stale: Option<Duration>,
-    /// Zones of callers, by network.
+    /// Maps client networks to availability zones.
     pub zones: Vec<(Identity, String)>,
 }
 
-/// Answers questions.
+/// Turns DNS queries into responses.
 #[derive(Debug)]
 pub struct Answers {
     discovery: Discovery,
@@ -64,12 +66,12 @@ pub struct Answers {
 
 type Record = ResourceRecord<'static>;
 
-/// What is said to one question.
+/// The records that answer one question.
 #[derive(Default)]
 struct Reply {
     answers: Vec<Record>,
     further: Vec<Record>,
-    /// The name does not exist.
+    /// The name does not exist (NXDOMAIN).
     is_unknown: bool,
 }
 
@@ -85,14 +87,15 @@ fn address_data(address: IpAddr) -> RData<'static> {
 }
 
 impl Answers {
-    /// On one member.
+    /// Creates a responder that reads from `discovery`.
     pub fn new(discovery: Discovery, settings: DnsSettings, environment: Environment) -> Answers {
         Answers { discovery, settings, environment }
     }
 
-    /// The answer to a message; `None` for what is no question. Without a length, the message says how long it may be.
+    /// Returns the encoded response to `message`, or `None` if it is not a query. If `bytes_max` is `None`,
+    /// the size limit is the query's EDNS payload size, or 512 bytes without EDNS.
     pub fn answer(&self, message: &[u8], from: IpAddr, bytes_max: Option<usize>) -> Option<Vec<u8>> {
-        // Answers are never answered: two servers would go on for ever.
+        // Ignore messages with the QR bit set: responding to a response could make two servers loop forever.
         let flags = *message.get(2)?;
         if message.len() < 12 || flags & 0x80 != 0 {
             return None;
@@ -157,7 +160,7 @@ impl Answers {
         fit(reply, bytes_max.unwrap_or(room.into()))
     }
 
-    /// `None` if it is for others to answer.
+    /// Looks up the records for `subject`. Returns `None` if this server is not authoritative for it.
     fn find(&self, subject: &Subject, wanted: QTYPE, asked: &Name<'_>, from: IpAddr) -> Option<Reply> {
         let owner = asked.clone().into_owned();
         let identities = [Identity { scheme: "ip".into(), id: from.to_string() }];
@@ -189,7 +192,7 @@ impl Answers {
                         reply.answers.push(record(text_of(instance)));
                     }
                 }
-                // Of all that there is, one kind is enough (RFC 8482).
+                // A single record is a sufficient answer to an ANY query (RFC 8482).
                 if wanted == QTYPE::ANY {
                     reply.answers.truncate(1);
                 }
@@ -201,7 +204,7 @@ impl Answers {
                     let instance = &entry.instance;
                     let Some(port) = instance.port(port) else { continue };
                     let target = self.name_of(service, &instance.id);
-                    // Some callers divide weights by 256: the heaviest gets the most that there is.
+                    // Some clients divide weights by 256, so scale them until the largest is the SRV maximum.
                     let weight = u64::from(instance.weight) * SRV_WEIGHT_MAX / u64::from(heaviest);
                     let weight = weight.max(1) as u16;
                     reply.answers.push(record(RData::SRV(SRV {
@@ -257,7 +260,7 @@ impl Answers {
         Some(reply)
     }
 
-    /// Those who serve this caller now, in random order.
+    /// Returns the nearest serving instances that this client may read, in random order.
     fn nearest(&self, name: &ServiceName, identities: &[Identity]) -> Vec<Arc<Entry>> {
         let service: Arc<Service> = self.discovery.service(name);
         let visible = self.discovery.visible(name, service.entries(), identities);
@@ -286,7 +289,7 @@ impl Answers {
         name(&format!("{id}.{}.{}.svc.{}", service.service(), service.namespace(), self.domain()))
     }
 
-    /// How long resolvers may keep that there is nothing: as long as everything else.
+    /// Builds the SOA record. Its negative-caching TTL equals the TTL of all other records.
     fn soa(&self) -> Record {
         let ttl = self.settings.ttl;
         let data = SOA {
@@ -316,7 +319,8 @@ fn type_of(address: IpAddr) -> TYPE {
     if address.is_ipv4() { TYPE::A } else { TYPE::AAAA }
 }
 
-/// `id=billing-1`, `version=2`, and the metadata. A text longer than DNS takes is left out.
+/// Builds an instance's TXT record: `id=billing-1`, `version=2`, the zone and the metadata. Strings that
+/// exceed the DNS length limit are omitted.
 fn text_of(instance: &Instance) -> RData<'static> {
     let own = [("id", &instance.id), ("version", &instance.version), ("zone", &instance.locality.zone)];
     let own =
@@ -326,8 +330,8 @@ fn text_of(instance: &Instance) -> RData<'static> {
     RData::TXT(texts.fold(TXT::new(), TXT::with_char_string))
 }
 
-/// The message, as long as it may be. What is only helpful goes first; if that is not enough, the answer says that it is
-/// cut short.
+/// Encodes `reply` in at most `bytes_max` bytes. Additional records are dropped first. If that is not enough,
+/// answers are dropped too, and a UDP response gets the TC flag.
 fn fit(mut reply: Packet<'_>, bytes_max: usize) -> Option<Vec<u8>> {
     let whole = reply.build_bytes_vec_compressed().ok()?;
     if whole.len() <= bytes_max {
@@ -337,7 +341,7 @@ fn fit(mut reply: Packet<'_>, bytes_max: usize) -> Option<Vec<u8>> {
     let mut bytes = reply.build_bytes_vec_compressed().ok()?;
     let is_tcp = bytes_max == TCP_BYTES_MAX;
     while bytes.len() > bytes_max && !reply.answers.is_empty() {
-        // Over TCP nobody can ask for more: these are a choice by chance, as their order is.
+        // A TCP client has no larger transport to retry on, so it gets a random subset without the TC flag.
         if !is_tcp {
             reply.set_flags(PacketFlag::TRUNCATION);
         }

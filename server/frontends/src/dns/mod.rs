@@ -1,10 +1,10 @@
-//! The DNS frontend: services for everybody who can resolve a name, over UDP and TCP.
+//! The DNS frontend: service discovery for any DNS client, over UDP and TCP.
 //!
-//! - [`names`]: what a question is about;
-//! - [`answers`]: what is answered, and how much of it fits.
+//! - [`names`] parses query names;
+//! - [`answers`] builds responses and truncates them to fit.
 //!
-//! It answers for its own domain and for instances' addresses, and refuses everything else. It reads the directory and
-//! writes nothing.
+//! The server is authoritative for its own domain and for reverse lookups of instance addresses. All other
+//! queries get REFUSED. It only reads the service registry.
 
 pub mod answers;
 pub mod names;
@@ -22,33 +22,33 @@ use tokio::time::{sleep, timeout};
 use self::answers::{Answers, TCP_BYTES_MAX};
 use quorate_runtime::tasks::TaskGuard;
 
-/// Connections at once; another one waits to be accepted.
+/// Maximum number of concurrent TCP connections. Further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 256;
-/// A connection without a question for so long ends.
+/// A TCP connection is closed after this long without a query.
 const IDLE: Duration = Duration::from_secs(10);
-/// Pause after an error of a socket, such as no room for another connection.
+/// Delay after a socket error, such as running out of file descriptors.
 const AGAIN: Duration = Duration::from_millis(100);
-/// A question over UDP is shorter: it has a name, and perhaps options.
+/// Size of the UDP receive buffer in bytes. A query holds only a name and options, so it is smaller.
 const QUESTION_MAX: usize = 4096;
 
-/// Both sockets, on one port.
+/// The UDP socket and the TCP listener, bound to the same port.
 #[derive(Debug)]
 pub struct Sockets {
     udp: UdpSocket,
     tcp: TcpListener,
 }
 
-/// Opens the port.
+/// Binds UDP and TCP on `address`.
 ///
 /// # Errors
-/// The system's.
+/// The I/O error if either socket cannot be bound.
 pub async fn listen(address: &str) -> io::Result<Sockets> {
     let tcp = TcpListener::bind(address).await?;
     let udp = UdpSocket::bind(tcp.local_addr()?).await?;
     Ok(Sockets { udp, tcp })
 }
 
-/// Serves until the future is dropped.
+/// Serves DNS queries until the future is dropped.
 pub async fn serve(Sockets { udp, tcp }: Sockets, answers: Answers) {
     let answers = Arc::new(answers);
     let _connections = TaskGuard::spawn("dns over tcp", accept(tcp, answers.clone()));
@@ -59,11 +59,11 @@ pub async fn serve(Sockets { udp, tcp }: Sockets, answers: Answers) {
                 if let Some(answer) = answers.answer(&question[..length], from.ip(), None)
                     && let Err(error) = udp.send_to(&answer, from).await
                 {
-                    tracing::debug!(%error, %from, "a DNS answer cannot be sent");
+                    tracing::debug!(%error, %from, "failed to send a DNS response");
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "a DNS question was lost");
+                tracing::debug!(%error, "failed to receive a DNS query");
                 sleep(AGAIN).await;
             }
         }
@@ -82,19 +82,19 @@ async fn accept(tcp: TcpListener, answers: Arc<Answers>) {
                 connections.spawn(async move {
                     let _place = place;
                     if let Err(error) = converse(stream, from, &answers).await {
-                        tracing::debug!(%error, %from, "a DNS connection broke");
+                        tracing::debug!(%error, %from, "DNS connection failed");
                     }
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "a DNS connection was lost");
+                tracing::debug!(%error, "failed to accept a DNS connection");
                 sleep(AGAIN).await;
             }
         }
     }
 }
 
-/// Answers what comes over one connection, until it is silent.
+/// Serves queries on one TCP connection until the client closes it or it is idle for too long.
 async fn converse(mut stream: TcpStream, from: SocketAddr, answers: &Answers) -> io::Result<()> {
     loop {
         let question = timeout(IDLE, async {

@@ -1,29 +1,30 @@
-//! What a question is about: `billing.shop.svc.DOMAIN`, `_http._tcp.` before it, an instance, or an address.
+//! Parses DNS query names: a service (`billing.shop.svc.DOMAIN`), a port (`_http._tcp.` before the service),
+//! an instance, or a reverse lookup.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use quorate_core::registry::ServiceName;
 
-/// What a name means.
+/// What a query name refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
     /// The domain itself.
     Domain,
-    /// A name above services: it exists, and has nothing.
+    /// An empty non-terminal such as `shop.svc.DOMAIN`: the name exists but has no records.
     Between,
     /// A service.
     Service(ServiceName),
-    /// One of its ports, by name; `_tcp` alone is the main one.
+    /// A named port of a service. The name is empty for the main port, which is queried as `_tcp` alone.
     Port(ServiceName, String),
-    /// One of its instances.
+    /// An instance of a service, by id.
     Instance(ServiceName, String),
-    /// An instance's address.
+    /// A reverse lookup of an instance's address.
     Address(IpAddr),
-    /// A name of this domain that nothing can have.
+    /// A name inside the domain that cannot exist.
     Nothing,
 }
 
-/// Reads a name, given as its labels; `None` if it belongs to others.
+/// Parses a name, given as its labels. Returns `None` if it is outside `domain` and is not a reverse lookup.
 pub fn read(labels: &[String], domain: &[String]) -> Option<Subject> {
     if let Some(address) = address(labels) {
         return Some(Subject::Address(address));
@@ -43,13 +44,13 @@ pub fn read(labels: &[String], domain: &[String]) -> Option<Subject> {
         }
         [protocol] if protocol == "_tcp" => Subject::Port(name, String::new()),
         [instance] => Subject::Instance(name, instance.clone()),
-        // A linked cluster's.
+        // An instance imported from a linked cluster.
         [instance, link] => Subject::Instance(name, format!("{instance}.{link}")),
         _ => Subject::Nothing,
     })
 }
 
-/// `4.3.2.1.in-addr.arpa`, and the same with 32 digits for IPv6.
+/// Parses a reverse lookup name: `4.3.2.1.in-addr.arpa`, or 32 hex digits under `ip6.arpa`.
 fn address(labels: &[String]) -> Option<IpAddr> {
     let (rest, root) = labels.split_at_checked(labels.len().checked_sub(2)?)?;
     match (root[0].as_str(), root[1].as_str(), rest.len()) {
@@ -79,7 +80,7 @@ mod tests {
 
     #[test]
     fn names_say_what_is_asked_for() {
-        let billing: ServiceName = "shop/billing".parse().expect("a name");
+        let billing: ServiceName = "shop/billing".parse().expect("valid service name");
         for (name, expected) in [
             ("billing.shop.svc.q.internal", Some(Subject::Service(billing.clone()))),
             ("_http._tcp.billing.shop.svc.q.internal", Some(Subject::Port(billing.clone(), "http".into()))),
@@ -99,7 +100,7 @@ mod tests {
             assert_eq!(read(&labels(name), &labels("q.internal")), expected, "{name}");
         }
         let v6 = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
-        let address: Ipv6Addr = "2001:db8::1".parse().expect("an address");
+        let address: Ipv6Addr = "2001:db8::1".parse().expect("valid address");
         assert_eq!(read(&labels(&v6), &[]), Some(Subject::Address(address.into())));
     }
 }

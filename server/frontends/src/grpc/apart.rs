@@ -1,8 +1,8 @@
-//! Large messages of a stream leave apart from tonic's encoder.
+//! Sends the large messages of a response stream without using tonic's encoder.
 //!
-//! The encoder keeps the buffer of the largest message for as long as the stream lives. A client that has listed many
-//! nodes once, and then waits for events, would take that memory for days. So a large message is encoded here, into
-//! memory that goes with it. Compressed streams are left to tonic.
+//! The encoder keeps a buffer the size of the largest message for the lifetime of the stream. A client that
+//! lists many nodes once and then waits for events would pin that memory for days. So each large message is
+//! encoded here, into a buffer that is freed once it is sent. Compressed streams are left to tonic.
 
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,24 +16,24 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
-/// A larger message travels apart.
+/// Messages larger than this many bytes bypass tonic's codec.
 pub(super) const LARGE: usize = 16 << 10;
-/// What stands before a message: whether it is compressed, and its length.
+/// Size of the gRPC message prefix: a compression flag and a length.
 pub(super) const HEAD_BYTES: usize = 1 + size_of::<u32>();
 
-/// The messages of an answer.
+/// A boxed stream of response messages.
 pub type Streamed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
-/// Between a stream and its body.
+/// A slot that passes one large message between a message stream and its HTTP body, bypassing tonic's codec.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Aside {
     is_open: Arc<AtomicBool>,
-    /// The large message that comes next.
+    /// The encoded large message that is next in the stream.
     message: Arc<Mutex<Option<Bytes>>>,
 }
 
 impl Aside {
-    /// Takes a message if it is large.
+    /// Encodes `message` into the slot if it is large and the bypass is enabled. Returns whether it did.
     fn put(&self, message: &impl Message) -> bool {
         if !self.is_open.load(Ordering::Relaxed) {
             return false;
@@ -67,14 +67,14 @@ impl Aside {
     }
 }
 
-/// Answers with a stream that may live long.
+/// Builds a response for a long-lived stream, whose large messages bypass tonic's encoder.
 pub fn streaming<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<Streamed<M>> {
     let aside = Aside::default();
     let (mut messages, large) = (Box::pin(messages), aside.clone());
     let small = stream::poll_fn(move |context| match ready!(messages.poll_next_unpin(context)) {
-        // The body looks for it at once, so nobody has to be woken.
+        // No wake-up is needed: the body checks the slot right after this poll returns.
         Some(Ok(message)) if large.put(&message) => Poll::Pending,
         other => Poll::Ready(other),
     });
@@ -83,7 +83,8 @@ pub fn streaming<M: Message + 'static>(
     response
 }
 
-/// Lets large messages out, for the answers of [`streaming`]. To be called with every answer of the door.
+/// Enables the bypass for an uncompressed response built by [`streaming`]. Must be applied to every gRPC
+/// response.
 pub fn let_out(response: http::Response<Body>) -> http::Response<Body> {
     let is_plain = !response.headers().contains_key("grpc-encoding");
     let Some(aside) = response.extensions().get::<Aside>().filter(|_| is_plain).cloned() else {
@@ -93,7 +94,7 @@ pub fn let_out(response: http::Response<Body>) -> http::Response<Body> {
     response.map(|small| Body::new(Joined { small, aside }))
 }
 
-/// Small messages as tonic encodes them, and large ones between them, in order.
+/// A response body that interleaves the small messages from tonic's encoder with the large ones, in order.
 struct Joined {
     small: Body,
     aside: Aside,
@@ -107,7 +108,8 @@ impl http_body::Body for Joined {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        // What is aside came behind the small ones that have left, and nothing is asked for before it has gone.
+        // A message in the slot follows all small messages sent so far. To keep the order, do not poll for
+        // more until it has been sent.
         if self.aside.is_empty()
             && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context)
         {

@@ -1,4 +1,4 @@
-//! What all gRPC services share: the coordinator, and the identities of a caller.
+//! Code shared by all gRPC services: authenticating callers and converting errors to a gRPC status.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_core::acl::Identity;
@@ -15,7 +15,8 @@ use quorate_transport::security::socket::Caller;
 
 const BASIC: &[u8] = b"Basic ";
 
-/// The coordinator, and the authenticator for credentials. Cheap to clone.
+/// The components that every gRPC service needs to authenticate a caller and serve its requests. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Callers {
     /// Serves the requests.
@@ -26,20 +27,20 @@ pub struct Callers {
 }
 
 impl Callers {
-    /// Creates it for one member.
+    /// Bundles the registry, its coordinator and the authenticator.
     pub fn new(discovery: Discovery, authenticator: Authenticator) -> Callers {
         Callers { coordinator: discovery.coordinator().clone(), discovery, authenticator }
     }
 
-    /// The identities that a credential proves.
+    /// Verifies a credential and returns the identities that it establishes.
     pub fn prove(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         self.authenticator.prove(scheme, credential)
     }
 
-    /// All identities of a caller: its address, what its certificate proves, and what it proves here.
+    /// Returns all identities of a caller: those from its address, its client certificate and `credentials`.
     ///
     /// # Errors
-    /// `AuthFailed` for a credential that proves nothing, `TooLarge` for too many.
+    /// `AuthFailed` for an invalid credential, `TooLarge` for too many credentials.
     pub fn identities(
         &self,
         caller: &Caller,
@@ -53,7 +54,8 @@ impl Callers {
         Ok(identities)
     }
 
-    /// A unary request's message and its caller's identities.
+    /// Authenticates a unary request from its headers and the credentials in its message. Returns the message
+    /// and the caller's identities.
     pub fn open<M>(
         &self,
         request: Request<M>,
@@ -68,16 +70,16 @@ impl Callers {
     }
 }
 
-/// Who sent a request.
+/// Returns the connection details (address and certificate) of the client that sent `request`.
 pub fn caller_of<M>(request: &Request<M>) -> Caller {
     request.extensions().get::<Caller>().cloned().unwrap_or_default()
 }
 
-/// Names and passwords in a call's headers, as HTTP has them: `authorization: Basic …`. Tokens of other kinds may be
-/// meant for somebody on the way.
+/// Extracts user names and passwords from `authorization: Basic …` headers. Other schemes are ignored,
+/// because they may be meant for a proxy.
 ///
 /// # Errors
-/// `AuthFailed` if one cannot be read.
+/// `AuthFailed` if a header is not valid base64.
 pub fn credentials_in(headers: &MetadataMap) -> Result<Vec<v1::Credential>, Error> {
     let mut credentials = Vec::new();
     for value in headers.get_all("authorization") {
@@ -87,19 +89,23 @@ pub fn credentials_in(headers: &MetadataMap) -> Result<Vec<v1::Credential>, Erro
             continue;
         }
         let credential = BASE64_STANDARD.decode(encoded.trim_ascii()).map_err(|_| {
-            Error::new(ErrorKind::AuthFailed, "header authorization: Basic must have USER:PASSWORD in base64")
+            Error::new(
+                ErrorKind::AuthFailed,
+                "authorization header: Basic must be followed by USER:PASSWORD in base64",
+            )
         })?;
         credentials.push(v1::Credential { scheme: "digest".into(), credential: credential.into() });
     }
     Ok(credentials)
 }
 
-/// A refusal as a gRPC status with our detail.
+/// Converts an error to a gRPC status that carries Quorate's error details.
 pub fn refused(error: impl Into<Error>) -> Status {
     status_from_error(&error.into())
 }
 
-/// A refusal of a call that waited for a lock: not getting it in time is `ABORTED`, nothing failed.
+/// Converts the error of a lock or election call. Not acquiring the lock in time maps to `ABORTED`, since it
+/// is not a server failure.
 pub fn not_acquired(error: Error) -> Status {
     match error.kind {
         ErrorKind::NodeExists => status_with_code(Code::Aborted, &error),

@@ -30,12 +30,11 @@ pub struct ClusterDoor {
 }
 
 impl ClusterDoor {
-    /// On one member.
     pub fn new(callers: Callers, backend: Backend, administration: Administration) -> ClusterDoor {
         ClusterDoor { callers, backend, administration }
     }
 
-    /// Lets a caller in who has the role, and gives its message.
+    /// Checks that the caller has `role`, and returns the request's message.
     async fn admit<M>(&self, what: &'static str, request: Request<M>, role: Role) -> Result<M, Status> {
         let (request, identities) = self.callers.open(request, |_| &[])?;
         let coordinator = &self.callers.coordinator;
@@ -43,7 +42,7 @@ impl ClusterDoor {
         Ok(request)
     }
 
-    /// Runs a change of these members for a caller who may, and answers with all members.
+    /// Runs a membership change if the caller is an admin, and responds with the resulting member list.
     async fn change(
         &self,
         what: &'static str,
@@ -80,7 +79,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
     }
 
     async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
-        // Only members that agree know the time: one that starts may have that of its last stop.
+        // Wait until ready: a member that has just started may still have the cluster time from when it
+        // stopped.
         self.callers.coordinator.wait_ready().await.map_err(refused)?;
         let time_ms = self.callers.coordinator.cluster_time().0;
         Ok(Response::new(v1::TimeResponse { time_ms }))
@@ -186,7 +186,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
             Ok(data) => Ok(part(data, Bytes::new())),
             Err(error) => Err(Status::data_loss(error.to_string())),
         });
-        // The last part says that it was all. None follows an error: gRPC ends a stream with it.
+        // The final chunk carries the digest and marks the snapshot as complete. It is never sent after an
+        // error, because gRPC ends the stream at the first error.
         Ok(Response::new(Box::pin(parts.chain(futures_util::stream::once(async move { Ok(last) })))))
     }
 
@@ -223,7 +224,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         request: Request<v1::DigestRequest>,
     ) -> Result<Response<v1::DigestResponse>, Status> {
         let recompute = self.admit("digest", request, Role::Reader).await?.verify;
-        // The mark that all compare at goes through the log.
+        // Members compare digests at a marker entry in the Raft log, so this member must be ready.
         self.callers.coordinator.wait_ready().await.map_err(refused)?;
         let patience = if recompute { digests::THOROUGH } else { digests::QUICK };
         let compared = self.backend.admin.compare_digests(recompute, patience).await.map_err(refused)?;
@@ -295,7 +296,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
     }
 }
 
-/// Whoever was let in may do this, whatever the ACLs say.
+/// Returns the superuser identity. A caller that passed the role check is not subject to ACLs.
 fn operator() -> Vec<Identity> {
     vec![Identity::superuser()]
 }

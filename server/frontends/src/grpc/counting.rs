@@ -1,7 +1,7 @@
-//! Counts the calls of the grpc door: a layer around all of its services.
+//! A tower layer that counts and traces the calls to all gRPC services.
 //!
-//! A call is counted when its answer has gone, or when nobody wants it any more. gRPC says at the end how a call went: in the
-//! trailers, or in the headers of an answer that has no body.
+//! A call is counted when its response has been sent or the client has cancelled it. The outcome comes from
+//! the gRPC status, which is in the trailers, or in the headers of a response without a body.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -25,16 +25,17 @@ use tracing::{Instrument, Span, trace_span};
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::traces::{TARGET, adopt};
 
-/// The layer.
+/// The layer that updates `quorate_requests_total` for each call.
 #[derive(Clone)]
 pub struct Counting {
     requests: IntCounterVec,
-    /// What a call's path is called in the metrics. Others, which anybody can make up, have one name together.
+    /// Maps a request path to its `method` label. Unknown paths share the label `other`, so that clients
+    /// cannot create arbitrary label values.
     methods: Arc<BTreeMap<String, String>>,
 }
 
 impl Counting {
-    /// Of all services that [`quorate_proto::FILE_DESCRIPTOR_SET`] describes.
+    /// Creates the layer, with a label for each method in [`quorate_proto::FILE_DESCRIPTOR_SET`].
     pub fn new(metrics: &Metrics) -> Counting {
         let methods = methods().into_iter().map(|method| (method.path, method.name)).collect();
         Counting { requests: metrics.requests.clone(), methods: Arc::new(methods) }
@@ -74,7 +75,7 @@ impl<S> Layer<S> for Counting {
     }
 }
 
-/// Services whose calls are counted.
+/// Wraps a service and counts its calls.
 #[derive(Clone)]
 pub struct Counted<S> {
     inner: S,
@@ -112,7 +113,7 @@ where
     }
 }
 
-/// A call under way; counted when it is dropped.
+/// A call in flight. It is counted when dropped.
 struct Call {
     method: String,
     outcome: Code,
@@ -135,7 +136,7 @@ impl Drop for Call {
     }
 }
 
-/// An answer whose end is looked at.
+/// A response body that records the call's status from the trailers.
 pub struct CountedBody {
     body: Body,
     call: Call,

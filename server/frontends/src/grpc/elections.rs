@@ -19,7 +19,6 @@ pub struct ElectionsDoor {
 }
 
 impl ElectionsDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> ElectionsDoor {
         ElectionsDoor { callers }
     }
@@ -54,9 +53,12 @@ impl v1::elections_server::Elections for ElectionsDoor {
             self.callers.coordinator.keep_alive(session, password).await?;
             let lease = message.lease.unwrap_or_default();
             let Some((path, _)) = lease.path.rsplit_once('/') else {
-                return Err(Error::new(ErrorKind::BadArguments, "lease.path: not the path of a contender"));
+                return Err(Error::new(
+                    ErrorKind::BadArguments,
+                    "lease.path: not the path of an election candidate's node",
+                ));
             };
-            // The guard makes it the leader's word: a campaigner that lost in between is refused.
+            // The guard rejects the write if this candidate has lost leadership in the meantime.
             let guard = Guard::Lock { path: path.into(), token: Zxid(lease.token) };
             let set = MultiOperation::SetData { path: lease.path.clone(), data: message.value, version: -1 };
             let operation = Operation::Multi(vec![MultiOperation::Guard(guard), set]);
@@ -75,7 +77,10 @@ impl v1::elections_server::Elections for ElectionsDoor {
         let (leader, zxid) =
             leases::holder(&self.callers.coordinator, &message.path, &identities).await.map_err(refused)?;
         if leader.is_none() {
-            return Err(refused(Error::new(ErrorKind::NoNode, format!("nobody leads at {}", message.path))));
+            return Err(refused(Error::new(
+                ErrorKind::NoNode,
+                format!("the election at {} has no leader", message.path),
+            )));
         }
         Ok(Response::new(v1::LeaderResponse { leader, zxid: zxid.0 }))
     }

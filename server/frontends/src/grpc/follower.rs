@@ -1,4 +1,4 @@
-//! One follower of a service over gRPC.
+//! The state of one `Registry.WatchService` stream.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,23 +12,24 @@ use tokio::sync::watch;
 use super::registry::policy;
 use quorate_discovery::Discovery;
 
-/// One follower of a service. It is told that an instance has gone only if it knew the instance. It never
-/// learns of instances outside its filter, or of those that it may not read.
+/// One client's watch on a service. A removal is reported only if the client knew the instance. The client
+/// never learns of instances outside its filter, or of those that it may not read.
 pub(super) struct Follower {
     discovery: Discovery,
     name: ServiceName,
     filter: Filter,
     identities: Vec<Identity>,
     following: watch::Receiver<Arc<Service>>,
-    /// What the follower has; `None` if everything is still to be told.
+    /// The version of the service that the client has, or `None` if it needs a full snapshot.
     last: Option<Arc<Service>>,
-    /// Ids in `last` that the follower does not know of, as it may not read them.
+    /// Ids of the instances in `last` that were not sent, because the client may not read them.
     hidden: BTreeSet<String>,
     is_first: bool,
 }
 
 impl Follower {
-    /// One that has the service as it was `since` then, if that can still be told.
+    /// Starts a watch. It resumes from version `since` if possible, and otherwise begins with a full
+    /// snapshot.
     pub(super) fn new(
         discovery: Discovery,
         name: ServiceName,
@@ -51,8 +52,8 @@ impl Follower {
         follower
     }
 
-    /// Returns the version that a returning follower has, if none of its instances has gone or become
-    /// hidden since. The ACL of an instance that has gone is no longer known, so that follower gets a new
+    /// Returns the service at `version` for a resuming client, if none of its instances has been removed or
+    /// hidden since. The ACL of a removed instance is no longer known, so in that case the client gets a new
     /// snapshot.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
         let known = self.discovery.service_at(&self.name, version).ok()?;
@@ -60,7 +61,7 @@ impl Follower {
         (visible.len() == known.entries().len()).then_some(known)
     }
 
-    /// What changed; `None` once the member stops.
+    /// Waits for the next update to send. Returns `None` when the member shuts down.
     pub(super) async fn next(&mut self) -> Option<v1::WatchServiceResponse> {
         loop {
             if !self.is_first {
@@ -109,7 +110,7 @@ impl Follower {
         }
     }
 
-    /// Whether the follower was told of an instance of `last`. It is not counted as hidden any more.
+    /// Returns whether the client was sent instance `id` of `last`, and removes `id` from the hidden set.
     fn knew(&mut self, last: &Service, id: &str) -> bool {
         let was_hidden = self.hidden.remove(id);
         !was_hidden && last.entry(id).is_some_and(|entry| self.filter.matches(&entry.instance))

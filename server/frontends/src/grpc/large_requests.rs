@@ -1,9 +1,10 @@
-//! Large messages of a session arrive apart from tonic's decoder, as large answers leave [`super::apart`].
+//! Receives the large messages of a session stream without using tonic's decoder. This is the counterpart of
+//! [`super::large_responses`].
 //!
-//! The decoder keeps the buffer of the largest message for as long as the stream lives. So a large message is gathered
-//! here, and tonic gets an empty one in its place. tonic reads on only when it has no whole message left
-//! (`Streaming::poll_next` in its codec/decode.rs), so the empty one is the next that it returns. Compressed messages,
-//! and those above the limit, are left to tonic.
+//! The decoder keeps a buffer the size of the largest message for the lifetime of the stream. So a large
+//! message is buffered here, and tonic gets an empty placeholder instead. tonic reads more input only when it
+//! has no complete message left (`Streaming::poll_next` in its codec/decode.rs), so the placeholder is the
+//! next message that it returns. Compressed messages, and those above the size limit, are left to tonic.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -17,17 +18,17 @@ use tonic::{Request, Status, Streaming};
 use super::MESSAGE_BYTES_MAX;
 use super::apart::{Aside, HEAD_BYTES, LARGE};
 
-/// The only call whose door reads [`Requests`].
+/// The only method whose handler reads through [`Requests`].
 const SESSION: &str = "/quorate.v1.Session/Open";
 
-/// The messages of a stream, small and large ones in their order.
+/// A request stream that yields small and large messages in their original order.
 pub struct Requests<M> {
     small: Streaming<M>,
     aside: Aside,
 }
 
 impl<M: Message + Default> Requests<M> {
-    /// Takes over a call's stream.
+    /// Wraps the request stream of a call.
     pub fn of(mut request: Request<Streaming<M>>) -> Requests<M> {
         let aside = request.extensions_mut().remove().unwrap_or_default();
         Requests { small: request.into_inner(), aside }
@@ -43,7 +44,7 @@ impl<M: Message + Default> Requests<M> {
     }
 }
 
-/// Sets a session's large messages aside for [`Requests`]. To be called with every request of the door.
+/// Diverts the large messages of a session stream to [`Requests`]. Must be applied to every gRPC request.
 pub fn let_in(mut request: http::Request<Body>) -> http::Request<Body> {
     if request.uri().path() != SESSION {
         return request;
@@ -53,21 +54,21 @@ pub fn let_in(mut request: http::Request<Body>) -> http::Request<Body> {
     request.map(|body| Body::new(Sifted { body, aside, ..Sifted::default() }))
 }
 
-/// A request's body without its large messages.
+/// A request body in which each large message is replaced by an empty placeholder.
 #[derive(Default)]
 struct Sifted {
     body: Body,
     aside: Aside,
-    /// Has arrived, and is neither passed on nor gathered.
+    /// Bytes that were received but not yet forwarded or buffered.
     unread: Bytes,
-    /// The beginning of a head, or of a large message with its head.
+    /// A partial message prefix, or a partial large message including its prefix.
     gathered: Vec<u8>,
-    /// Bytes of tonic's message that have yet to pass.
+    /// Number of bytes that remain to be forwarded to tonic unchanged.
     passing: usize,
 }
 
 impl Sifted {
-    /// Takes some unread bytes, and returns what tonic gets for them.
+    /// Consumes some unread bytes and returns the bytes to forward to tonic, if any.
     fn sift(&mut self) -> Option<Bytes> {
         if self.gathered.is_empty() {
             while let Some(Head::Passes(length)) = self.unread.get(self.passing..).and_then(Head::of) {
@@ -122,7 +123,9 @@ impl http_body::Body for Sifted {
             match ready!(Pin::new(&mut self.body).poll_frame(context)?).map(Frame::into_data) {
                 Some(Ok(data)) => self.unread = data,
                 _ if !self.gathered.is_empty() => {
-                    return Poll::Ready(Some(Err(Status::internal("the stream ends within a message"))));
+                    return Poll::Ready(Some(Err(Status::internal(
+                        "the request stream ended in the middle of a message",
+                    ))));
                 }
                 Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
                 None => return Poll::Ready(None),
@@ -131,14 +134,14 @@ impl http_body::Body for Sifted {
     }
 }
 
-/// Where a message of this length goes.
+/// A parsed gRPC message prefix: the message's length, and whether it goes to tonic or bypasses it.
 enum Head {
     Passes(usize),
     Large(usize),
 }
 
 impl Head {
-    /// Reads the head that these bytes begin with, if it is whole.
+    /// Parses the prefix at the start of `bytes`. Returns `None` if it is incomplete.
     fn of(bytes: &[u8]) -> Option<Head> {
         let [compressed, length @ ..] = *bytes.first_chunk::<HEAD_BYTES>()?;
         let length = u32::from_be_bytes(length) as usize;
@@ -178,8 +181,8 @@ mod tests {
                     received.extend([&framed(0, large.len())[..HEAD_BYTES], &large].concat());
                 }
             }
-            assert!(received == sent, "parts of {size}");
-            assert_eq!(apart, [1, 2, 4], "parts of {size}");
+            assert!(received == sent, "chunks of {size} bytes");
+            assert_eq!(apart, [1, 2, 4], "chunks of {size} bytes");
         }
     }
 }

@@ -1,13 +1,13 @@
-//! Leases: locks and leaderships for callers that hold no stream.
+//! Leases: locks and election leadership for callers that have no session stream.
 //!
-//! A lease is a session of its own with one ephemeral sequential node under the lock's node. The first of
-//! these nodes in name order holds the lock, whatever other nodes are there. Its token is the transaction
-//! that created it, so tokens grow with every grant, even if the lock's node was deleted meanwhile. Extending
-//! a lease touches its session; releasing it ends the session.
+//! A lease is a dedicated session with one ephemeral sequential node (the contender) under the lock's node.
+//! The contender with the lowest sequence number holds the lock, and other children are ignored. The fencing
+//! token is the zxid that created the contender, so tokens increase with every grant, even if the lock's node
+//! was deleted in between. Extending a lease touches its session, and releasing it closes the session.
 //!
-//! A call with a request id shares its session with its retries, on any member. A retry continues where the
-//! call was, and the call does not end the session. If nobody continues, the lease or the place in the queue
-//! ends by the session's timeout.
+//! A call with a request id shares its session with its retries, on any member. A retry resumes where the
+//! call stopped, so an interrupted call does not close the session. If no retry arrives, the session times
+//! out, which releases the lease or the position in the queue.
 
 use std::time::Duration;
 
@@ -29,21 +29,22 @@ use quorate_coordination::inbox::Incoming;
 use quorate_coordination::outbox::Outgoing;
 use quorate_discovery::registrar::Abandon;
 
-/// How long a contender may take to leave after its wait. Then its session ends by its timeout.
+/// Timeout for closing a contender's session after it gives up waiting. If this elapses, the session is left
+/// to expire.
 const LEAVING: Duration = Duration::from_secs(2);
 
-/// What a caller wants to hold.
+/// The parameters of a request to acquire a lock.
 #[derive(Debug)]
 pub struct Wanted {
-    /// The lock's node.
+    /// The path of the lock's node.
     pub path: String,
     /// How long the lease lives without being extended.
     pub ttl_ms: u32,
-    /// How long to wait; `None` is as long as the call lasts.
+    /// How long to wait for the lock. `None` waits until the call is cancelled.
     pub wait: Option<Duration>,
     /// The contender's data.
     pub data: Option<Bytes>,
-    /// Makes a retry harmless.
+    /// Makes the call idempotent, so that it can be retried safely.
     pub request: Option<RequestId>,
     /// The caller's identities.
     pub identities: Vec<Identity>,
@@ -52,8 +53,8 @@ pub struct Wanted {
 /// Queues for a lock and waits until it is held.
 ///
 /// # Cancel safety
-/// Dropping the future leaves the queue: at once or, under a request id, when the lease's time is over and
-/// no retry has gone on with it.
+/// Dropping the future leaves the queue immediately. With a request id, the contender instead stays until its
+/// TTL expires, so that a retry can resume it.
 pub async fn acquire(coordinator: &Coordinator, wanted: Wanted) -> Result<v1::Lease, Error> {
     let deadline = wanted.wait.map(|wait| Instant::now() + wait);
     create_parents(coordinator, &wanted.path, &wanted.identities).await?;
@@ -81,7 +82,7 @@ pub async fn acquire(coordinator: &Coordinator, wanted: Wanted) -> Result<v1::Le
     let Some((contender, token)) = granted? else {
         return Err(Error::new(
             ErrorKind::NodeExists,
-            format!("another client holds {}; the wait has ended", wanted.path),
+            format!("another client holds {}; timed out waiting for it", wanted.path),
         ));
     };
     let attachment = queue.connection.attachment;
@@ -94,7 +95,7 @@ pub async fn acquire(coordinator: &Coordinator, wanted: Wanted) -> Result<v1::Le
     })
 }
 
-/// Gives a lease up; the transaction, or 0 if it had ended before.
+/// Releases a lease. Returns the zxid of the release, or 0 if the lease had already ended.
 pub async fn release(coordinator: &Coordinator, lease: Option<v1::Lease>) -> Result<Zxid, Error> {
     let (session, password) = key(lease.as_ref())?;
     match coordinator.close_session(session, password).await {
@@ -104,7 +105,7 @@ pub async fn release(coordinator: &Coordinator, lease: Option<v1::Lease>) -> Res
     }
 }
 
-/// A lease's session and its password.
+/// Extracts the session id and password from a lease.
 pub fn key(lease: Option<&v1::Lease>) -> Result<(SessionId, [u8; 16]), Error> {
     let Some(lease) = lease else {
         return Err(Error::new(ErrorKind::BadArguments, "lease is missing"));
@@ -112,7 +113,7 @@ pub fn key(lease: Option<&v1::Lease>) -> Result<(SessionId, [u8; 16]), Error> {
     Ok((SessionId(lease.session_id), bytes16(&lease.password, "lease.password")?))
 }
 
-/// The present holder of a lock, with its node's data.
+/// Returns the current holder of a lock, if any, and the zxid of the read.
 pub async fn holder(
     coordinator: &Coordinator,
     path: &str,
@@ -124,7 +125,12 @@ pub async fn holder(
             Ok(ReadResult::Children { children, .. }) => children,
             Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
             Err(error) => return Err(error),
-            Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("a list answered {other:?}"))),
+            Ok(other) => {
+                return Err(Error::new(
+                    ErrorKind::Internal,
+                    format!("unexpected result of a list: {other:?}"),
+                ));
+            }
         };
         let queued = || children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
         let Some((_, first)) = queued().min() else { return Ok((None, reply.zxid)) };
@@ -133,19 +139,24 @@ pub async fn holder(
         let node = coordinator.read(identities, &get, Consistency::Session).await?;
         let (token, data) = match node.result {
             Ok(ReadResult::Data { data, stat, .. }) => (stat.czxid.0, data),
-            // Who may not read the node still sees that somebody holds the lock.
+            // A caller that may not read the node still learns that the lock is held.
             Err(error) if error.kind == ErrorKind::NoAuth => (0, None),
-            // The next one holds it.
+            // The holder released the lock between the two reads. Retry to find the next holder.
             Err(error) if error.kind == ErrorKind::NoNode => continue,
             Err(error) => return Err(error),
-            Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("a read answered {other:?}"))),
+            Ok(other) => {
+                return Err(Error::new(
+                    ErrorKind::Internal,
+                    format!("unexpected result of a read: {other:?}"),
+                ));
+            }
         };
         let waiting = u32::try_from(queued().count() - 1).unwrap_or(u32::MAX);
         return Ok((Some(v1::Holder { path, token, data, waiting }), reply.zxid));
     }
 }
 
-/// Reads the names of all who queue for a lock, and of what else is there.
+/// Builds a request that lists all children of a lock's node, contenders or not.
 fn names(path: &str) -> ReadRequest {
     ReadRequest::List {
         path: path.into(),
@@ -157,7 +168,7 @@ fn names(path: &str) -> ReadRequest {
     }
 }
 
-/// Creates a lock's node and those above it.
+/// Creates a lock's node and its missing ancestors.
 async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Identity]) -> Result<(), Error> {
     quorate_core::path::validate(path)?;
     let exists = ReadRequest::Exists { path: path.into(), watch: None };
@@ -169,11 +180,11 @@ async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Ide
     coordinator.make_nodes(nodes, identities).await
 }
 
-/// A contender in its lock's queue, on a connection of its own.
+/// A contender in a lock's queue, with its own session connection.
 struct Queue<'a> {
     coordinator: &'a Coordinator,
     connection: Connection,
-    /// The session's last write.
+    /// The number of the session's last write.
     written: WriteNumber,
     xid: u64,
 }
@@ -183,7 +194,8 @@ impl<'a> Queue<'a> {
         Queue { coordinator, written: connection.attachment.last_applied, connection, xid: 0 }
     }
 
-    /// Queues and waits until the contender is first. Its path and token; `None` if the wait is over.
+    /// Joins the queue and waits until the contender is first. Returns its path and fencing token, or `None`
+    /// if the deadline passes.
     async fn take_turn(
         &mut self,
         path: &str,
@@ -195,7 +207,7 @@ impl<'a> Queue<'a> {
         Ok(is_first.then_some((contender, token)))
     }
 
-    /// Creates the contender's node, once for all calls of its session. Its path and token.
+    /// Creates the contender's node, at most once across retries. Returns its path and fencing token.
     async fn enter(&mut self, path: &str, data: Option<Bytes>) -> Result<(String, Zxid), Error> {
         let create = Create {
             path: format!("{}/{CONTENDER}", path.trim_end_matches('/')),
@@ -203,7 +215,7 @@ impl<'a> Queue<'a> {
             acl: AclEntry::open(),
             mode: CreateMode::EphemeralSequential,
         };
-        // A retry first hears what the earlier calls were answered.
+        // A retry first receives the replayed responses to the writes of earlier attempts.
         let earlier = self.written;
         if earlier == WriteNumber(0) {
             self.create(&create).await?;
@@ -214,10 +226,13 @@ impl<'a> Queue<'a> {
                 match reply.result {
                     Ok(WriteResult::Created { path, stat }) => return Ok((path, stat.czxid)),
                     Ok(other) => {
-                        return Err(Error::new(ErrorKind::Internal, format!("create answered {other:?}")));
+                        return Err(Error::new(
+                            ErrorKind::Internal,
+                            format!("unexpected result of a create: {other:?}"),
+                        ));
                     }
                     Err(_) if number < earlier => {}
-                    // What an earlier call could not do, this one may.
+                    // The last attempt's create failed with a retryable error, so try again.
                     Err(error) if number == earlier && error.kind.is_retryable() => {
                         self.create(&create).await?
                     }
@@ -233,8 +248,8 @@ impl<'a> Queue<'a> {
         self.send(Incoming::Write { number: self.written, acknowledged: WriteNumber(0), operation }).await
     }
 
-    /// Ends the session by a write of this connection, from which a retry's connection is safe. Whether it
-    /// is ours no more: it has ended, or moved.
+    /// Closes the session with a write on this connection, which cannot affect a retry that has taken the
+    /// session over. Returns whether the session has ended or moved to another connection.
     async fn leave(&mut self) -> bool {
         let session = self.connection.attachment.session;
         let operation = Operation::CloseSession { session, reason: CloseReason::ByOwner };
@@ -249,8 +264,8 @@ impl<'a> Queue<'a> {
         end.is_ok_and(|end| end.is_err_and(|error| is_over(error.kind)))
     }
 
-    /// Waits until `contender` is the first of all, watching only the one before it; false if it is not
-    /// when the wait is over.
+    /// Waits until `contender` is first in the queue, watching only its predecessor. Returns false if the
+    /// deadline passes first.
     async fn wait_first(
         &mut self,
         path: &str,
@@ -260,14 +275,17 @@ impl<'a> Queue<'a> {
         let own = contender.rsplit('/').next().unwrap_or(contender).to_owned();
         loop {
             let ReadResult::Children { children, .. } = self.ask(names(path)).await? else {
-                return Err(Error::new(ErrorKind::Internal, "list answered something else"));
+                return Err(Error::new(ErrorKind::Internal, "unexpected result of a list"));
             };
             let place = queue_number(&own);
             let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
             let Some((_, before)) = queued.filter(|(number, _)| Some(*number) < place).max() else {
                 return match children.iter().any(|child| child.name == own) {
                     true => Ok(true),
-                    false => Err(Error::new(ErrorKind::SessionExpired, "the contender's node is gone")),
+                    false => Err(Error::new(
+                        ErrorKind::SessionExpired,
+                        "this caller's node in the lock queue was deleted",
+                    )),
                 };
             };
             let path = format!("{}/{before}", path.trim_end_matches('/'));
@@ -283,8 +301,8 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Waits for the watched node to go, keeping the session alive meanwhile; false if the wait is over
-    /// before.
+    /// Waits for the watch on the predecessor to fire, and sends heartbeats meanwhile. Returns false if the
+    /// deadline passes first.
     async fn wait_event(&mut self, deadline: Option<Instant>) -> Result<bool, Error> {
         let pause = Duration::from_millis(u64::from(self.connection.attachment.timeout_ms) / 3);
         loop {

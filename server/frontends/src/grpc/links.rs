@@ -1,4 +1,5 @@
-//! The `Links` service: links to other clusters, and what these import from here.
+//! The `Links` service: manages links to other clusters, and streams exports to the clusters that import
+//! them.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,7 +20,7 @@ use quorate_coordination::Coordinator;
 use quorate_discovery::links::exports::{Exported, Importer};
 use quorate_discovery::links::record::{Link, Standing, State};
 
-/// A message is sent once it has so many bytes. Clients take 4 MiB, whatever they are set to.
+/// A message is sent once it exceeds this many bytes, well below gRPC's default receive limit of 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// The `Links` service.
@@ -31,7 +32,6 @@ pub struct LinksDoor {
 }
 
 impl LinksDoor {
-    /// On one member.
     pub fn new(callers: Callers, backend: Backend, administration: Administration) -> LinksDoor {
         LinksDoor { callers, backend, administration }
     }
@@ -165,7 +165,8 @@ impl v1::links_server::Links for LinksDoor {
         let coordinator = self.callers.coordinator.clone();
         let own = format!("{:032x}", coordinator.cluster_id());
         let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
-        // Of another cluster, or of this one before it was restored, versions say nothing.
+        // Ignore the importer's versions if they come from another cluster, or from this one before a
+        // restore.
         if message.known_cluster_id == own {
             for known_service in &message.known {
                 let name = ServiceName::new(&known_service.namespace, &known_service.service);
@@ -197,7 +198,8 @@ impl v1::links_server::Links for LinksDoor {
     }
 }
 
-/// What changed, in messages that every client takes. Nothing makes one, too: it shows that this cluster lives.
+/// Splits an update into messages of about [`MESSAGE_BYTES`]. An empty update still yields one message, which
+/// serves as a heartbeat.
 fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
     let former = coordinator.with_state(|state| state.cluster().came_from.clone());
     let empty = || v1::FollowResponse {

@@ -16,7 +16,6 @@ pub struct LocksDoor {
 }
 
 impl LocksDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> LocksDoor {
         LocksDoor { callers }
     }

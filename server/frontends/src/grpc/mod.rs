@@ -1,15 +1,18 @@
 //! The gRPC frontend: the services of quorate.v1, health and reflection, on the client port.
 //!
-//! - [`session`]: one stream for each client's session;
-//! - [`znodes`]: the same operations as single calls;
-//! - [`leases`], [`locks`], [`elections`]: locks and leaderships for callers without a stream;
-//! - [`registry`], [`ring`]: services, and owners of keys; [`prober`]: the network of health checks;
-//! - [`links`]: other clusters;
-//! - [`cluster`]: members, digests, snapshots, sessions;
-//! - [`streams`]: ends streams while this member is stale;
-//! - [`counting`]: counts all calls; [`waiting`]: what the port says before the member is part of its cluster; [`refusing`]: what it says to clients without TLS.
+//! - [`session`]: one bidirectional stream for each client session;
+//! - [`znodes`]: the same operations as individual calls;
+//! - [`leases`], [`locks`], [`elections`]: locks and leader election for callers without a session stream;
+//! - [`registry`], [`ring`]: service discovery and consistent hashing;
+//! - [`prober`]: the network I/O of health checks;
+//! - [`links`]: links to other clusters;
+//! - [`cluster`]: membership, digests, snapshots and sessions;
+//! - `stale_streams`: ends streams while this member is stale;
+//! - [`request_metrics`]: counts all calls;
+//! - [`waiting`]: rejects calls until the member has joined its cluster;
+//! - [`reject`]: rejects plaintext clients when TLS is required.
 //!
-//! coordinator/ serves the requests.
+//! The services only translate requests. The [`Backend`] executes them.
 
 pub mod apart;
 pub mod caller;
@@ -66,16 +69,16 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::grpc_server::PeerListener;
 use quorate_transport::security::socket::Socket;
 
-/// Most bytes of a client's message: the largest request, with room for its frame.
+/// Maximum size of a client's message: the largest allowed request plus framing overhead.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
-/// A silent connection is probed this often.
+/// Interval and timeout of HTTP/2 keepalive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// How long a connection to a stale member stays usable for new calls.
 const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
-/// Calls of one connection that were given up before this member, standing still, came to them. Beyond it the
-/// connection ends, with all else that it carries.
+/// Maximum number of streams per connection that the client has reset before this member accepted them, for
+/// example during a stall. Beyond this, the connection is closed with all its other calls.
 const GIVEN_UP_MAX: usize = 4096;
-/// Streams that one connection may have open.
+/// Maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 4096;
 /// The names for which health is reported: the whole server, and each service.
 const HEALTH_OF: [&str; 9] = [
@@ -99,7 +102,7 @@ pub async fn serve(
 ) {
     let coordinator = backend.coordinator.clone();
     let (health, health_service) = tonic_health::server::health_reporter();
-    // Before anybody can ask: it serves once that is known.
+    // Report NOT_SERVING before accepting connections, until the member is known to be ready.
     report_health(&health, ServingStatus::NotServing).await;
     let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
     let counting = Counting::new(coordinator.metrics());
@@ -112,7 +115,7 @@ pub async fn serve(
     let (reflection_v1, reflection_v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
         (Ok(v1), Ok(v1alpha)) => (v1, v1alpha),
         (Err(error), _) | (_, Err(error)) => {
-            tracing::error!(%error, "the services' descriptors are broken; gRPC is not served");
+            tracing::error!(%error, "invalid service descriptors; cannot start the gRPC server");
             return;
         }
     };
@@ -189,7 +192,7 @@ async fn until_clients_should_move(coordinator: &Coordinator) {
     }
 }
 
-/// Lets health say what `/readyz` does.
+/// Keeps the gRPC health status in line with `/readyz`.
 async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>) {
     readiness.mark_changed();
     while readiness.changed().await.is_ok() {
@@ -214,7 +217,7 @@ pub async fn serve_peers(arrivals: BoxStream<'static, Socket>, service: PeerServ
         .serve_with_incoming(only_welcome(arrivals))
         .await;
     if let Err(error) = served {
-        tracing::error!(%error, "the port for members has closed");
+        tracing::error!(%error, "the peer gRPC server failed");
     }
 }
 
@@ -228,7 +231,7 @@ fn server() -> Server {
         .initial_connection_window_size(4 << 20)
 }
 
-/// Wraps a service with the limit for messages, and with compression for those who ask for it.
+/// Wraps a service with the message size limit, and with gzip and zstd compression for clients that use it.
 macro_rules! limited {
     ($server:path, $door:expr) => {{
         use $server as Service;

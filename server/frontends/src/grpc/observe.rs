@@ -1,5 +1,5 @@
-//! Follows the holder of a lock or the leader of an election: the present one, then every change. `Locks` and
-//! `Elections` share it.
+//! Streams the holder of a lock or the leader of an election: first the current one, then every change. Used
+//! by the `Locks` and `Elections` services.
 
 use std::pin::Pin;
 
@@ -16,13 +16,13 @@ use super::leases::holder;
 use quorate_coordination::Coordinator;
 use quorate_coordination::watcher::Watcher;
 
-/// A stream of answers.
+/// A boxed stream of responses.
 pub type Observed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
-/// Events taken at once: however many there are, the holder is read once.
+/// Maximum number of watch events per batch. The holder is read once per batch.
 const EVENTS: usize = 1024;
 
-/// Streams the holder of `path` as messages made by `show`.
+/// Streams the holder of `path`, converting each update to a message with `show`.
 pub async fn observe<M: Send + 'static>(
     coordinator: Coordinator,
     path: String,
@@ -39,7 +39,7 @@ pub async fn observe<M: Send + 'static>(
         since: None,
         with_value: false,
     };
-    // Register the watch before the first read, so that no change falls between.
+    // Register the watch before the first read, so that no change is missed.
     observer.watcher.add(&add)?;
     Ok(Box::pin(futures_util::stream::unfold(Some(observer), move |observer| async move {
         let mut observer = observer?;
@@ -50,7 +50,7 @@ pub async fn observe<M: Send + 'static>(
     })))
 }
 
-/// One observer; dropping it removes its watch.
+/// The state of one `Observe` stream. Dropping it removes its watch.
 struct Observer {
     coordinator: Coordinator,
     path: String,

@@ -1,11 +1,12 @@
 //! Runs health checks over TCP, HTTP/1.1 and gRPC, each on a new connection, and only to addresses that the
-//! operator allows. It looks a name up once, and connects to the address that it has checked.
+//! operator allows. A host name is resolved once, and the probe connects to the same addresses that were
+//! validated.
 //!
-//! The system looks names up on threads that the whole process shares, and a look-up cannot be cancelled: a
-//! check that gives up leaves it running. So only a few run at once, and a check that got no turn says
-//! nothing about its instance.
+//! Name lookups run on the process-wide blocking pool and cannot be cancelled, so a check that times out
+//! leaves its lookup running. Concurrent lookups are therefore limited. A check that gets no lookup permit in
+//! time is skipped, and does not affect the instance's health.
 //!
-//! coordinator/checks decides what to check and when.
+//! [`quorate_discovery::checks`] decides what to check and when.
 
 use std::future::Future;
 use std::io;
@@ -30,12 +31,12 @@ use tonic_health::pb::health_client::HealthClient;
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_discovery::checks::{Finding, Prober};
 
-/// So much of an HTTP answer is read: its status line is in it.
+/// Maximum number of bytes read from an HTTP response. Only the status line is needed.
 const HEAD_BYTES: usize = 1024;
-/// Most look-ups under way, including those that their checks have given up. Further checks wait.
+/// Maximum number of lookups in flight, including those whose checks have timed out. Further checks wait.
 const LOOKUPS_MAX: usize = 32;
 
-/// The machine's network, as far as checks may use it.
+/// A [`Prober`] that uses the real network, restricted to the allowed check targets.
 #[derive(Clone, Debug)]
 pub struct NetworkProber {
     targets: CheckTargets,
@@ -43,24 +44,24 @@ pub struct NetworkProber {
     look_up: LookUp,
 }
 
-/// Where a host:port is, as the system knows; takes its time.
+/// A blocking function that resolves `host:port` to socket addresses.
 type LookUp = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 impl NetworkProber {
-    /// Connects to these only.
+    /// Creates a prober that connects only to addresses allowed by `targets`.
     pub fn new(targets: CheckTargets) -> NetworkProber {
         let look_up: LookUp = |address| Ok(address.to_socket_addrs()?.collect());
         NetworkProber { targets, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), look_up }
     }
 
-    /// Where `address` (host:port) is; `None` if there was no turn for it in time.
+    /// Resolves `address` (`host:port`). Returns `None` if no lookup permit became available in time.
     async fn places(&self, address: &str, patience: Duration) -> Option<io::Result<Vec<SocketAddr>>> {
         if let Ok(literal) = address.parse() {
             return Some(Ok(vec![literal]));
         }
         let turn = timeout(patience, self.lookups.clone().acquire_owned()).await.ok()?.ok()?;
         let (look_up, address) = (self.look_up, address.to_owned());
-        // The turn ends with the look-up, even if its check has given up.
+        // Hold the permit until the lookup returns, even if the check has timed out.
         let looking = spawn_blocking(move || {
             let _turn = turn;
             look_up(&address)
@@ -68,13 +69,13 @@ impl NetworkProber {
         Some(looking.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped))))
     }
 
-    /// Of what was found, where checks may go.
+    /// Filters resolved addresses to those that checks may connect to. Fails if none remains.
     fn judge(&self, found: io::Result<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>, String> {
         let found = found.map_err(|error| error.to_string())?;
         let allowed: Vec<SocketAddr> =
             found.iter().copied().filter(|found| self.targets.allow(found.ip())).collect();
         match (found.first(), allowed.is_empty()) {
-            (None, _) => Err("the name has no address".into()),
+            (None, _) => Err("the host name resolved to no addresses".into()),
             (Some(first), true) => Err(format!("{} is not among this cluster's check_targets", first.ip())),
             _ => Ok(allowed),
         }
@@ -89,7 +90,8 @@ impl Prober for NetworkProber {
         limit: Duration,
     ) -> Pin<Box<dyn Future<Output = Finding> + Send + 'a>> {
         Box::pin(async move {
-            // The other half is for the instance's answer.
+            // Wait at most half the timeout for a lookup permit, which leaves the rest for the instance to
+            // respond.
             let Some(found) = self.places(address, limit / 2).await else { return Finding::Unasked };
             let places = match self.judge(found) {
                 Ok(places) => places,
@@ -120,7 +122,7 @@ async fn http(places: &[SocketAddr], address: &str, path: &str) -> io::Result<Fi
     Ok(judge(&String::from_utf8_lossy(&head[..length])))
 }
 
-/// What a status line says.
+/// Maps an HTTP status line to a check result.
 fn judge(head: &str) -> Finding {
     let line = head.lines().next().unwrap_or_default();
     let mut words = line.split(' ');
@@ -129,7 +131,7 @@ fn judge(head: &str) -> Finding {
         Some(200..=299) => Finding::Good,
         Some(429) => Finding::Doubtful("HTTP 429".into()),
         Some(code) => Finding::Bad(format!("HTTP {code}")),
-        None => Finding::Bad("not an HTTP answer".into()),
+        None => Finding::Bad("not an HTTP response".into()),
     }
 }
 
@@ -147,7 +149,7 @@ async fn grpc(places: &[SocketAddr], address: &str, service: &str) -> Finding {
     }
 }
 
-/// A channel to the first place that answers, under the name that it was registered with.
+/// Connects to the first address that accepts, using the registered `address` as the HTTP/2 authority.
 async fn connect(places: &[SocketAddr], address: &str) -> Result<Channel, String> {
     let origin: Uri = format!("http://{address}").parse().map_err(|error: InvalidUri| error.to_string())?;
     let mut last = String::new();
@@ -184,12 +186,12 @@ mod tests {
         for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
             for kind in &kinds {
                 let finding = usual.probe(&format!("{host}:{port}"), kind, LIMIT).await;
-                let Finding::Bad(why) = finding else { panic!("{host} was asked") };
+                let Finding::Bad(why) = finding else { panic!("the probe of {host} was not rejected") };
                 assert!(why.ends_with("is not among this cluster's check_targets"), "{why}");
             }
         }
         let accepted = futures_util::FutureExt::now_or_never(listener.accept());
-        assert!(accepted.is_none(), "somebody connected");
+        assert!(accepted.is_none(), "a probe connected to a forbidden address");
         let allowed = NetworkProber::new(CheckTargets::parse("127.0.0.0/8").expect("valid"));
         assert_eq!(allowed.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await, Finding::Good);
     }
@@ -198,7 +200,7 @@ mod tests {
     async fn lookups_that_were_given_up_count_until_they_end_and_literals_need_none() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
-        // As long as this lives, the resolver answers nobody.
+        // The fake resolver blocks until this guard is dropped.
         struct Outage;
         static IS_OUT: AtomicBool = AtomicBool::new(true);
         static STARTED: AtomicUsize = AtomicUsize::new(0);
@@ -224,8 +226,12 @@ mod tests {
             (0..3 * LOOKUPS_MAX).map(|_| timeout(brief, prober.probe(&named, &CheckKind::Tcp, brief)));
         let findings = futures_util::future::join_all(checks).await;
         let unasked = findings.iter().filter(|finding| matches!(finding, Ok(Finding::Unasked))).count();
-        assert_eq!(unasked, 2 * LOOKUPS_MAX, "the others had a turn, and no answer: {findings:?}");
-        // Their checks are over; their lookups are not.
+        assert_eq!(
+            unasked,
+            2 * LOOKUPS_MAX,
+            "only checks without a lookup permit should be skipped: {findings:?}"
+        );
+        // The checks have timed out, but their lookups still hold all permits.
         assert_eq!(prober.probe(&named, &CheckKind::Tcp, brief).await, Finding::Unasked);
         while STARTED.load(Ordering::SeqCst) < LOOKUPS_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;

@@ -1,6 +1,6 @@
-//! Ports that answer every call with one refusal: to clients who speak plain text where TLS is required.
+//! Rejects gRPC calls with a fixed error, in particular plaintext calls on a port that requires TLS.
 //!
-//! They learn why in their own words, instead of a connection that breaks.
+//! Such a client gets a gRPC status that explains the problem, instead of a reset connection.
 
 use std::io;
 
@@ -17,24 +17,24 @@ use tonic::transport::Server;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::security::socket::Socket;
 
-/// Most connections that wait to be refused; others just end.
+/// Maximum number of plaintext connections queued for rejection. Further ones are closed without a response.
 const WAITING_MAX: usize = 64;
-const TLS_ONLY: &str =
-    "this port requires TLS: write https:// before the address, and name the cluster's authority (--tls-ca)";
+const TLS_ONLY: &str = "this port requires TLS: prefix the address with https:// and pass the cluster's CA certificate (--tls-ca)";
 
-/// Adds the answer to every call that the routes do not know.
+/// Adds a fallback to `router` that rejects every unrouted call with the error from `why`.
 pub fn refuse_others(router: Router, why: impl Fn() -> Error + Clone + Send + Sync + 'static) -> Router {
     router.fallback(move || std::future::ready(status_from_error(&why()).into_http::<Body>()))
 }
 
-/// The connections that may be served. Those without TLS, where it is required, are told so.
+/// Returns the connections that may be served. Plaintext connections to a port that requires TLS are diverted
+/// to a server that rejects every call.
 pub fn only_welcome(arrivals: BoxStream<'static, Socket>) -> impl Stream<Item = io::Result<Socket>> {
     let (sender, refused) = mpsc::channel(WAITING_MAX);
-    let telling = TaskGuard::spawn("refusals of plain text", tell(refused));
+    let telling = TaskGuard::spawn("plaintext rejection", tell(refused));
     arrivals.filter_map(move |arrival| {
         let _ = &telling;
         let welcome = if arrival.lacks_tls {
-            // One more than may wait to be told just ends.
+            // If the queue is full, the connection is dropped.
             let _ = sender.try_send(arrival);
             None
         } else {
@@ -49,6 +49,6 @@ async fn tell(refused: mpsc::Receiver<Socket>) {
     let connections = ReceiverStream::new(refused).map(io::Result::Ok);
     let served = Server::builder().add_routes(Routes::from(routes)).serve_with_incoming(connections).await;
     if let Err(error) = served {
-        tracing::debug!(%error, "clients without TLS are not told why they are refused");
+        tracing::debug!(%error, "the server that rejects plaintext clients failed");
     }
 }

@@ -25,7 +25,7 @@ use quorate_discovery::registrar::{Lifetime, Registered};
 use quorate_discovery::reports::Report;
 use quorate_runtime::tasks::TaskGuard;
 
-/// Reports of one call.
+/// Maximum number of reports in one call.
 const REPORTS_MAX: usize = 1000;
 
 /// The `Registry` service.
@@ -35,7 +35,6 @@ pub struct RegistryDoor {
 }
 
 impl RegistryDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> RegistryDoor {
         RegistryDoor { callers }
     }
@@ -83,7 +82,7 @@ impl v1::registry_server::Registry for RegistryDoor {
         if message.lease.is_none() && message.ttl_ms == 0 {
             return Err(refused(Error::new(
                 ErrorKind::BadArguments,
-                "ttl_ms: a stream keeps leased instances only",
+                "ttl_ms: Keep requires a leased instance; set ttl_ms or lease",
             )));
         }
         let registered = self.register_one(request).await?;
@@ -216,7 +215,7 @@ impl v1::registry_server::Registry for RegistryDoor {
         let discovery = &self.callers.discovery;
         let known = discovery.service(&service);
         if reports.iter().any(|report| known.entry(&report.id).is_none()) {
-            // It may have registered through another member a moment ago.
+            // The instance may have just registered through another member, so catch up first.
             discovery.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
         }
         let unknown = discovery.report(&service, reports, &identities).map_err(refused)?;
@@ -280,7 +279,7 @@ fn show_registered(registered: Registered, path: String) -> v1::RegisterResponse
     v1::RegisterResponse { lease, zxid: registered.zxid.0 }
 }
 
-/// A service's policy, for those who may read it.
+/// Returns a service's policy, if it has one and the caller may read it.
 pub(super) fn policy(
     discovery: &Discovery,
     service: &Service,
@@ -294,12 +293,12 @@ fn missing(field: &str) -> Status {
     refused(Error::new(ErrorKind::BadArguments, format!("{field} is missing")))
 }
 
-/// Keeps a lease while its stream is open, whether its answers are read or not. When the stream breaks the lease lives on
-/// for its time, so that the client can go on elsewhere.
+/// Renews a lease while its `Keep` stream is open, even if the client does not read the responses. If the
+/// stream breaks, the lease survives until its TTL expires, so that the client can resume on another member.
 struct Keeper {
     first: Option<v1::KeepResponse>,
     told: v1::KeepResponse,
-    /// The transaction at the last heartbeat, or why there are no more.
+    /// The zxid at the last renewal, or the error that ended the renewals.
     beats: watch::Receiver<Result<Zxid, Error>>,
     _task: TaskGuard,
 }
@@ -310,7 +309,7 @@ impl Keeper {
         let pause =
             Duration::from_millis(u64::from(first.lease.as_ref().map_or(0, |lease| lease.ttl_ms)) / 3);
         let (told, beats) = watch::channel(Ok(Zxid(first.zxid)));
-        let task = TaskGuard::spawn("keeper of a lease", async move {
+        let task = TaskGuard::spawn("lease renewal", async move {
             let end = loop {
                 sleep(pause).await;
                 match beat(&discovery, session, password).await {
@@ -338,7 +337,7 @@ async fn beat(discovery: &Discovery, session: SessionId, password: [u8; 16]) -> 
     loop {
         match discovery.coordinator().keep_alive(session, password).await {
             Ok(_) => return Ok(()),
-            // There is no leader now, so no leader counts the timeout either.
+            // Retrying is safe: while there is no leader, sessions do not expire.
             Err(error) if error.kind.is_retryable() => sleep(Duration::from_millis(100)).await,
             Err(error) => return Err(error),
         }

@@ -17,9 +17,9 @@ use tonic::{Request, Response, Status};
 use super::apart::{Streamed, streaming};
 use super::caller::{Callers, refused};
 
-/// Replicas of one look-up.
+/// Maximum number of replicas in one lookup.
 const REPLICAS_MAX: u32 = 100;
-/// Bytes of a key.
+/// Maximum length of a key.
 const KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// The `Ring` service.
@@ -29,12 +29,11 @@ pub struct RingDoor {
 }
 
 impl RingDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> RingDoor {
         RingDoor { callers }
     }
 
-    /// A service at a version, or (version 0) now.
+    /// Returns the service at `version`, or its current state if `version` is 0.
     async fn service(
         &self,
         name: &ServiceName,
@@ -50,7 +49,7 @@ impl RingDoor {
         }
     }
 
-    /// Returns a service, if the caller may see all of its instances, because a ring shows them.
+    /// Returns a service if the caller may read all of its instances, because a ring reveals them all.
     async fn service_in_full(
         &self,
         name: &ServiceName,
@@ -63,8 +62,8 @@ impl RingDoor {
         Ok(service)
     }
 
-    /// Refuses a caller that may not see all of these instances. Instances that have gone have no ACL, so
-    /// only roles guard them.
+    /// Fails with `NoAuth` unless the caller may read all instances in `shown`. Removed instances have no
+    /// ACL, so only roles protect them.
     fn judge<'a>(
         &self,
         name: &ServiceName,
@@ -80,7 +79,8 @@ impl RingDoor {
             if discovery.visible(name, shown.iter().copied(), identities).len() == shown.len() {
                 return Ok(());
             }
-            // One that went between the two looks is not hidden.
+            // If the version changed, an instance may have been removed between the two reads rather than
+            // hidden, so retry.
             if discovery.service(name).version() == now.version() {
                 return Err(Error::new(ErrorKind::NoAuth, name.path()));
             }
@@ -88,15 +88,15 @@ impl RingDoor {
     }
 }
 
-/// What a follower has.
+/// The ring that was last sent on a `WatchRing` stream.
 struct Told {
     ring: Arc<ConsistentRing>,
     message: v1::GetRingResponse,
 }
 
 impl Told {
-    /// Returns whether a version has the same ring, without comparing points: versions with the same
-    /// members share it.
+    /// Returns whether `service` still has this ring. Versions with the same instances share one ring
+    /// allocation, so this compares pointers instead of ring points.
     fn is_ring_of(&self, service: &Service) -> bool {
         let now = service.ring();
         let draining = service.entries().iter().filter(|entry| entry.instance.status() == Draining);
@@ -145,8 +145,8 @@ impl v1::ring_server::Ring for RingDoor {
                     }
                     let entries = service.entries();
                     if discovery.visible(&name, entries, &identities).len() < entries.len() {
-                        // Gone meanwhile, or hidden: another version follows (of a service that is gone
-                        // it is 0), or nothing does.
+                        // An instance is either hidden from the caller or was just removed. A removal changes
+                        // the service's version (to 0 if the service is gone), so another update follows.
                         let current = discovery.service(&name);
                         if current.version() != service.version() {
                             continue;
@@ -176,11 +176,11 @@ impl v1::ring_server::Ring for RingDoor {
         let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
         if message.replicas > REPLICAS_MAX {
-            let detail = format!("replicas: {}, at most {REPLICAS_MAX}", message.replicas);
+            let detail = format!("replicas: {} exceeds the limit of {REPLICAS_MAX}", message.replicas);
             return Err(refused(Error::new(ErrorKind::BadArguments, detail)));
         }
         if message.key.len() > KEY_BYTES_MAX {
-            let detail = format!("bytes of key: {}, at most {KEY_BYTES_MAX}", message.key.len());
+            let detail = format!("key: {} bytes exceeds the limit of {KEY_BYTES_MAX}", message.key.len());
             return Err(refused(Error::new(ErrorKind::TooLarge, detail)));
         }
         let consistency = consistency_or_default(message.consistency).map_err(refused)?;
@@ -189,7 +189,8 @@ impl v1::ring_server::Ring for RingDoor {
         let ring = service.ring();
         let owners = ring.locate(&message.key, message.replicas.max(1) as usize);
         let handing_over = service.handing_over(hash);
-        // Only those whom the answer names are judged: a look-up costs the same in a large service.
+        // Check access only for the instances in the response, so that the cost does not grow with the
+        // service.
         self.judge(&name, owners.iter().copied().chain(handing_over), &identities).map_err(refused)?;
         Ok(Response::new(v1::LocateResponse {
             version: service.version().0,

@@ -1,8 +1,8 @@
 //! `Session.Open`: the stream of a client's session.
 //!
-//! The reading half decodes frames and puts requests into the session's inbox, in order. When the inbox is
-//! full it stops reading, and HTTP/2's flow control slows the client. The writing half empties the outbox:
-//! everything that waits goes into one frame.
+//! The reader decodes frames and puts requests into the session's inbox, in order. When the inbox is full it
+//! stops reading, and HTTP/2 flow control slows the client down. The writer drains the outbox and batches the
+//! queued messages into one frame.
 
 use std::pin::Pin;
 
@@ -30,7 +30,7 @@ use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{Outbox, OutboxReader, Outgoing};
 use quorate_runtime::tasks::TaskGuard;
 
-/// Messages in one frame.
+/// Maximum number of messages in one frame.
 const FRAME_MESSAGES: usize = 256;
 
 /// The `Session` service.
@@ -42,7 +42,7 @@ pub struct SessionDoor {
 }
 
 impl SessionDoor {
-    /// On one member.
+    /// Creates the service and its request counters.
     pub fn new(callers: Callers, administration: Administration) -> SessionDoor {
         let answers = Answers::new(callers.coordinator.metrics(), "session");
         SessionDoor { callers, administration, answers }
@@ -60,10 +60,10 @@ impl v1::session_server::Session for SessionDoor {
         let in_headers = credentials_in(request.metadata());
         let mut incoming = Requests::of(request);
         let Some(first) = incoming.message().await? else {
-            return Err(Status::invalid_argument("connect: the first frame must carry it"));
+            return Err(Status::invalid_argument("connect: required in the first frame of the stream"));
         };
         let Some(hello) = first.connect else {
-            return Err(Status::invalid_argument("connect: the first frame must carry it"));
+            return Err(Status::invalid_argument("connect: required in the first frame of the stream"));
         };
         let greeted = async {
             let identities = self.callers.identities(&caller, &[in_headers?, hello.credentials].concat())?;
@@ -125,11 +125,11 @@ impl v1::session_server::Session for SessionDoor {
     }
 }
 
-/// The reading half.
+/// Reads the client's frames and forwards their requests to the session's inbox.
 struct Reader {
     callers: Callers,
     administration: Administration,
-    /// What the client has proved so far.
+    /// The identities that the client has authenticated as so far.
     identities: Vec<Identity>,
     session: SessionId,
     epoch: AttachEpoch,
@@ -138,7 +138,7 @@ struct Reader {
     closer: Outbox,
 }
 
-/// The connection ends.
+/// Signals that the connection has closed.
 struct Ended;
 
 impl Reader {
@@ -155,7 +155,7 @@ impl Reader {
                     self.acknowledged = self.acknowledged.max(frame.acknowledged);
                     served = self.take(frame.requests, frame.heartbeat).await;
                 }
-                Ok(None) => return, // goodbye: the inbox closes with this task
+                Ok(None) => return, // the client closed the stream; returning drops the inbox
                 Err(status) => {
                     self.closer.close(Error::new(ErrorKind::Unavailable, status.message()));
                     return;
@@ -170,11 +170,12 @@ impl Reader {
         heartbeat: Option<v1::Heartbeat>,
     ) -> Result<(), Ended> {
         if let Some(heartbeat) = heartbeat {
-            // The client no longer takes answers, so its session is not kept alive.
+            // The outbox is closed, so the client gets no more responses. Do not keep its session alive.
             if self.closer.is_closed() {
                 return Err(Ended);
             }
-            // Heartbeats do not wait for requests: they only show that the leader has heard of the session.
+            // Heartbeats bypass the request queue: they only confirm that the leader has heard from the
+            // session.
             self.callers.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
         }
         for request in requests {
@@ -189,7 +190,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The list of all sessions needs the same role here as in `Cluster.ListSessions`.
+    /// Checks for the operator role, which listing sessions requires here just as in `Cluster.ListSessions`.
     async fn admit_operator(&self) -> Result<(), Error> {
         self.administration
             .admit(&self.callers.coordinator, "list_sessions", &self.identities, Role::Operator)
@@ -234,7 +235,7 @@ impl Reader {
                     }
                 }
             }
-            // A write that cannot be understood still fills its number, so that later ones follow.
+            // An invalid write still consumes its write number, so that later writes leave no gap.
             Err(error) if number > 0 => Some(Incoming::Write {
                 number: WriteNumber(number),
                 acknowledged,
@@ -245,7 +246,7 @@ impl Reader {
     }
 }
 
-/// The writing half; dropping it detaches the session.
+/// Turns the session's outbox into frames. Dropping it detaches the session.
 struct Writer {
     greeting: Option<v1::server_frame::Greeting>,
     outbox: OutboxReader,
@@ -256,7 +257,7 @@ struct Writer {
 }
 
 impl Writer {
-    /// The next frame; `None` when the connection has ended in good order.
+    /// Returns the next frame, or `None` when the connection has closed normally.
     async fn next_frame(&mut self) -> Result<Option<v1::ServerFrame>, Error> {
         if let Some(greeting) = self.greeting.take() {
             return Ok(Some(v1::ServerFrame { greeting: Some(greeting), messages: Vec::new() }));

@@ -1,7 +1,7 @@
 //! Ends response streams with `UNAVAILABLE` when this member becomes stale, and rejects new ones until it is current.
 //!
-//! This is a layer around all services, so a new streaming method is covered without doing anything. Unary methods
-//! are exempt: each has a consistency level of its own, and some deliberately work without a quorum.
+//! This is a layer around all services, so new streaming methods are covered automatically. Unary methods are
+//! exempt: each has its own consistency level, and some deliberately work without a quorum.
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -35,7 +35,7 @@ const EXEMPT_STREAMS: [&str; 6] = [
 /// Unary methods that are not in Quorate's own descriptors.
 const EXEMPT_UNARY: [&str; 1] = ["/grpc.health.v1.Health/Check"];
 
-/// The layer.
+/// The layer that ends streams on a stale member.
 #[derive(Clone)]
 pub(super) struct EndStaleStreams {
     coordinator: Coordinator,
@@ -58,7 +58,7 @@ impl<S> Layer<S> for EndStaleStreams {
     }
 }
 
-/// Services whose streams last only while this member is current.
+/// Wraps a service so that its streams stay open only while this member is current.
 #[derive(Clone)]
 pub(super) struct Guarded<S> {
     inner: S,
@@ -95,7 +95,7 @@ where
 
 struct GuardedBody {
     body: Body,
-    /// `None` once the stream has been ended.
+    /// Resolves when the member becomes stale. `None` once the stream has been ended.
     stale: Option<BoxFuture<'static, StaleReason>>,
 }
 

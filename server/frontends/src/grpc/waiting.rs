@@ -1,7 +1,8 @@
-//! The clients' port of a member that waits for its cluster: it refuses every call, and says for whom it waits.
+//! Serves the client port until the member has joined its cluster. Every call is rejected with an error that
+//! names the peers that the member is waiting for.
 //!
-//! Charts and supervisors that start members one by one ask this port whether the first one lives. The services proper
-//! take it over once the member is part of its cluster.
+//! Helm charts and supervisors that start members one at a time probe this port to see whether the first
+//! member is alive. The real services take over the port once the member has joined.
 
 use futures_util::stream::BoxStream;
 use quorate_core::error::{Error, ErrorKind};
@@ -14,8 +15,8 @@ use super::refusing::{only_welcome, refuse_others};
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::Socket;
 
-/// Refuses every call, retryably, until the member is part of its cluster: `is_part` resolves. Health says that nothing
-/// is served. Clients that came early are asked to connect anew then, and meet the services.
+/// Rejects every call with a retryable error, and reports NOT_SERVING to health checks, until `is_part`
+/// signals that the member has joined. Connected clients then get GOAWAY, and reconnect to the real services.
 pub async fn refuse(
     arrivals: BoxStream<'static, Socket>,
     switch: PeerSwitch,
@@ -28,13 +29,14 @@ pub async fn refuse(
     let routes = refuse_others(health_alone, why);
     let clients = only_welcome(arrivals);
     let ended = async move {
-        // Dropping the sender says the same.
+        // A dropped sender has the same effect.
         let _ = is_part.await;
-        // A connection ends after its last call, and who watches the health would never leave.
+        // Graceful shutdown waits for open calls, so end the health watch streams, which would otherwise
+        // never finish.
         health.clear_service_status("").await;
     };
     let server = Server::builder().add_routes(Routes::from(routes));
     if let Err(error) = server.serve_with_incoming_shutdown(clients, ended).await {
-        tracing::error!(%error, "the gRPC port has closed");
+        tracing::error!(%error, "the startup gRPC server failed");
     }
 }

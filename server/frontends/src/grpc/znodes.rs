@@ -21,14 +21,14 @@ use super::caller::{Callers, refused};
 use quorate_coordination::outbox::Outgoing;
 use quorate_coordination::watcher::Watcher;
 
-/// Children in one message of a list,
+/// Maximum number of children in one `List` message.
 const LIST_MESSAGE: usize = 1000;
-/// and bytes of their names and data: gRPC clients take 4 MiB unless told otherwise.
+/// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
-/// A quiet watch says this often how far it has come, even if that is no further: `quorate watch` takes silence for
-/// a member that is gone.
+/// An idle watch reports its position this often, even if it has not advanced. `quorate watch` treats a
+/// member that sends nothing as unreachable.
 const QUIET: Duration = Duration::from_secs(1);
-/// Events taken at once.
+/// Maximum number of events taken from the watcher at once.
 const EVENTS: usize = 256;
 
 /// The `Znodes` service.
@@ -38,7 +38,6 @@ pub struct ZnodesDoor {
 }
 
 impl ZnodesDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> ZnodesDoor {
         ZnodesDoor { callers }
     }
@@ -165,7 +164,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
         let ReadResult::Children { children, stat, more } = result else {
             return Err(unexpected(&result));
         };
-        // Read in one step, so consistent at one zxid; sent in parts.
+        // The children were read atomically at one zxid. Only the transfer is split into several messages.
         let mut rest = children.into_iter().peekable();
         let mut is_first = true;
         let parts = std::iter::from_fn(move || {
@@ -283,7 +282,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
     }
 }
 
-/// One unary watch; dropping it removes the watch.
+/// The state of one `Watch` stream. Dropping it removes the watch.
 struct Watching {
     watcher: Watcher,
     started: Option<Position>,
@@ -292,7 +291,8 @@ struct Watching {
 }
 
 impl Watching {
-    /// The next news; `waiting` holds events taken and not told yet, newest first.
+    /// Returns the next notification. `waiting` buffers events that were taken but not yet sent, newest
+    /// first.
     async fn next(&mut self, waiting: &mut Vec<Outgoing>) -> Result<News, Error> {
         if let Some(position) = self.started.take() {
             return Ok(News::Started(position.into()));

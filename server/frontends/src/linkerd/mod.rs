@@ -1,9 +1,11 @@
-//! Linkerd's Destination API, on the clients' port: a preview.
+//! Linkerd's Destination and OutboundPolicies APIs, served on the client port. This is a preview feature.
 //!
-//! It tells a Linkerd proxy which instances a service has, and how to call them. It is no control plane: it has no identities,
-//! and no policies for inbound traffic. [`names`]: what a proxy asks for; [`policies`]: how it should call.
+//! They give a Linkerd proxy the instances of a service and the policy for calling them. This is not a full
+//! control plane: it has no identity service and no inbound policies. [`names`] parses the proxy's targets,
+//! and [`policies`] builds outbound policies.
 //!
-//! The first answer of a stream has all instances, since it replaces what the proxy had before it reconnected.
+//! The first response on a stream lists all instances, because it replaces what the proxy had before it
+//! reconnected.
 
 pub mod names;
 pub mod policies;
@@ -33,19 +35,19 @@ use self::names::Target;
 use self::policies::{Way, outbound};
 use crate::grpc::caller::{Callers, refused};
 
-/// What Linkerd's own control plane gives an endpoint of weight 1.
+/// The weight that Linkerd's own control plane sends for an endpoint of weight 1.
 const WEIGHT: u32 = 10_000;
 
-/// Both services. Cheap to clone.
+/// Implements the `Destination` and `OutboundPolicies` gRPC services. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct LinkerdDoor {
     callers: Callers,
 }
 
-/// The instances that serve now, with their weights.
+/// The addresses of the serving instances, with their weights.
 type Endpoints = BTreeMap<SocketAddr, u32>;
 
-/// A service as one caller follows it.
+/// One proxy's subscription to a service.
 struct Followed {
     door: LinkerdDoor,
     name: ServiceName,
@@ -54,18 +56,18 @@ struct Followed {
 }
 
 impl LinkerdDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> LinkerdDoor {
         LinkerdDoor { callers }
     }
 
-    /// Follows a service from now on. An unknown one has no instances yet.
+    /// Subscribes to changes of a service. An unknown service is treated as having no instances yet.
     fn follow(&self, name: ServiceName, identities: Vec<Identity>) -> Followed {
         let services = self.callers.discovery.follow_service(&name);
         Followed { door: self.clone(), name, identities, services }
     }
 
-    /// Waits until this member knows all services: an empty answer of one that is behind would stop traffic.
+    /// Waits until this member's registry is up to date. An empty response from a lagging member would stop
+    /// traffic.
     async fn wait_current(&self) -> Result<(), Status> {
         let waited = self.callers.discovery.wait_directory(Consistency::Linearizable).await;
         waited.map(drop).map_err(refused)
@@ -79,7 +81,7 @@ impl LinkerdDoor {
         }
     }
 
-    /// The instance at an address, if a caller may know it.
+    /// Returns the service and weight of the instance at `address`, if the caller may read that instance.
     fn instance_at(&self, address: SocketAddr, identities: &[Identity]) -> Option<(ServiceName, u32)> {
         let discovery = &self.callers.discovery;
         discovery.services().into_iter().find_map(|service| {
@@ -92,7 +94,8 @@ impl LinkerdDoor {
         })
     }
 
-    /// Where calls to a target go; `None` if nothing is known of an address.
+    /// Resolves a target to a service or a single instance. Returns `None` for an address with no registered
+    /// instance.
     fn way(&self, target: Target, path: &str, identities: &[Identity]) -> Option<Way> {
         match target {
             Target::Service(name) => Some(Way::Service(name, path.to_owned())),
@@ -113,17 +116,17 @@ impl LinkerdDoor {
                 let address = address_of(&address)?;
                 (Target::Address(address), address.to_string())
             }
-            None => return Err(refused(Error::new(ErrorKind::BadArguments, "target: it is missing"))),
+            None => return Err(refused(Error::new(ErrorKind::BadArguments, "target is missing"))),
         };
-        // The proxy then goes by the profile.
+        // On NOT_FOUND, the proxy falls back to the destination profile.
         let way = self.way(target, &path, &identities);
         way.map(|way| (way, identities))
-            .ok_or_else(|| Status::not_found(format!("nothing is registered at {path}")))
+            .ok_or_else(|| Status::not_found(format!("no instance is registered at {path}")))
     }
 }
 
 impl Followed {
-    /// The endpoints of the nearest instances that serve.
+    /// Returns the endpoints of the nearest serving instances.
     fn endpoints(&mut self) -> Endpoints {
         let service = self.services.borrow_and_update().clone();
         let discovery = &self.door.callers.discovery;
@@ -135,7 +138,8 @@ impl Followed {
         known.filter_map(|instance| Some((endpoint(instance, &policy)?, instance.weight))).collect()
     }
 
-    /// What is to be said after `told`; `None` if nothing has changed.
+    /// Compares the current endpoints with those already sent. Returns the endpoints that the proxy will have
+    /// after the next update, and that update, or `None` if nothing changed.
     fn change(&mut self, told: Option<&Endpoints>) -> (Endpoints, Option<Change>) {
         let now = self.endpoints();
         let Some(told) = told else {
@@ -156,7 +160,8 @@ impl Followed {
             (false, _) => Some(self.add(new)),
             (true, false) => Some(Change::Remove(AddrSet { addrs: gone })),
         };
-        // Added first: what has gone is said with the next look, and nothing is left out.
+        // Additions are sent first. Removed endpoints stay in the returned set, so that the next call reports
+        // their removal.
         let said = match &change {
             Some(Change::Add(_)) => {
                 told.iter().chain(&now).map(|(address, weight)| (*address, *weight)).collect()
@@ -174,7 +179,8 @@ impl Followed {
     }
 }
 
-/// A service that has no instances exists: an unknown one would be called by its DNS name.
+/// Builds the update for a service without instances. It sets `exists`, because the proxy would otherwise
+/// fall back to DNS.
 fn none() -> Change {
     Change::NoEndpoints(NoEndpoints { exists: true })
 }
@@ -187,7 +193,8 @@ fn weighted(address: SocketAddr, weight: u32) -> WeightedAddr {
     }
 }
 
-/// Proxies take only IP addresses.
+/// Returns an instance's socket address, or `None` if it has a host name or lacks the policy's port. Proxies
+/// accept only IP addresses.
 fn endpoint(instance: &Instance, policy: &Policy) -> Option<SocketAddr> {
     let address: IpAddr = instance.address.parse().ok()?;
     Some(SocketAddr::new(address, instance.port(&policy.port)?))
@@ -197,7 +204,9 @@ fn address_of(address: &TcpAddress) -> Result<SocketAddr, Status> {
     let ip = address.ip.and_then(|ip| IpAddr::try_from(ip).ok());
     let port = u16::try_from(address.port).ok();
     let both = ip.zip(port).map(SocketAddr::from);
-    both.ok_or_else(|| refused(Error::new(ErrorKind::BadArguments, "target.addr: it is no address")))
+    both.ok_or_else(|| {
+        refused(Error::new(ErrorKind::BadArguments, "target.addr: not a valid IP address and port"))
+    })
 }
 
 #[tonic::async_trait]
@@ -207,7 +216,7 @@ impl Destination for LinkerdDoor {
     async fn get(&self, request: Request<GetDestination>) -> Result<Response<Self::GetStream>, Status> {
         let (asked, identities) = self.callers.open(request, |_| &[])?;
         let Target::Service(name) = Target::parse(&asked.path).map_err(refused)? else {
-            let detail = format!("path: {:?} is an address; ask for its profile", asked.path);
+            let detail = format!("path: {:?} is an address, not a service name; use GetProfile", asked.path);
             return Err(refused(Error::new(ErrorKind::BadArguments, detail)));
         };
         self.wait_current().await?;
@@ -220,7 +229,7 @@ impl Destination for LinkerdDoor {
                     if let Some(change) = change {
                         return Some((Ok(Update { update: Some(change) }), (followed, told)));
                     }
-                    // The member stops.
+                    // The channel closes when the member shuts down.
                     followed.services.changed().await.ok()?;
                 }
             });
@@ -246,7 +255,7 @@ impl Destination for LinkerdDoor {
             }
             None => DestinationProfile::default(),
         };
-        // A profile does not change; the proxy takes an end for a fault.
+        // The profile never changes, but keep the stream open: the proxy treats its end as an error.
         let stays = futures_util::StreamExt::chain(
             futures_util::stream::once(async { Ok(profile) }),
             futures_util::stream::pending(),

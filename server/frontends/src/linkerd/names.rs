@@ -1,24 +1,25 @@
-//! What a Linkerd proxy asks for: a service by its DNS name, or the address that an application has dialled.
+//! Parses the target of a Linkerd proxy's request: a service's DNS name, or the address that the application
+//! dialled.
 
 use std::net::SocketAddr;
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::ServiceName;
 
-/// The subject of a question.
+/// The destination that a proxy wants to resolve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// `SERVICE.NAMESPACE.svc.DOMAIN:PORT`; the domain and the port do not matter.
+    /// A service, named as `SERVICE.NAMESPACE.svc.DOMAIN:PORT`. The domain and port are ignored.
     Service(ServiceName),
-    /// An instance's address, perhaps.
+    /// A socket address, which may belong to a registered instance.
     Address(SocketAddr),
 }
 
 impl Target {
-    /// Reads an authority.
+    /// Parses an authority (`host:port`).
     ///
     /// # Errors
-    /// `BadArguments` if it names no service and is no address.
+    /// `BadArguments` if it is neither a service name nor a socket address.
     pub fn parse(authority: &str) -> Result<Target, Error> {
         if let Ok(address) = authority.parse() {
             return Ok(Target::Address(address));
@@ -48,14 +49,14 @@ mod tests {
 
     #[test]
     fn proxies_ask_for_services_and_addresses() {
-        let billing = Target::Service("shop/billing".parse().expect("a name"));
+        let billing = Target::Service("shop/billing".parse().expect("valid name"));
         for name in
             ["billing.shop.svc.cluster.local:8080", "billing.shop.svc.quorate.internal", "billing.shop.svc."]
         {
             assert_eq!(Target::parse(name), Ok(billing.clone()), "{name}");
         }
-        assert_eq!(Target::parse("billing:80"), Ok(Target::Service("billing".parse().expect("a name"))));
-        let address: SocketAddr = "10.0.0.1:80".parse().expect("an address");
+        assert_eq!(Target::parse("billing:80"), Ok(Target::Service("billing".parse().expect("valid name"))));
+        let address: SocketAddr = "10.0.0.1:80".parse().expect("valid address");
         assert_eq!(Target::parse("10.0.0.1:80"), Ok(Target::Address(address)));
         for name in ["", "example.org:443", "A B.shop.svc.x", "billing.shop.pod.x"] {
             assert!(Target::parse(name).is_err(), "{name}");

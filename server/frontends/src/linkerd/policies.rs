@@ -1,4 +1,4 @@
-//! How a Linkerd proxy should call a service: one route for everything, with the service's timeout and retries.
+//! Builds Linkerd outbound policies: a single catch-all route with the service's request timeout.
 
 use std::time::Duration;
 
@@ -13,23 +13,24 @@ use linkerd2_proxy_api::outbound::{
 use prost_types::Duration as WireDuration;
 use quorate_core::registry::{Policy, ServiceName};
 
-/// What the proxy's own control plane says.
+// These values match the defaults of Linkerd's own control plane.
 const QUEUE: u32 = 100;
 const FAIL_FAST: Duration = Duration::from_secs(3);
 const DETECTION: Duration = Duration::from_secs(10);
 const ROUND_TRIP: Duration = Duration::from_millis(30);
 const DECAY: Duration = Duration::from_secs(10);
 
-/// Where calls go.
+/// Where the proxy should send requests.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Way {
-    /// To the instances of a service, which the proxy asks for by this path.
+    /// Balance across a service's instances. The string is the path that the proxy passes to
+    /// `Destination.Get`.
     Service(ServiceName, String),
-    /// To one instance.
+    /// Forward to a single instance.
     Instance(ServiceName, Box<WeightedAddr>),
 }
 
-/// The policy for calls to a service or one of its instances.
+/// Builds the outbound policy for calls to a service or one of its instances.
 pub fn outbound(way: &Way, policy: &Policy) -> OutboundPolicy {
     let (service, kind) = match way {
         Way::Service(service, path) => (service, backend::Kind::Balancer(balancer(path.clone()))),

@@ -1,10 +1,13 @@
-//! KEDA's external scaler, on the clients' port: how many instances a service needs.
+//! A KEDA external scaler, served on the client port. It provides the metrics from which KEDA scales a
+//! service.
 //!
-//! Two metrics: the load that instances report, and the requests that callers report as waiting, which also wake a service
-//! without instances. Every member tells the same, because KEDA asks any of them. Smoothing is the autoscaler's business.
+//! There are two metrics: the load that instances report, and the number of waiting requests that callers
+//! report. The latter also scales a service up from zero. All members return the same values, because KEDA
+//! may query any of them. Smoothing is left to the autoscaler.
 //!
-//! GetMetricSpec looks at nothing but the trigger's metadata: KEDA uses its fallback only while that answers.
-//! The others fail without a quorum, as a made-up 0 would end all instances.
+//! `GetMetricSpec` reads only the trigger's metadata, because KEDA applies its fallback only while that
+//! method succeeds. The other methods fail without a quorum, since reporting 0 would scale the service to
+//! zero.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,22 +23,23 @@ use tonic::{Request, Response, Status};
 
 use crate::grpc::caller::{Callers, refused};
 
-/// The sum of the instances' load: 1 is one instance at its capacity.
+/// Name of the metric for the total load of all instances, where 1 is one instance at full capacity.
 const LOAD: &str = "quorate-load";
-/// Requests that wait for an instance.
+/// Name of the metric for the number of requests waiting for an instance.
 const WAITING: &str = "quorate-waiting";
-/// What one instance should have of them, unless the trigger says otherwise.
+/// For each metric: its name, the trigger metadata key that sets its per-instance target, and the default
+/// target.
 const TARGETS: [(&str, &str, f64); 2] = [(LOAD, "targetLoad", 0.7), (WAITING, "targetWaiting", 10.0)];
-/// Between two looks for somebody who wants to hear of changes.
+/// How often `StreamIsActive` checks for a change.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The service. Cheap to clone.
+/// The `ExternalScaler` gRPC service. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ScalerDoor {
     callers: Callers,
 }
 
-/// What is going on at a service.
+/// The current load of a service and its number of waiting requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 struct Work {
     load: f64,
@@ -44,7 +48,6 @@ struct Work {
 }
 
 impl ScalerDoor {
-    /// On one member.
     pub fn new(callers: Callers) -> ScalerDoor {
         ScalerDoor { callers }
     }
@@ -60,7 +63,7 @@ impl ScalerDoor {
         let entries = discovery.visible(&service, known.entries(), identities);
         let serving =
             entries.iter().map(|entry| &entry.instance).filter(|one| matches!(one.mode, Mode::Serving));
-        // One that does not say how busy it is counts as busy enough.
+        // An instance that reports no load is assumed to be at the target load.
         let loads: Vec<f64> =
             serving.map(|one| one.load.map_or(target, |load| f64::from(load) / 1000.0)).collect();
         let is_active = waiting > 0.0 || loads.iter().any(|load| *load > 0.0);
@@ -68,11 +71,11 @@ impl ScalerDoor {
     }
 }
 
-/// Which service a trigger is for.
+/// Parses the service name from a trigger's metadata.
 fn service_in(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> {
     let named = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
     if named("service").is_empty() {
-        let detail = "service is missing in the trigger's metadata: service: NAME, or NAMESPACE/NAME";
+        let detail = "the trigger's metadata has no service: set service to NAME or NAMESPACE/NAME";
         return Err(Error::new(ErrorKind::BadArguments, detail));
     }
     match named("service").split_once('/') {
@@ -81,7 +84,7 @@ fn service_in(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> 
     }
 }
 
-/// How much of a metric is right for one instance.
+/// Returns the per-instance target of `metric` from a trigger's metadata, or its default.
 fn target_in(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Error> {
     let Some((_, key, usual)) = TARGETS.iter().find(|(name, ..)| *name == metric) else {
         let detail = format!("metricName: {metric:?} is neither {LOAD} nor {WAITING}");
@@ -89,7 +92,9 @@ fn target_in(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Er
     };
     let Some(text) = metadata.get(*key) else { return Ok(*usual) };
     let target = text.trim().parse().ok().filter(|target: &f64| target.is_finite() && *target > 0.0);
-    target.ok_or_else(|| Error::new(ErrorKind::BadArguments, format!("{key}: {text:?} is no number above 0")))
+    target.ok_or_else(|| {
+        Error::new(ErrorKind::BadArguments, format!("{key}: {text:?} is not a positive number"))
+    })
 }
 
 #[tonic::async_trait]
@@ -125,7 +130,7 @@ impl keda::external_scaler_server::ExternalScaler for ScalerDoor {
                             let answer = keda::IsActiveResponse { result: work.is_active };
                             return Some((Ok(answer), Some(work.is_active)));
                         }
-                        // Nothing is known to have changed.
+                        // Keep the stream open and retry: KEDA keeps the last reported value.
                         Err(error) if error.kind.is_retryable() => sleep(LOOK).await,
                         Err(error) => return Some((Err(refused(error)), told)),
                     }
@@ -141,7 +146,7 @@ impl keda::external_scaler_server::ExternalScaler for ScalerDoor {
     ) -> Result<Response<keda::GetMetricSpecResponse>, Status> {
         let metadata = request.into_inner().scaler_metadata;
         let specs = TARGETS.iter().map(|(name, _, usual)| {
-            // What is wrong with a number is said where the metric is asked for.
+            // An invalid target is reported by `GetMetrics`, because this method must not fail.
             let target = target_in(&metadata, name).unwrap_or(*usual);
             let target_size = (target.ceil() as i64).max(1);
             keda::MetricSpec { metric_name: (*name).into(), target_size, target_size_float: target }

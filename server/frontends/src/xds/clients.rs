@@ -1,4 +1,4 @@
-//! Who is connected over xDS, what each has, and what it has refused.
+//! Tracks the connected xDS clients, with their subscriptions, ACKs and NACKs, for `Cluster.ListXdsClients`.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use super::resources::Kind;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 
-/// All clients of one member. Cheap to clone.
+/// The xDS clients connected to this member. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Clients {
     known: Arc<Mutex<Known>>,
@@ -26,7 +26,7 @@ struct Known {
     clients: BTreeMap<u64, v1::XdsClient>,
 }
 
-/// One client's place among them. Dropping it takes it off.
+/// A handle to one client's entry in [`Clients`]. Dropping it removes the entry.
 #[derive(Debug)]
 pub struct Place {
     clients: Clients,
@@ -34,11 +34,11 @@ pub struct Place {
 }
 
 impl Clients {
-    /// Nobody yet.
+    /// Creates an empty client table and registers its metrics.
     pub fn new(metrics: &Metrics, environment: Environment) -> Clients {
-        let connected = IntGauge::new("quorate_xds_clients", "Clients that follow services over xDS.");
+        let connected = IntGauge::new("quorate_xds_clients", "Number of connected xDS clients.");
         let refusals =
-            IntCounter::new("quorate_xds_refusals_total", "Answers that such clients have refused.");
+            IntCounter::new("quorate_xds_refusals_total", "Responses that xDS clients rejected (NACKs).");
         Clients {
             known: Arc::default(),
             environment,
@@ -47,7 +47,7 @@ impl Clients {
         }
     }
 
-    /// Somebody has connected.
+    /// Adds a newly connected client and returns the handle to its entry.
     pub fn enter(&self, address: Option<SocketAddr>) -> Place {
         let client = v1::XdsClient {
             address: address.map(|address| address.to_string()).unwrap_or_default(),
@@ -62,7 +62,7 @@ impl Clients {
         Place { clients: self.clone(), number }
     }
 
-    /// All of them, those that came first first.
+    /// Returns all clients, oldest connection first.
     pub fn all(&self) -> Vec<v1::XdsClient> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).clients.values().cloned().collect()
     }
@@ -76,22 +76,23 @@ impl Place {
         }
     }
 
-    /// It says who it is.
+    /// Records the client's node id and user agent.
     pub fn name(&self, node: &str, program: &str) {
         self.note(|client| (client.node, client.program) = (node.into(), program.into()));
     }
 
-    /// It is subscribed to so many resources of a type.
+    /// Records how many resources of type `kind` the client subscribes to.
     pub fn subscribed(&self, kind: Kind, count: usize) {
         self.note(|client| _ = client.subscriptions.insert(kind.name().into(), count as u64));
     }
 
-    /// Instances of a service have host names, which clients do not take.
+    /// Records that `count` instances were omitted from resource `name`. Clients accept only IP addresses,
+    /// not host names.
     pub fn left_out(&self, name: &str, count: usize) {
         self.note(|client| _ = client.left_out.insert(name.into(), count as u64));
     }
 
-    /// It has accepted an answer.
+    /// Records an ACK, and clears any earlier NACK for this resource type.
     pub fn accepted(&self, kind: Kind) {
         let now = self.clients.environment.wall_clock().0;
         self.note(|client| {
@@ -100,7 +101,7 @@ impl Place {
         });
     }
 
-    /// It has refused an answer.
+    /// Records and logs a NACK, with the client's error message.
     pub fn refused(&self, kind: Kind, why: &str) {
         self.clients.refusals.inc();
         let why: String = why.chars().take(1000).collect();
@@ -108,7 +109,7 @@ impl Place {
             tracing::warn!(
                 node = client.node,
                 address = client.address,
-                "an xDS client refuses {}s: {why}",
+                "xDS client rejected a {} response (NACK): {why}",
                 kind.name()
             );
             client.refusals.insert(kind.name().into(), why.clone());

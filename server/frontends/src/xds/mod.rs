@@ -1,16 +1,18 @@
-//! The xDS frontend, on the clients' port: services for gRPC's own clients (`xds:///billing`) and for Envoy.
+//! The xDS frontend, served on the client port: service discovery for proxyless gRPC clients
+//! (`xds:///billing`) and for Envoy.
 //!
 //! ```text
-//!   directory ──▶ news ──▶ stream of one client ──▶ resources: what it is subscribed to, as it should call it
-//!                             subscriptions: what it has asked for, and been told
+//!   registry ──▶ notifications ──▶ one client's stream ──▶ resources, built for that client
+//!                                    subscriptions: requested names and versions already sent
 //! ```
-//! - [`names`]: which service a resource's name means;
-//! - [`resources`]: a service in the words of xDS;
-//! - [`subscriptions`]: what one client wants and has;
-//! - [`stream`]: one client, in both variants of the protocol;
-//! - [`clients`]: who is connected, and what each has refused.
+//! - [`names`] maps resource names to services;
+//! - [`resources`] translates a service into xDS resources;
+//! - [`subscriptions`] tracks what one client has requested and received;
+//! - [`stream`] serves one client, in the state-of-the-world or the delta protocol;
+//! - [`clients`] lists the connected clients and their NACKs.
 //!
-//! It reads the directory and writes nothing. A slow client skips steps.
+//! This frontend only reads the registry. Updates are coalesced, so a slow client skips intermediate
+//! versions.
 
 pub mod clients;
 pub mod names;
@@ -28,7 +30,7 @@ use self::stream::{Delta, Variant, Whole, XdsStream};
 use crate::grpc::apart::{Streamed, streaming};
 use crate::grpc::caller::{Callers, caller_of, credentials_in, refused};
 
-/// The service. Cheap to clone.
+/// The Aggregated Discovery Service (ADS). Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct XdsDoor {
     callers: Callers,
@@ -36,7 +38,7 @@ pub struct XdsDoor {
 }
 
 impl XdsDoor {
-    /// On one member.
+    /// Creates the service. Connected clients are recorded in `clients`.
     pub fn new(callers: Callers, clients: Clients) -> XdsDoor {
         XdsDoor { callers, clients }
     }
@@ -49,7 +51,7 @@ impl XdsDoor {
         let proofs = credentials_in(request.metadata()).map_err(refused)?;
         let identities = self.callers.identities(&caller, &proofs).map_err(refused)?;
         let discovery = self.callers.discovery.clone();
-        // A member that has not caught up says so: an empty answer is an order to stop traffic.
+        // Fail if this member cannot catch up: an empty response would make the client stop sending traffic.
         discovery.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
         let client = self.clients.enter(caller.address);
         let stream = XdsStream::<V>::new(discovery, identities, client, request.into_inner());

@@ -1,23 +1,23 @@
-//! Names of resources: a service, `shop/billing`, and perhaps one of its releases, `shop/billing@2.0`.
+//! Parses xDS resource names: a service (`shop/billing`), optionally with a release (`shop/billing@2.0`).
 
 use std::fmt;
 
 use quorate_core::registry::ServiceName;
 
-/// The routes to all services that an Envoy's node asks for.
+/// Name of the route configuration that covers all services in an Envoy node's namespaces.
 pub const ALL_ROUTES: &str = "quorate";
 
-/// What a cluster's or an assignment's name means.
+/// The parsed name of a cluster or of its endpoint assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Part {
     /// The service.
     pub service: ServiceName,
-    /// One release of it; all if there is no split.
+    /// The release (instance version) in a traffic split. `None` selects all instances.
     pub release: Option<String>,
 }
 
 impl Part {
-    /// Reads a name; `None` if no service can have it.
+    /// Parses a resource name. Returns `None` if it does not contain a valid service name.
     pub fn parse(name: &str) -> Option<Part> {
         let (service, release) = match name.split_once('@') {
             Some((service, release)) => (service, Some(release.to_owned())),
@@ -36,7 +36,8 @@ impl fmt::Display for Part {
     }
 }
 
-/// The service that a gRPC client calls as `xds:///NAME`. A port behind it, as other resolvers need one, says nothing here.
+/// Parses the service name in a gRPC target `xds:///NAME`. A trailing port, which other resolvers require, is
+/// ignored.
 pub fn target(name: &str) -> Option<ServiceName> {
     let name = match name.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
@@ -52,9 +53,9 @@ mod tests {
     #[test]
     fn names_mean_services_and_releases() {
         for name in ["billing", "shop/billing", "shop/billing@2.0/x@y", "billing@"] {
-            assert_eq!(Part::parse(name).expect("a service").to_string(), name);
+            assert_eq!(Part::parse(name).expect("valid name").to_string(), name);
         }
-        assert_eq!(Part::parse("default/billing").expect("a service").to_string(), "billing");
+        assert_eq!(Part::parse("default/billing").expect("valid name").to_string(), "billing");
         for name in ["", "Billing", "a/b/c", "@2"] {
             assert_eq!(Part::parse(name), None, "{name}");
         }

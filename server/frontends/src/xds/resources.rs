@@ -1,8 +1,9 @@
-//! A service in the words of xDS.
+//! Translates a service into xDS resources.
 //!
-//! What clients accept differs, and what they do with it, too: see the comments at each choice. Nothing that follows from
-//! the members may stand in a cluster, as an Envoy gives up its connections when one changes. Only rings that grow with their
-//! members have to: docs/mesh.md.
+//! Envoy and the gRPC libraries accept different fields and interpret them differently. Comments explain each
+//! such choice. A cluster resource must not depend on the service's instances, because Envoy drains its
+//! connections whenever a cluster changes. The only exception is a hash ring whose size grows with the
+//! instance count (see docs/mesh.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,31 +17,33 @@ use quorate_proto::xds;
 
 use super::names::{ALL_ROUTES, Part};
 
-/// The header that has a request's key, where the policy balances by key.
+/// The request header that carries the hash key, for policies that balance by key.
 pub const KEY_HEADER: &str = "quorate-key";
-/// Requests that a client may have under way to a service: without a number, clients stop at 1,024.
+/// Circuit breaker limit on a client's in-flight requests to a service. It is set explicitly because clients
+/// default to 1,024.
 const UNDER_WAY_MAX: u32 = 1_000_000;
-/// gRPC puts endpoints aside by their rate of failures only.
+/// Failure percentage at which gRPC clients eject an endpoint. They do not support ejection by consecutive
+/// failures.
 const FAILURE_PERCENT: u32 = 50;
 
-/// The types of resources, in the order in which clients must hear of changes.
+/// The xDS resource types, in the order in which updates must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// A service, and how it is balanced.
+    /// CDS: a service and its load balancing policy.
     Cluster,
-    /// Its instances.
+    /// EDS: a service's instances.
     Assignment,
-    /// What a gRPC client asks for first.
+    /// LDS: the first resource that a gRPC client requests.
     Listener,
-    /// Which requests go to which service.
+    /// RDS: maps requests to clusters.
     Route,
 }
 
 impl Kind {
-    /// All of them, in this order.
+    /// All resource types, in update order.
     pub const ALL: [Kind; 4] = [Kind::Cluster, Kind::Assignment, Kind::Listener, Kind::Route];
 
-    /// How requests and answers name the type.
+    /// Returns the type URL used in requests and responses.
     pub fn url(self) -> &'static str {
         match self {
             Kind::Cluster => "type.googleapis.com/envoy.config.cluster.v3.Cluster",
@@ -50,12 +53,12 @@ impl Kind {
         }
     }
 
-    /// The type with this name.
+    /// Returns the resource type with this type URL.
     pub fn of(url: &str) -> Option<Kind> {
         Kind::ALL.into_iter().find(|kind| kind.url() == url)
     }
 
-    /// For people.
+    /// Returns a short name for logs and status output.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Cluster => "cluster",
@@ -65,33 +68,35 @@ impl Kind {
         }
     }
 
-    /// Whether an answer has all resources of the type, where not only changes are told: who is missing is gone.
+    /// Returns whether a state-of-the-world response must contain all resources of this type, so that an
+    /// absent resource counts as deleted.
     pub fn is_told_whole(self) -> bool {
         matches!(self, Kind::Cluster | Kind::Listener)
     }
 }
 
-/// Whom a resource is for.
+/// The properties of a client that affect the resources built for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Audience {
-    /// An Envoy; otherwise a gRPC client.
+    /// True for Envoy, false for a proxyless gRPC client.
     pub is_envoy: bool,
-    /// Where it is.
+    /// The client's location, for locality-aware routing.
     pub locale: Locale,
 }
 
-/// A service as this client may see it.
+/// A service, restricted to what one client may read.
 pub struct Seen<'a> {
-    /// The service.
+    /// The unfiltered service.
     pub service: &'a Service,
-    /// Its instances that the client may read.
+    /// The instances that the client may read.
     pub entries: Vec<&'a Arc<Entry>>,
-    /// Its policy, or the default one.
+    /// The service's policy, or the default if it has none or the client may not read it.
     pub policy: Policy,
 }
 
 impl Seen<'_> {
-    /// The parts of a split that have instances, with their weights. Empty: the service is one.
+    /// Returns the releases in the traffic split that have usable instances, with their weights. An empty
+    /// result means that traffic is not split.
     pub fn releases(&self) -> Vec<(&str, u32)> {
         let lives = |version: &str| {
             self.entries
@@ -102,7 +107,7 @@ impl Seen<'_> {
         parts.map(|part| (&*part.version, part.weight)).collect()
     }
 
-    /// The names of its clusters.
+    /// Returns the names of the service's clusters: one for the whole service and one per release.
     pub fn clusters(&self) -> Vec<Part> {
         let service = self.service.name();
         let releases = self.releases().into_iter().map(|(release, _)| Some(release.to_owned()));
@@ -128,7 +133,7 @@ fn on_this_stream() -> Option<xds::ConfigSource> {
     Some(xds::ConfigSource { ads: Some(xds::Empty {}), resource_api_version: xds::ApiVersion::V3.into() })
 }
 
-/// What a gRPC client gets for its target: where its routes are.
+/// Builds the API listener for a gRPC client's target. It only points to the route configuration.
 pub fn listener(name: &str, service: &ServiceName) -> xds::Listener {
     let router = any("envoy.extensions.filters.http.router.v3.Router", &xds::Empty {});
     let manager = xds::HttpConnectionManager {
@@ -141,7 +146,7 @@ pub fn listener(name: &str, service: &ServiceName) -> xds::Listener {
     xds::Listener { name: name.into(), api_listener }
 }
 
-/// The routes to one service.
+/// Builds the route configuration for one service.
 pub fn route(seen: &Seen<'_>) -> xds::RouteConfiguration {
     xds::RouteConfiguration {
         name: seen.service.name().to_string(),
@@ -150,7 +155,8 @@ pub fn route(seen: &Seen<'_>) -> xds::RouteConfiguration {
     }
 }
 
-/// The routes to all services, by the name that a request gives as its host: `billing`, or `billing.shop`.
+/// Builds the route configuration for all given services, matched by the request's host: `billing` or
+/// `billing.shop`.
 pub fn routes<'a>(all: impl IntoIterator<Item = Seen<'a>>) -> xds::RouteConfiguration {
     let host = |seen: Seen<'_>| {
         let name = seen.service.name();
@@ -186,7 +192,7 @@ fn host(seen: &Seen<'_>, domains: Vec<String>) -> xds::VirtualHost {
     let retries = policy.retry_budget.attempts_max.saturating_sub(1);
     let action = xds::RouteAction {
         cluster_specifier: Some(to),
-        // Envoy's default is 15 s; gRPC reads the other one.
+        // Always set `timeout`, because Envoy defaults to 15 s. gRPC reads `max_stream_duration` instead.
         timeout: Some(seconds(policy.timeout_ms)),
         max_stream_duration: (policy.timeout_ms > 0)
             .then(|| xds::MaxStreamDuration { max_stream_duration: Some(seconds(policy.timeout_ms)) }),
@@ -216,7 +222,7 @@ fn host(seen: &Seen<'_>, domains: Vec<String>) -> xds::VirtualHost {
     }
 }
 
-/// A service, or one release of it.
+/// Builds the cluster resource for a service, or for one of its releases.
 pub fn cluster(seen: &Seen<'_>, part: &Part, audience: &Audience) -> xds::Cluster {
     let (policy, name) = (&seen.policy, part.to_string());
     let protocol = xds::HttpProtocolOptions {
@@ -243,7 +249,7 @@ pub fn cluster(seen: &Seen<'_>, part: &Part, audience: &Audience) -> xds::Cluste
             }],
         }),
         outlier_detection: outlier_detection(policy, audience),
-        // The registry has decided already.
+        // Disable the client's panic mode: the registry has already applied its own panic threshold.
         common_lb_config: Some(xds::CommonLbConfig {
             healthy_panic_threshold: Some(xds::Percent { value: 0.0 }),
         }),
@@ -252,7 +258,8 @@ pub fn cluster(seen: &Seen<'_>, part: &Part, audience: &Audience) -> xds::Cluste
         ..xds::Cluster::default()
     };
     if !audience.is_envoy && is_keyed(policy) {
-        // All of gRPC's clients know this form. Node's reads the sizes in the newer one as text, and refuses them.
+        // Use the legacy ring hash fields, which all gRPC clients support. The Node.js client parses the
+        // sizes in `load_balancing_policy` as strings and rejects them.
         let size = seen.service.ring().ring.size();
         let (minimum_ring_size, maximum_ring_size) = (Some(size.min), Some(size.max));
         cluster.lb_policy = xds::LbPolicy::RingHash.into();
@@ -296,7 +303,8 @@ fn is_keyed(policy: &Policy) -> bool {
     matches!(policy.balancing, Balancing::RingHash | Balancing::Maglev)
 }
 
-/// A client takes the first that it knows; without any, it takes each in turn, or what else its cluster names.
+/// Builds the list of load balancing policies, of which a client uses the first that it supports. With
+/// `None`, the client uses the cluster's `lb_policy`, which defaults to round robin.
 fn balancers(seen: &Seen<'_>, audience: &Audience) -> Option<xds::LoadBalancingPolicy> {
     const BALANCERS: &str = "envoy.extensions.load_balancing_policies";
     let plain = |name: &str| (format!("{BALANCERS}.{name}"), xds::Empty {}.encode_to_vec());
@@ -337,12 +345,13 @@ fn balancers(seen: &Seen<'_>, audience: &Audience) -> Option<xds::LoadBalancingP
     if audience.is_envoy {
         return Some(list(named));
     }
-    // gRPC weighs localities only if told to.
+    // gRPC honours locality weights only if the policy is wrapped in `WrrLocality`.
     let within = xds::WrrLocality { endpoint_picking_policy: Some(list(named)) };
     Some(list(vec![(format!("{BALANCERS}.wrr_locality.v3.WrrLocality"), within.encode_to_vec())]))
 }
 
-/// The instances of a service, or of one release of it; and how many had to be left out, as clients take only IP addresses.
+/// Builds the endpoint assignment for a service or one of its releases. Also returns how many instances were
+/// omitted because they lack an IP address or the policy's port.
 pub fn assignment(seen: &Seen<'_>, part: &Part, audience: &Audience) -> (xds::ClusterLoadAssignment, usize) {
     let policy = &seen.policy;
     let of_release =
@@ -360,7 +369,7 @@ pub fn assignment(seen: &Seen<'_>, part: &Part, audience: &Audience) -> (xds::Cl
                 left_out += 1;
                 continue;
             };
-            // Clients refuse an assignment that has an address twice.
+            // Clients reject an assignment that contains a duplicate address.
             if !told.insert((address, port)) {
                 continue;
             }
@@ -380,7 +389,7 @@ pub fn assignment(seen: &Seen<'_>, part: &Part, audience: &Audience) -> (xds::Cl
         }
         let priority = endpoints.last().map_or(0, |last: &xds::LocalityLbEndpoints| last.priority + 1);
         endpoints.extend(localities.into_iter().map(|((locality, weight), lb_endpoints)| {
-            // gRPC leaves out a locality without a weight.
+            // gRPC ignores a locality that has no weight.
             let all = weight.saturating_mul(lb_endpoints.len() as u32).max(1);
             xds::LocalityLbEndpoints {
                 locality: Some(locality.into()),
@@ -393,12 +402,12 @@ pub fn assignment(seen: &Seen<'_>, part: &Part, audience: &Audience) -> (xds::Cl
     (xds::ClusterLoadAssignment { cluster_name: part.to_string(), endpoints }, left_out)
 }
 
-/// In which locality an instance stands, so that weights come out right with clients that know only those of localities.
+/// Groups instances into localities so that weights work in clients that honour only locality weights.
 mod xds_locality {
     use quorate_core::registry::{Balancing, Instance, Policy};
     use quorate_proto::xds;
 
-    /// Region, zone, and what is below it.
+    /// A locality's region, zone and sub-zone.
     pub type Key = Place;
 
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -410,17 +419,17 @@ mod xds_locality {
         }
     }
 
-    /// The locality and the weight of each of its endpoints there, 0 for a locality that weighs 1 as a whole; and the
-    /// endpoint's own weight, if it has one.
+    /// Returns `((locality, share), endpoint_weight)` for an instance. `share` is what each endpoint adds to
+    /// the locality's weight, and 0 gives the whole locality weight 1. An `endpoint_weight` of 0 means unset.
     pub fn of(instance: &Instance, policy: &Policy) -> ((Place, u32), u32) {
         let at = &instance.locality;
         let place = |sub_zone: String| Place(at.region.clone(), at.zone.clone(), sub_zone);
         match policy.balancing {
-            // gRPC multiplies both weights, so the ring stands in one locality.
+            // gRPC multiplies locality and endpoint weights, so put the whole ring in one locality.
             Balancing::RingHash | Balancing::Maglev => {
                 ((Place(String::new(), String::new(), "ring".into()), 0), instance.weight)
             }
-            // gRPC ignores the weights of endpoints: those of one weight stand together.
+            // gRPC ignores endpoint weights here, so group endpoints of equal weight into one locality.
             Balancing::WeightedRoundRobin | Balancing::WeightedRandom => {
                 let sub_zone = format!("{}w{}", at.sub_zone, instance.weight);
                 ((place(sub_zone), instance.weight), instance.weight)

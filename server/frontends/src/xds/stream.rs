@@ -1,7 +1,8 @@
-//! One client's stream: its requests come in, and what it should know goes out, step by step.
+//! Serves one ADS stream: reads the client's requests and sends the resources that it is missing.
 //!
-//! Both variants of the protocol share everything but their messages: with [`Whole`] each answer has all clusters or all
-//! listeners, with [`Delta`] only what changed. An answer is made when the client is ready for it, from what is there then.
+//! The two protocol variants differ only in their messages. With [`Whole`], each cluster or listener response
+//! contains all resources of its type. With [`Delta`], it contains only the changes. A response is built from
+//! the current state when the client is ready to receive it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
@@ -23,14 +24,14 @@ use super::subscriptions::{NAMES_MAX, Subscriptions, TooMany};
 use quorate_discovery::Discovery;
 use quorate_discovery::directory::News;
 
-/// In a node's metadata: the namespaces whose services an Envoy gets, separated by commas.
+/// Key in the node metadata whose value lists, comma-separated, the namespaces that an Envoy receives.
 const NAMESPACES: &str = "namespaces";
 
-/// An answer with more than this is sent in several messages, where the protocol lets it. A connection keeps a buffer of the size
-/// of its largest message.
+/// A response larger than this is split into several messages, if the protocol allows it. This saves memory,
+/// because a connection keeps a buffer the size of its largest message.
 const MESSAGE_BYTES: usize = 32 << 10;
 
-/// What a request says, in either variant.
+/// A discovery request, independent of the protocol variant.
 #[derive(Debug)]
 pub struct Asked {
     node: Option<xds::Node>,
@@ -46,17 +47,18 @@ enum Names {
     Changed { more: Vec<String>, fewer: Vec<String>, had: BTreeMap<String, String> },
 }
 
-/// What an answer has.
+/// A discovery response, independent of the protocol variant.
 #[derive(Debug, Default)]
 pub struct Told {
     url: String,
     nonce: u64,
-    /// Names, versions and resources.
+    /// The name, version and encoded body of each resource.
     resources: Vec<(String, u64, Any)>,
     removed: Vec<String>,
 }
 
-/// Divides resources into messages; the first may be empty.
+/// Splits resources into messages of about [`MESSAGE_BYTES`]. Always returns at least one, which may be
+/// empty.
 fn in_parts(resources: Vec<(String, u64, Any)>) -> Vec<Vec<(String, u64, Any)>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for resource in resources {
@@ -72,25 +74,25 @@ fn in_parts(resources: Vec<(String, u64, Any)>) -> Vec<Vec<(String, u64, Any)>> 
     parts
 }
 
-/// One of the protocol's variants.
+/// A variant of the xDS protocol: state of the world or delta.
 pub trait Variant: 'static {
-    /// What a client sends.
+    /// The request message on the wire.
     type Request: Message + Default + 'static;
-    /// What it gets.
+    /// The response message on the wire.
     type Response: Message + Default + Send + 'static;
-    /// Whether only changes are told.
+    /// Whether responses contain only changes.
     const IS_DELTA: bool;
-    /// Reads a request.
+    /// Converts a wire request to the common form.
     fn read(request: Self::Request) -> Asked;
-    /// Writes an answer.
+    /// Converts a response from the common form to the wire message.
     fn write(told: Told) -> Self::Response;
 }
 
-/// "State of the world".
+/// The state-of-the-world (SotW) protocol variant.
 #[derive(Debug)]
 pub enum Whole {}
 
-/// "Incremental".
+/// The incremental (delta) protocol variant.
 #[derive(Debug)]
 pub enum Delta {}
 
@@ -162,18 +164,18 @@ impl Variant for Delta {
     }
 }
 
-/// Which services may have changed since the client was told.
+/// The services that may have changed since the last response of one resource type.
 #[derive(Debug, Default)]
 struct Dirty {
-    /// Everything is looked at.
+    /// All resources must be checked.
     is_all: bool,
-    /// Their instances.
+    /// Services whose instances may have changed.
     services: BTreeSet<ServiceName>,
-    /// Their clusters and routes, too.
+    /// Services whose clusters and routes may have changed as well.
     shapes: BTreeSet<ServiceName>,
 }
 
-/// One client.
+/// The state of one client's ADS stream.
 #[derive(Debug)]
 pub struct XdsStream<V: Variant> {
     discovery: Discovery,
@@ -184,19 +186,19 @@ pub struct XdsStream<V: Variant> {
     namespaces: BTreeSet<String>,
     audience: Audience,
     subscriptions: [Subscriptions; Kind::ALL.len()],
-    /// For each type, what must be looked at before the client has everything.
+    /// For each resource type, the changes that have not been checked yet.
     dirty: [Dirty; Kind::ALL.len()],
-    /// Types whose next answer goes out even if it has nothing new.
+    /// Resource types that must get a response even if nothing changed.
     due: BTreeSet<Kind>,
-    /// What is left of the last answer.
+    /// The unsent messages of a response that was split.
     rest: VecDeque<Told>,
-    /// Types that nobody here knows, to be answered with nothing.
+    /// The type URL and nonce of a request for an unsupported type, which gets an empty response.
     unknown: Option<(String, u64)>,
     nonces: u64,
 }
 
 impl<V: Variant> XdsStream<V> {
-    /// A client that has just connected.
+    /// Creates the state for a newly connected client.
     pub fn new(
         discovery: Discovery,
         identities: Vec<Identity>,
@@ -220,10 +222,10 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    /// The next answer; `None` once the client has left.
+    /// Waits for the next response to send. Returns `None` once the client has closed the stream.
     ///
     /// # Errors
-    /// What the client is told at the end of its stream.
+    /// The status with which to end the stream: a transport error, or too many subscriptions.
     pub async fn next(&mut self) -> Result<Option<V::Response>, Status> {
         loop {
             if let Some(told) = self.rest.pop_front() {
@@ -268,7 +270,7 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    /// Takes in a request.
+    /// Handles a request: records its ACK or NACK and updates the subscriptions.
     fn hear(&mut self, asked: Asked) -> Result<(), Status> {
         if let Some(node) = &asked.node {
             self.meet(node);
@@ -285,7 +287,8 @@ impl<V: Variant> XdsStream<V> {
         match (answers, &asked.refusal) {
             (Some(true), Some(why)) => self.place.refused(kind, why),
             (Some(true), None) => self.place.accepted(kind),
-            // It speaks of an answer that is out of date: where all names stand in each request, another one follows.
+            // The nonce is stale. In the state-of-the-world protocol, ignore the request: the client will
+            // send all its names again after the latest response.
             (Some(false), _) if !V::IS_DELTA => return Ok(()),
             _ => {}
         }
@@ -298,7 +301,8 @@ impl<V: Variant> XdsStream<V> {
             }
         };
         let change = change.map_err(|TooMany| {
-            let why = format!("a client may ask for {NAMES_MAX} {}s by name", kind.name());
+            let why =
+                format!("a client may subscribe to at most {NAMES_MAX} {} resources by name", kind.name());
             Status::new(Code::ResourceExhausted, why)
         })?;
         self.place.subscribed(kind, subscriptions.names.len());
@@ -326,7 +330,7 @@ impl<V: Variant> XdsStream<V> {
         self.place.name(&node.id, &format!("{} {}", node.user_agent_name, node.user_agent_version));
     }
 
-    /// What the client should be told of a type now, if anything.
+    /// Builds the next response for resource type `kind`. Returns `None` if the client is up to date.
     fn look(&mut self, kind: Kind) -> Option<Told> {
         let dirty = std::mem::take(&mut self.dirty[kind as usize]);
         let is_due = self.due.remove(&kind);
@@ -361,7 +365,8 @@ impl<V: Variant> XdsStream<V> {
             subscriptions.told.insert(name.clone(), *version);
         }
         if kind == Kind::Cluster {
-            // An Envoy takes a changed cluster into use only when its endpoints come again.
+            // Envoy finishes warming a changed cluster only after it receives the endpoints again, so resend
+            // them.
             let endpoints = &mut self.subscriptions[Kind::Assignment as usize];
             for name in changed.iter().filter(|name| endpoints.names.contains(*name)) {
                 endpoints.told.remove(name);
@@ -398,7 +403,8 @@ impl<V: Variant> XdsStream<V> {
         found.collect()
     }
 
-    /// The names of this type that the client wants and that may have changed; and whether these are all that it wants.
+    /// Returns the subscribed names of type `kind` that may have changed, and whether the list covers all
+    /// subscribed names.
     fn names(&self, kind: Kind, dirty: &Dirty) -> (Vec<String>, bool) {
         let wanted = &self.subscriptions[kind as usize];
         if dirty.is_all {
@@ -411,9 +417,9 @@ impl<V: Variant> XdsStream<V> {
             return (names.into_iter().collect(), true);
         }
         let mut hit: BTreeSet<String> = match kind {
-            // It says only where the routes are.
+            // A listener only points to its routes, so it never changes.
             Kind::Listener => BTreeSet::new(),
-            // Routes to everything change with any service; none with its instances.
+            // The all-services route depends on every service. No route depends on individual instances.
             Kind::Route if !dirty.shapes.is_empty() && wanted.names.contains(ALL_ROUTES) => {
                 std::iter::once(ALL_ROUTES.to_owned()).chain(wanted.of_services(&dirty.shapes)).collect()
             }
@@ -425,14 +431,15 @@ impl<V: Variant> XdsStream<V> {
                 hit.extend(self.clusters(&self.discovery.service(name)));
             }
             if !dirty.shapes.is_empty() {
-                // One that is gone is looked at by the name that the client knows.
+                // Include the names already sent, so that removed clusters are detected.
                 hit.extend(wanted.told_of_services(&dirty.shapes));
             }
         }
         (hit.into_iter().collect(), false)
     }
 
-    /// The clusters of a service, if the client's node is to have them.
+    /// Returns the cluster names of a service for a wildcard subscription. The result is empty if the service
+    /// is outside the client's namespaces or hidden from it.
     fn clusters(&self, service: &Service) -> Vec<String> {
         let name = service.name();
         if !self.namespaces.contains(name.namespace())
@@ -458,7 +465,9 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    /// A resource and its version. Every well-formed name has one: a service that nobody has registered yet is empty.
+    /// Builds a resource and returns it with its version. A service that is not registered yet yields an
+    /// empty resource. Returns `None` for a malformed name, or for the cluster of a release that is no longer
+    /// in the split.
     fn resource(&self, kind: Kind, name: &str) -> Option<(u64, Any)> {
         let value = match kind {
             Kind::Listener => resources::listener(name, &target(name)?).encode_to_vec(),

@@ -1,45 +1,46 @@
-//! What one client has asked for, of one type, and what it has been told.
+//! Tracks, for one client and resource type, which resources were requested and which versions were sent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::registry::ServiceName;
 
-/// Names that a client may ask for, of one type.
+/// Maximum number of names that a client may subscribe to per resource type.
 pub const NAMES_MAX: usize = 20_000;
 
-/// One type's subscriptions.
+/// One client's subscriptions to one resource type.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    /// All resources that the client's node may have.
+    /// Whether the client has a wildcard subscription.
     pub is_everything: bool,
-    /// Those asked for by name.
+    /// The resources subscribed to by name.
     pub names: BTreeSet<String>,
-    /// What the client has, each with its version.
+    /// The version of each resource that the client has, by name.
     pub told: BTreeMap<String, u64>,
-    /// That of the last answer.
+    /// The nonce of the last response.
     pub nonce: u64,
     has_begun: bool,
     has_named: bool,
 }
 
-/// What a request has changed.
+/// The effect of a request on the subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// It is the first of its type: it gets an answer, whatever there is.
+    /// This is the first request for the type. It always gets a response, even an empty one.
     pub is_first: bool,
-    /// Something else is asked for.
+    /// The request changed the subscriptions.
     pub is_new: bool,
 }
 
-/// A client asks for more than it may.
+/// The client subscribed to more than [`NAMES_MAX`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooMany;
 
 impl Subscriptions {
-    /// Asks for exactly these names. No names at all mean everything, until the first names were given; so does `*`.
+    /// Replaces the subscriptions with `names` (state-of-the-world protocol). `*` is a wildcard. So is an
+    /// empty list, unless the client has named resources before.
     ///
     /// # Errors
-    /// [`TooMany`].
+    /// [`TooMany`] if there are more than [`NAMES_MAX`] names.
     pub fn replace(&mut self, names: Vec<String>) -> Result<Change, TooMany> {
         if names.len() > NAMES_MAX {
             return Err(TooMany);
@@ -56,10 +57,11 @@ impl Subscriptions {
         Ok(Change { is_first, is_new })
     }
 
-    /// Asks for more, and for some no longer. What is asked for again is told again.
+    /// Subscribes to the names in `more` and unsubscribes from those in `fewer` (delta protocol). Subscribing
+    /// to a resource again causes it to be resent.
     ///
     /// # Errors
-    /// [`TooMany`].
+    /// [`TooMany`] if the result has more than [`NAMES_MAX`] names.
     pub fn change(&mut self, more: Vec<String>, fewer: Vec<String>) -> Result<Change, TooMany> {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         if is_first && more.is_empty() {
@@ -86,7 +88,7 @@ impl Subscriptions {
         if self.names.len() > NAMES_MAX { Err(TooMany) } else { Ok(Change { is_first, is_new }) }
     }
 
-    /// The names asked for that mean one of these services, or a release of one.
+    /// Returns the subscribed names that refer to one of `services` or to one of their releases.
     pub fn of_services<'a>(
         &'a self,
         services: &'a BTreeSet<ServiceName>,
@@ -97,7 +99,8 @@ impl Subscriptions {
         })
     }
 
-    /// The names that the client has of one of these services, or of a release of one.
+    /// Returns the names already sent to the client that refer to one of `services` or to one of their
+    /// releases.
     pub fn told_of_services<'a>(
         &'a self,
         services: &'a BTreeSet<ServiceName>,
@@ -108,18 +111,18 @@ impl Subscriptions {
         })
     }
 
-    /// Whether the client wants anything of this type.
+    /// Returns whether the client subscribes to nothing of this type.
     pub fn is_empty(&self) -> bool {
         !self.is_everything && self.names.is_empty()
     }
 }
 
-/// How a service may be named: the default namespace may be left out.
+/// Returns the valid resource names of a service. The default namespace is optional.
 fn spellings(service: &ServiceName) -> BTreeSet<String> {
     [service.to_string(), format!("{}/{}", service.namespace(), service.service())].into()
 }
 
-/// A name, if it is there, and its releases among those that follow it in order.
+/// Yields `exact`, if present, and then the `name@release` entries at the start of a sorted iterator.
 fn with_releases<'a>(
     exact: Option<&'a String>,
     behind: impl Iterator<Item = &'a String> + 'a,
@@ -144,11 +147,11 @@ mod tests {
         assert_eq!(all.replace(vec![]), Ok(Change { is_first: true, is_new: true }));
         assert!(all.is_everything);
         assert_eq!(all.replace(vec![]), Ok(Change { is_first: false, is_new: false }));
-        all.replace(names(&["a"])).expect("few");
+        all.replace(names(&["a"])).expect("within the limit");
         assert!(!all.is_everything);
-        all.replace(vec![]).expect("few");
-        assert!(all.is_empty(), "names were given before");
-        all.replace(names(&["*", "a"])).expect("few");
+        all.replace(vec![]).expect("within the limit");
+        assert!(all.is_empty(), "an empty list is not a wildcard after explicit names");
+        all.replace(names(&["*", "a"])).expect("within the limit");
         assert!(all.is_everything && all.names.contains("a"));
     }
 
@@ -156,9 +159,9 @@ mod tests {
     fn a_service_is_found_under_all_its_names() {
         let mut some = Subscriptions::default();
         let asked = ["bills", "default/bills", "bills@1", "bills@2", "bills-2", "shop/bills"];
-        some.change(names(&asked), vec![]).expect("few");
+        some.change(names(&asked), vec![]).expect("within the limit");
         let found = |name: &str| {
-            let services = BTreeSet::from([name.parse().expect("a name")]);
+            let services = BTreeSet::from([name.parse().expect("valid name")]);
             some.of_services(&services).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
         };
         assert_eq!(found("bills"), ["bills", "bills@1", "bills@2", "default/bills"]);
@@ -169,11 +172,11 @@ mod tests {
     fn what_is_asked_for_again_is_told_again() {
         let mut some = Subscriptions::default();
         some.told.insert("a".into(), 1);
-        some.change(names(&["a"]), vec![]).expect("few");
-        assert_eq!(some.told.get("a"), Some(&1), "the client had it before it came");
-        some.change(names(&["a"]), vec![]).expect("few");
+        some.change(names(&["a"]), vec![]).expect("within the limit");
+        assert_eq!(some.told.get("a"), Some(&1), "the first request keeps the client's initial versions");
+        some.change(names(&["a"]), vec![]).expect("within the limit");
         assert_eq!(some.told.get("a"), None);
-        some.change(vec![], names(&["a"])).expect("few");
+        some.change(vec![], names(&["a"])).expect("within the limit");
         assert!(some.is_empty());
         let many = (0..=NAMES_MAX).map(|name| name.to_string()).collect();
         assert_eq!(some.change(many, vec![]), Err(TooMany));

@@ -1,10 +1,10 @@
-//! Serves one client: the handshake, then a reading half that fills the session's inbox and a writing half
-//! that empties its outbox.
+//! Serves one ZooKeeper connection: the handshake, then a reader that fills the session's inbox and a writer
+//! that drains its outbox.
 //!
-//! ZooKeeper's protocol does not number writes, and only the order of the answers shows which request each
-//! belongs to. So the reading half numbers the writes and notes the shape of each answer. The coordinator
-//! answers in the order of the requests, and the writing half takes one note for each answer. Events and
-//! pings are sent between them.
+//! ZooKeeper's protocol has no write numbers, and responses must follow the order of the requests. So the
+//! reader numbers the writes and queues the expected response type of each request. The coordinator responds
+//! in request order, and the writer pops one queue entry per response. Watch events and ping responses are
+//! interleaved with them.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,25 +38,26 @@ use quorate_coordination::outbox::{OutboxReader, Outgoing};
 use quorate_coordination::serving::Serving;
 use quorate_runtime::tasks::TaskGuard;
 
-/// A frame above this closes the connection: ZooKeeper's `jute.maxbuffer`.
+/// Maximum frame size, equal to ZooKeeper's default `jute.maxbuffer`. A larger frame closes the connection.
 const FRAME_BYTES_MAX: usize = 0xf_ffff;
-/// How long a client may take to greet.
+/// Timeout for receiving the connect request or a four-letter command.
 const GREETING: Duration = Duration::from_secs(10);
-/// Between two attempts to attach while the leader changes.
+/// Delay between attempts to attach a session during a leader change.
 const ATTACH_AGAIN: Duration = Duration::from_millis(50);
-/// The socket is read in pieces of about this size.
+/// The read buffer grows by this many bytes at a time.
 const READ_BYTES: usize = 64 << 10;
-/// The socket is written in pieces of this size.
+/// Maximum size of one write to the socket.
 const WRITE_BYTES: usize = 64 << 10;
-/// Messages taken from the outbox at once.
+/// Maximum number of messages taken from the outbox at once.
 const TAKE_MAX: usize = 512;
-/// A write buffer that grew beyond this is given back.
+/// A write buffer that grew beyond this many bytes is freed after use.
 pub(super) const BUFFER_KEPT: usize = 256 << 10;
 
-/// How long a client may take to read the last answers when its connection ends.
+/// How long a client may take to read the last responses when its connection is closing.
 pub(super) const PARTING: Duration = Duration::from_secs(10);
 
-/// Serves one connection to its end. `identities`: what the connection itself proves.
+/// Serves one connection until it closes. `identities` are those from the client's address and TLS
+/// certificate.
 pub async fn serve<R, W>(door: Door, reader: R, writer: W, address: SocketAddr, identities: Vec<Identity>)
 where
     R: AsyncRead + Unpin + Send + Sync + 'static,
@@ -77,7 +78,7 @@ where
     }
 }
 
-/// The greeting, then the session.
+/// Completes the handshake by opening or resuming a session, then serves the session.
 async fn open<R, W>(
     door: Door,
     frames: Frames<R>,
@@ -91,11 +92,12 @@ async fn open<R, W>(
     let seen = Zxid(hello.last_zxid_seen.max(0).unsigned_abs());
     let is_from_elsewhere = hello.resume().is_some() && is_ahead_of_all(&door, seen).await;
     let connect = Connect {
-        // Its session was another cluster's: it must hear that this has ended before it can begin anew.
+        // A client that comes from another cluster must be told that its session has expired before it opens
+        // a new one, so its last seen zxid is ignored.
         resume: hello.resume(),
         timeout_ms: u32::try_from(hello.timeout_ms).unwrap_or(0),
         last_zxid_seen: if is_from_elsewhere { Zxid(0) } else { seen },
-        // This protocol repeats no answers of an earlier connection.
+        // ZooKeeper's protocol never replays responses from an earlier connection.
         acknowledged: WriteNumber(u64::MAX),
         identities: identities.clone(),
     };
@@ -104,10 +106,10 @@ async fn open<R, W>(
     let connection = match attach(&door, &connect).await {
         Ok(connection) => connection,
         Err(error) => {
-            tracing::debug!(%address, %error, "a ZooKeeper client was refused");
+            tracing::debug!(%address, %error, "rejected a ZooKeeper client");
             if error.kind == ErrorKind::SessionExpired {
                 ConnectResponse { timeout_ms: 0, session: 0, password: [0; 16], read_only }.put(&mut out);
-                let _ = writer.write_all(&out).await; // it may have gone
+                let _ = writer.write_all(&out).await; // the client may have disconnected
                 let _ = writer.shutdown().await;
             }
             return;
@@ -117,7 +119,8 @@ async fn open<R, W>(
     let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
     let mut gate = ResponseGate::new(connection.confirmed_at.clone(), session_timeout);
     if !gate.is_open() {
-        // The attach was slow, and its response starts the client's timer like any other.
+        // Attaching was slow, and the connect response restarts the client's timer like any other response,
+        // so touch the session first.
         door.coordinator.touch(attachment.session, attachment.epoch);
     }
     if !gate.wait_open().await {
@@ -134,8 +137,8 @@ async fn open<R, W>(
     converse(door, frames, writer, (connection, gate), (identities, traffic)).await;
 }
 
-/// Whether a client has seen more than there is, as one has that comes from the cluster of which this one took the
-/// tree over, or was restored.
+/// Returns whether the client has seen a zxid beyond the cluster's latest. This happens when it was connected
+/// to the cluster that this one was migrated or restored from.
 async fn is_ahead_of_all(door: &Door, seen: Zxid) -> bool {
     let is_ahead = || door.coordinator.last_zxid() < seen;
     is_ahead() && door.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
@@ -196,15 +199,15 @@ async fn converse<R, W>(
     drop(guard);
 }
 
-/// What a connection begins with.
+/// The first input on a connection.
 enum Beginning {
-    /// A frame.
+    /// A length-prefixed frame, which should be a connect request.
     Frame(Bytes),
-    /// A four-letter word.
+    /// A four-letter command.
     Word([u8; 4]),
 }
 
-/// Frames off the socket.
+/// Reads length-prefixed frames from a socket.
 pub(super) struct Frames<R> {
     reader: R,
     buffer: BytesMut,
@@ -222,7 +225,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.next().await.map(Beginning::Frame)
     }
 
-    /// The next frame; `None` at the end, or when what comes is no frame.
+    /// Returns the next frame, or `None` at the end of the stream or on invalid framing.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(frame) = self.buffered()? {
@@ -258,39 +261,42 @@ struct ReadingHalf<R> {
     attachment: Attachment,
     submitted: WriteNumber,
     identities: Vec<Identity>,
-    /// The connection ends after an answer that is already noted, so no more requests are read.
+    /// The connection closes after an already pending response, so no more requests are processed.
     is_over: bool,
 }
 
 impl<R: AsyncRead + Unpin> ReadingHalf<R> {
-    /// Reads until the connection or the session ends; why.
+    /// Reads requests until the connection or the session ends, and returns the reason.
     async fn run(mut self) -> &'static str {
         while let Some(frame) = self.frames.next().await {
             self.counters.iter().for_each(|counter| counter.receive());
             let mut jute = Jute::new(frame);
-            let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else { return "a frame without a header" };
+            let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else {
+                return "received a frame without a request header";
+            };
             let (asked, shape) = requests::read(code, &mut jute, self.attachment.session);
             let is_close = matches!(&asked, Asked::Write(Operation::CloseSession { .. }));
             if !self.take(xid, asked, shape).await {
                 return "the session has ended";
             }
             if self.is_over {
-                // The writing half ends after the last answer. If the client does not wait for it, this
-                // half ends after a limited time.
+                // The writer stops after the last response. If the client disconnects without waiting for it,
+                // the reader stops after a grace period.
                 while self.frames.next().await.is_some() {}
                 sleep(PARTING).await;
                 if is_close {
-                    // Perhaps its own close never came through: then this one may.
+                    // The client's close request may never have been committed, so close the session on its
+                    // behalf.
                     let Attachment { session, password, .. } = self.attachment;
                     self.door.coordinator.abandon_session(session, password);
                 }
-                return "the client has gone";
+                return "the client disconnected";
             }
         }
-        "the client has gone"
+        "the client disconnected"
     }
 
-    /// Passes one request on. Returns false when the session takes no more.
+    /// Forwards one request to the session's inbox. Returns false if the inbox is closed.
     async fn take(&mut self, xid: i32, asked: Asked, shape: Shape) -> bool {
         match asked {
             Asked::Write(operation) => {
@@ -330,12 +336,12 @@ impl<R: AsyncRead + Unpin> ReadingHalf<R> {
         }
     }
 
-    /// Changes the members. This can take long. The client's later requests and pings wait meanwhile, so
-    /// the session is kept alive.
+    /// Runs a membership change, which can take a long time. The client's later requests and pings are not
+    /// read meanwhile, so this touches the session to keep it alive.
     async fn reconfigure(&self, asked: &MembersAsked) -> Result<(), Error> {
         let Attachment { session, epoch, timeout_ms, .. } = self.attachment;
         let mut changing = std::pin::pin!(async {
-            // What was sent before has taken effect then. The writing half ends the wait if it ends.
+            // Wait for all earlier requests to complete. If the writer stops first, this task is cancelled.
             self.notes.all_taken().await;
             reconfig::change(&self.door, &self.identities, asked).await
         });
@@ -375,12 +381,12 @@ struct WritingHalf<W> {
     notes: Notes,
     counters: [Arc<Traffic>; 2],
     answers: Answers,
-    /// The highest zxid in an answer so far. It never decreases for a client.
+    /// The highest zxid sent in a response so far. A client must never see it decrease.
     zxid: u64,
 }
 
-/// What to hand to the socket at once: everything, or, with TLS, each message in a record of its own as ZooKeeper does. Some
-/// clients read one record and then wait for the socket, though more may have been in it.
+/// Splits encoded messages into socket writes: a single write without TLS, or one TLS record per message, as
+/// ZooKeeper does. Some clients read one message and then poll the socket, even if the record held more.
 fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
     let mut rest = messages;
     std::iter::from_fn(move || {
@@ -394,7 +400,8 @@ fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
 impl<W: AsyncWrite + Unpin> WritingHalf<W> {
     async fn run(mut self) {
         let mut out = BytesMut::new();
-        // A client that reads nothing would hold a write for ever.
+        // Bound the time after the outbox closes: a client that stops reading would otherwise block a write
+        // forever.
         let signal = self.outbox.signal();
         let mut parting = std::pin::pin!(async move {
             signal.closed().await;
@@ -404,7 +411,8 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
             if taken.is_empty() {
                 return;
             }
-            // A client that is closing its session no longer relies on it, and no confirmation may come.
+            // A client that is closing its session no longer relies on it, and the leader may never confirm
+            // another heartbeat, so send the responses anyway.
             if !self.gate.wait_open().await && !self.notes.is_closing() {
                 break;
             }
@@ -417,7 +425,8 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
             }
             let (writer, outbox) = (&mut self.writer, &self.outbox);
             let write = async {
-                // In pieces, so that a slow client is not taken for one that takes nothing.
+                // Write in chunks and report progress, so that a slow client is not mistaken for a stalled
+                // one.
                 for piece in records(&out, self.is_encrypted).flat_map(|record| record.chunks(WRITE_BYTES)) {
                     writer.write_all(piece).await?;
                     outbox.note_progress();
@@ -437,11 +446,11 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
             }
             out.clear();
         }
-        // The peer may have gone first.
+        // The client may have disconnected already.
         let _ = timeout(PARTING, self.writer.shutdown()).await;
     }
 
-    /// Writes one message. Returns false if the connection ends after it.
+    /// Encodes one message into `out`. Returns false if the connection must close after it.
     fn put(&mut self, out: &mut BytesMut, outgoing: Outgoing) -> bool {
         self.counters.iter().for_each(|counter| counter.send());
         self.answers.note(&outgoing);
@@ -475,7 +484,8 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
         self.zxid
     }
 
-    /// An answer without a note would shift all later ones, so the connection ends instead.
+    /// Pops the oldest pending request and records its latency. On `None` the caller closes the connection,
+    /// because later responses would be matched to the wrong requests.
     fn next_note(&self) -> Option<Note> {
         let note = self.notes.take()?;
         self.counters.iter().for_each(|counter| counter.answer(note.since.elapsed()));

@@ -1,6 +1,6 @@
-//! Four-letter words, answered in ZooKeeper's text formats, which operators' scripts and dashboards read.
+//! ZooKeeper's four-letter commands, in the text formats that operators' scripts and dashboards parse.
 //!
-//! They need no session and no quorum. They show counts, paths and session ids, never data.
+//! They need no session and no quorum. They reveal counts, paths and session ids, but never node data.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -18,17 +18,18 @@ use tokio::time::{Duration, timeout};
 use super::{Door, Listed};
 use quorate_coordination::serving::Serving;
 
-/// The ZooKeeper version whose protocol this is, then Quorate's own. The date has ZooKeeper 3.6's format,
-/// because the Go client reads no other.
+/// The ZooKeeper version whose protocol is implemented, followed by Quorate's version. The date uses
+/// ZooKeeper 3.6's format, the only one that the Go client can parse.
 const VERSION: &str = concat!("3.9.5-quorate-", env!("CARGO_PKG_VERSION"), ", built on 11/21/2026 00:00 UTC");
 
-/// How long the client may take to read the answer.
+/// Timeout for writing the response.
 const TAKING: Duration = Duration::from_secs(10);
 
-/// These show sessions and paths whatever the ACLs say, or reset counters.
+/// Commands that require the operator role, because they reveal sessions and paths regardless of ACLs, or
+/// reset counters.
 const FOR_OPERATORS: [&str; 6] = ["cons", "dump", "wchc", "wchp", "crst", "srst"];
 
-/// Answers a word and ends the connection; unknown words get nothing.
+/// Responds to a four-letter command and closes the connection. Unknown commands get no response.
 pub async fn answer(
     door: &Door,
     word: [u8; 4],
@@ -47,7 +48,7 @@ pub async fn answer(
         (Ok(()), word) => text(door, word),
     };
     let Some(text) = answer else { return };
-    // The client may have gone, or may read nothing.
+    // Ignore errors: the client may have disconnected or stopped reading.
     let answering = async {
         writer.write_all(text.as_bytes()).await?;
         writer.shutdown().await
@@ -83,7 +84,8 @@ fn text(door: &Door, word: &[u8; 4]) -> Option<String> {
     })
 }
 
-/// `leader`, `follower`, `observer` or `standalone`; `None` on a stale member or without a leader.
+/// Returns `leader`, `follower`, `observer` or `standalone`, or `None` if this member is stale or knows no
+/// leader.
 fn mode(door: &Door) -> Option<&'static str> {
     let coordinator = &door.coordinator;
     if coordinator.serving() != Serving::Current {
@@ -191,7 +193,7 @@ fn monitor(door: &Door) -> String {
         line("learners", &(followers + observers));
         line("synced_followers", &followers);
         line("synced_observers", &observers);
-        // A new follower gets what it lacks while it follows.
+        // Always 0: a new follower catches up through normal replication, without a separate sync phase.
         line("pending_syncs", &0);
     }
     text

@@ -1,4 +1,4 @@
-//! Withholds a session's responses while the leader has not recently confirmed a heartbeat of it.
+//! Holds back a session's responses unless the leader has recently confirmed one of its heartbeats.
 //!
 //! A ZooKeeper client trusts its session for two thirds of the timeout after each response or event. The leader
 //! keeps the session for the whole timeout after each heartbeat. So nothing may be sent once the last confirmed
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-/// The gate of one connection.
+/// Decides whether one connection may send responses.
 #[derive(Debug)]
 pub(super) struct ResponseGate {
     confirmed_at: watch::Receiver<Instant>,
@@ -27,8 +27,9 @@ impl ResponseGate {
         self.confirmed_at.borrow().elapsed() < self.third
     }
 
-    /// Waits until a response may be sent. Returns false if the connection must close instead: the session has left
-    /// it, or another third of the timeout has passed, which leaves the client the last third to move.
+    /// Waits until a response may be sent. Returns false if the connection must close instead: the session
+    /// has detached from it, or another third of the timeout has passed, which leaves the client the last
+    /// third to reconnect.
     pub(super) async fn wait_open(&mut self) -> bool {
         let third = self.third;
         self.is_open()

@@ -1,14 +1,15 @@
 //! The ZooKeeper frontend: serves unmodified ZooKeeper clients.
 //!
-//! - [`connection`]: one client, from its greeting to its end; [`read_only`]: one that is content with
-//!   a member that has no quorum;
-//! - [`gate`]: withholds responses that would let a client trust its session for too long;
-//! - [`requests`] and [`replies`]: from the wire to the core's words and back; the encoding itself is
+//! - [`connection`] serves one client, from handshake to close;
+//! - [`read_only`] serves a client that accepts a member without a quorum;
+//! - `barrier` holds back responses that would let a client trust its session for too long;
+//! - [`requests`] and [`replies`] convert between wire records and core types, using the codec in
 //!   [`quorate_proto::zookeeper`];
-//! - [`reconfig`]: the members, changed in ZooKeeper's words;
-//! - [`four_letter`]: `ruok`, `srvr` and their like; [`traffic`]: what they count.
+//! - [`reconfig`] implements ZooKeeper's membership change request;
+//! - [`four_letter`] implements commands such as `ruok` and `srvr`, and [`traffic`] keeps their statistics.
 //!
-//! The core has the rules and coordinator/ the sessions, so gRPC clients see the same nodes.
+//! The data model is in `quorate_core` and sessions are in [`quorate_coordination`], so gRPC clients see the
+//! same nodes.
 
 pub mod connection;
 pub mod four_letter;
@@ -44,7 +45,7 @@ use quorate_transport::connection_limit::Admission;
 use quorate_transport::security::acceptor::Gate;
 use quorate_transport::security::socket::Caller;
 
-/// What every connection holds; cheap to clone.
+/// The state shared by all ZooKeeper connections. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Door {
     coordinator: Coordinator,
@@ -52,16 +53,16 @@ pub struct Door {
     authenticator: Authenticator,
     administration: Administration,
     connections: Connections,
-    /// Of all connections there ever were.
+    /// Statistics over all connections, including closed ones.
     traffic: Arc<Traffic>,
     answers: Answers,
     may_reconfigure: bool,
-    /// Whether this connection is, each of which has a door of its own.
+    /// Whether the connection uses TLS. Each connection sets this in its own clone.
     is_encrypted: bool,
 }
 
 impl Door {
-    /// One for all its listeners.
+    /// Creates the frontend. All ZooKeeper listeners of a member share one.
     pub fn new(
         backend: &Backend,
         authenticator: Authenticator,
@@ -84,7 +85,8 @@ impl Door {
         }
     }
 
-    /// What a client proves by `auth`. What was not known of it yet is from now on.
+    /// Handles an `auth` request: returns the identities that the credential establishes, and adds new ones
+    /// to `known`.
     fn prove(
         &self,
         known: &mut Vec<Identity>,
@@ -92,17 +94,17 @@ impl Door {
         credential: &[u8],
     ) -> Result<Vec<Identity>, Error> {
         if scheme == "ip" {
-            // The address was proved by the connection itself.
+            // The `ip` identity comes from the connection, so the credential is ignored.
             return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
         }
         let proved = self.authenticator.prove(scheme, credential)?;
-        // Clients know one way in which an `auth` fails.
+        // ZooKeeper clients expect `AuthFailed` for every failed `auth` request.
         gather(known, &proved).map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
         Ok(proved)
     }
 }
 
-/// Serves clients, with TLS if there is a gate for it, until the future is dropped.
+/// Serves clients until the future is dropped, over TLS if an acceptor is given.
 pub async fn serve(door: Door, listener: TcpListener, gate: Option<Gate>) {
     let admission = Admission::of_process();
     let mut serving = JoinSet::new();
@@ -127,7 +129,7 @@ pub async fn serve(door: Door, listener: TcpListener, gate: Option<Gate>) {
 /// Serves one connection, after its TLS handshake if it has one.
 async fn admit(door: Door, stream: TcpStream, address: SocketAddr, gate: Option<Gate>) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, %address, "the socket cannot be set up");
+        tracing::debug!(%error, %address, "failed to set TCP_NODELAY");
         return;
     }
     let plain = Caller { address: Some(address), ..Caller::default() };
@@ -144,7 +146,7 @@ async fn admit(door: Door, stream: TcpStream, address: SocketAddr, gate: Option<
     }
 }
 
-/// Boxed, so that the protocol is compiled once, not once with TLS and once without.
+/// Takes boxed socket halves, so that the protocol code is not compiled separately for TLS and plaintext.
 async fn serve_connection(
     door: Door,
     reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
@@ -155,7 +157,7 @@ async fn serve_connection(
     connection::serve(door, reader, writer, address, identities).await;
 }
 
-/// Who is connected through this door.
+/// Tracks the open ZooKeeper connections, for the per-address limit and the four-letter commands.
 #[derive(Clone, Debug)]
 pub struct Connections {
     per_address_max: usize,
@@ -172,26 +174,26 @@ struct Known {
 /// A connection with a session.
 #[derive(Clone, Debug)]
 pub struct Listed {
-    /// The client's.
+    /// The client's address.
     pub address: SocketAddr,
-    /// Its session.
+    /// The attached session.
     pub session: SessionId,
     /// The session's timeout.
     pub timeout_ms: u32,
-    /// When it connected.
+    /// When the session was attached to this connection.
     pub since: Instant,
-    /// What it sent and was sent.
+    /// The connection's packet and latency statistics.
     pub traffic: Arc<Traffic>,
 }
 
-/// Counts a connection until dropped.
+/// Counts a connection against its address's limit until dropped.
 #[derive(Debug)]
 pub struct Counted {
     connections: Connections,
     address: IpAddr,
 }
 
-/// Lists a connection until dropped.
+/// Keeps a connection in [`Connections::all`] until dropped.
 #[derive(Debug)]
 pub struct Listing {
     connections: Connections,
@@ -199,7 +201,7 @@ pub struct Listing {
 }
 
 impl Connections {
-    /// Counts one more; `None` if this address has as many as it may.
+    /// Counts a new connection from `address`. Returns `None` if that address is at its limit.
     fn count(&self, address: IpAddr) -> Option<Counted> {
         let mut known = self.lock();
         let count = known.by_address.entry(address).or_default();
@@ -224,7 +226,7 @@ impl Connections {
         Listing { connections: self.clone(), key }
     }
 
-    /// All connections with a session, in the order of their coming.
+    /// Returns all connections that have a session, oldest first.
     pub fn all(&self) -> Vec<Listed> {
         self.lock().listed.values().cloned().collect()
     }

@@ -1,4 +1,4 @@
-//! What a connection's next answers must look like, in the order of its requests.
+//! A connection's queue of pending requests. Each entry says how to encode the matching response.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -8,20 +8,20 @@ use tokio::time::Instant;
 
 use super::requests::Shape;
 
-/// What the next answer must look like.
+/// A request that is waiting for its response.
 #[derive(Debug)]
 pub(super) struct Note {
     pub xid: i32,
     pub shape: Shape,
-    /// The connection ends after this answer.
+    /// The connection closes after this response.
     pub is_last: bool,
     /// The zxid to send instead of the real one: 0 for an authentication, −1 for an unknown operation.
     pub zxid: Option<i64>,
-    /// When the request came.
+    /// When the request was received.
     pub since: Instant,
 }
 
-/// Written by the half that reads, taken by the half that writes.
+/// The pending requests, in order. The connection's reader pushes them and its writer pops them.
 #[derive(Clone, Default)]
 pub(super) struct Notes(Arc<Shared>);
 
@@ -50,7 +50,7 @@ impl Notes {
         self.lock().back().is_some_and(|note| note.is_last)
     }
 
-    /// Waits until all that was asked has been answered. One waits at a time.
+    /// Waits until no request is pending. Supports only one waiter at a time.
     pub async fn all_taken(&self) {
         while !self.lock().is_empty() {
             self.0.taken.notified().await;

@@ -1,10 +1,9 @@
-//! Serves a client that accepts a member without a quorum: reads show what this member last knew, and writes
-//! are refused.
+//! ZooKeeper's read-only mode, for clients that accept a member without a quorum. Reads return this member's
+//! last known state, and writes are rejected.
 //!
-//! Watches are not kept. The connection ends when this member is
-//! current again, and the client registers its watches again on its next connection. The session belongs to
-//! this connection only, unless the client names one that this member knows. That session still exists, but
-//! is not attached.
+//! Watches are not registered. The connection closes when this member is current again, and the client
+//! registers its watches on its next connection. The session is local to this connection, unless the client
+//! resumes one that this member knows. Such a session continues to exist, but is not attached.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,9 +27,9 @@ use super::connection::{BUFFER_KEPT, Frames, PARTING};
 use super::replies::put_read;
 use super::requests::{self, Asked, Shape};
 
-/// How long a client that has seen more than this member is let wait for it.
+/// How long to wait for this member to reach the client's last seen zxid.
 const CATCH_UP: Duration = Duration::from_millis(500);
-/// Sessions of such connections have ids that no log ever gives.
+/// The lowest id of a read-only session. Replicated sessions never get ids this high.
 const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
@@ -51,9 +50,10 @@ pub(super) async fn serve<R, W>(
         return;
     }
     let (session, password) = match hello.resume() {
-        // One of such a connection, which has ended with it: there was nothing in it to resume.
+        // An earlier read-only session ended with its connection and had no state, so start a new one.
         Some((session, _)) if session.0 >= FIRST_SESSION => new_session(),
-        // One that is not known here may be known to others: only a quorum can say that it has ended.
+        // If the session is unknown here, close without reporting expiry: other members may know it, and only
+        // a quorum can decide that it has expired.
         Some((session, password)) => {
             match door.coordinator.with_state(|state| state.check_password(session, &password)) {
                 true => (session, password),
@@ -91,11 +91,11 @@ pub(super) async fn serve<R, W>(
         let mut jute = Jute::new(frame);
         let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else { break };
         if !reading.answer(&mut out, xid, code, &mut jute).await {
-            let _ = timeout(PARTING, writer.write_all(&out)).await; // it may have gone
+            let _ = timeout(PARTING, writer.write_all(&out)).await; // the client may have disconnected
             break;
         }
     }
-    let _ = timeout(PARTING, writer.shutdown()).await; // it may have gone first
+    let _ = timeout(PARTING, writer.shutdown()).await; // the client may have disconnected
 }
 
 fn new_session() -> (SessionId, [u8; 16]) {
@@ -109,7 +109,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// Writes the answer to a request. Returns false if the connection ends after it.
+    /// Encodes the response to a request into `out`. Returns false if the connection must close after it.
     async fn answer(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
         let zxid = self.door.coordinator.last_zxid().0;
         let (asked, shape) = requests::read(code, jute, self.session);

@@ -1,15 +1,15 @@
-//! `reconfig`: changes the members, in ZooKeeper's format.
+//! ZooKeeper's `reconfig` request, which changes the cluster's membership. A server is specified as:
 //!
 //! ```text
 //! server.4=10.0.0.4:2888:3888:participant;2181
 //! ```
 //!
-//! The first port is for members and the second for gRPC clients, as in zoo.cfg. The part after the semicolon
-//! is kept for clients to read. Checks run in ZooKeeper's order: the version, the text, the permission to
-//! write /zookeeper/config. Unlike ZooKeeper, ids are never used again, and a member that has a vote keeps it
-//! until it leaves.
+//! The first port is for peers and the second for gRPC clients, as in zoo.cfg. The part after the semicolon
+//! is stored only for clients to read. Checks run in ZooKeeper's order: the version, the syntax, then the
+//! permission to write /zookeeper/config. Unlike in ZooKeeper, member ids are never reused, and a voter
+//! cannot be demoted to an observer.
 //!
-//! replica/membership makes the change.
+//! [`quorate_admin::membership`] performs the change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,12 +26,12 @@ use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::check_quorum;
 use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
 
-/// A member that gets a vote must have caught up within this.
+/// Timeout for a new voter to catch up and be promoted.
 const SYNCED: Duration = Duration::from_secs(60);
-/// This member learns of a change within this.
+/// Timeout for this member to learn of a completed membership change.
 const KNOWN: Duration = Duration::from_secs(10);
 
-/// One member to be.
+/// A parsed `server.N=…` line: a member to add or keep.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Joining {
     peer: String,
@@ -41,20 +41,25 @@ pub struct Joining {
     clients: String,
 }
 
-/// Changes the members.
+/// Validates and applies a `reconfig` request.
 ///
 /// # Errors
-/// `ReconfigDisabled`; `BadVersion` for another version than the present; `BadArguments` for words
-/// that are none; `NoAuth` without the right; `NewConfigNoQuorum` if one that is to vote does not
-/// catch up, or the new voters have no reachable quorum.
+/// - `ReconfigDisabled` if `zookeeper_reconfig` is off;
+/// - `BadVersion` if the request names a configuration version other than the current one;
+/// - `BadArguments` if the request is malformed or the change is not allowed;
+/// - `NoAuth` if the caller lacks permission;
+/// - `NewConfigNoQuorum` if a new voter does not catch up, or the new voters have no reachable quorum.
 pub async fn change(door: &Door, identities: &[Identity], asked: &MembersAsked) -> Result<(), Error> {
     if !door.may_reconfigure {
-        return Err(Error::new(ErrorKind::ReconfigDisabled, "zookeeper_reconfig is off"));
+        return Err(Error::new(
+            ErrorKind::ReconfigDisabled,
+            "reconfig is disabled: enable zookeeper_reconfig",
+        ));
     }
     let published = door.coordinator.with_state(State::published_members);
     let version = published_version(published.as_bytes()).and_then(|version| i64::try_from(version).ok());
     if asked.version != -1 && Some(asked.version) != version {
-        return Err(Error::new(ErrorKind::BadVersion, "the members have changed since"));
+        return Err(Error::new(ErrorKind::BadVersion, "the membership has changed since the given version"));
     }
     let members = door.admin.members();
     let (joining, leaving) = plan(asked, &members)?;
@@ -73,13 +78,14 @@ async fn carry_out(
     leaving: BTreeSet<u64>,
 ) -> Result<(), Error> {
     let admin = &door.admin;
-    // Afterwards it would be too late: an id that was in the membership once is used up.
+    // Check that new voters are reachable before adding them, because an id that was once a member cannot be
+    // reused.
     for (id, server) in &joining {
         if server.votes
             && !members.iter().any(|member| member.id.0 == *id)
             && !admin.responds_at(*id, &server.peer).await
         {
-            let detail = format!("no server.{id} answers at {}; start it first", server.peer);
+            let detail = format!("server.{id} is not reachable at {}; start it first", server.peer);
             return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
         }
     }
@@ -100,11 +106,15 @@ async fn carry_out(
             let promotion = admin.change_membership(MembershipChange::Promote { member: *id });
             match timeout(SYNCED, promotion).await {
                 Ok(promoted) => promoted?,
-                Err(_) => return Err(Error::new(ErrorKind::NewConfigNoQuorum, "it has not caught up")),
+                Err(_) => {
+                    let detail = format!("server.{id} has not caught up with the leader in time");
+                    return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
+                }
             }
         }
     }
-    // In this order every step has a quorum if the result has one: additions, unreachable members, the rest.
+    // Add members first, then remove unreachable ones, then the rest. In this order, every step has a quorum
+    // if the final membership has one.
     for id in leaving.intersection(&unreachable).chain(leaving.difference(&unreachable)) {
         admin.change_membership(MembershipChange::Remove { member: *id }).await?;
     }
@@ -114,7 +124,7 @@ async fn carry_out(
     if learnt.await.is_err() {
         return Err(Error::new(
             ErrorKind::OutcomeUnknown,
-            "the members have changed, but this member has not learned of it yet",
+            "the membership has changed, but this member has not learned of it yet",
         ));
     }
     let clients: BTreeMap<u64, String> =
@@ -133,12 +143,12 @@ fn check_result(
     let added = joining.iter().filter(|(_, server)| server.votes).map(|(id, _)| *id);
     let voters: BTreeSet<u64> = current.filter(|id| !leaving.contains(id)).chain(added).collect();
     if voters.is_empty() {
-        return Err(bad("no voter would be left".into()));
+        return Err(bad("the change would leave the cluster without voters".into()));
     }
     check_quorum(&voters, &(&voters - unreachable))
 }
 
-/// Returns the read whose answer is also that of reconfig.
+/// Returns the read of /zookeeper/config, whose result is also the response to `reconfig`.
 pub fn configuration() -> ReadRequest {
     ReadRequest::Get { path: PUBLISHED.into(), watch: None }
 }
@@ -151,14 +161,14 @@ fn check_right(door: &Door, identities: &[Identity]) -> Result<(), Error> {
     }
 }
 
-/// Who joins and who leaves.
+/// Validates a request and returns the members to add or keep, and the ids to remove.
 fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joining>, BTreeSet<u64>), Error> {
     let known: BTreeMap<u64, &Member> = members.iter().map(|member| (member.id.0, member)).collect();
     let list = asked.members.as_deref().or(asked.joining.as_deref()).unwrap_or_default();
     let mut joining = BTreeMap::new();
     for line in list.split([',', '\n']).map(str::trim).filter(|line| !line.is_empty()) {
         if asked.members.is_some() && !line.starts_with("server.") {
-            continue; // a whole list may be what was read: with its version
+            continue; // a list copied from /zookeeper/config includes a version line
         }
         let (id, server) = parse(line)?;
         joining.insert(id, server);
@@ -168,7 +178,7 @@ fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joini
         None => {
             let ids = asked.leaving.as_deref().unwrap_or_default().split(',');
             let ids = ids.map(str::trim).filter(|id| !id.is_empty());
-            let ids = ids.map(|id| id.parse().map_err(|_| bad(format!("{id:?} is not an id"))));
+            let ids = ids.map(|id| id.parse().map_err(|_| bad(format!("{id:?} is not a valid server id"))));
             ids.collect::<Result<BTreeSet<u64>, Error>>()?
                 .into_iter()
                 // A member that leaves and joins in one request stays.
@@ -179,10 +189,12 @@ fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joini
     for (id, server) in &joining {
         if let Some(member) = known.get(id) {
             if (&member.address.peer, &member.address.client) != (&server.peer, &server.client) {
-                return Err(bad(format!("server.{id} has another address; ids are never reused")));
+                return Err(bad(format!(
+                    "server.{id} already exists with a different address; ids are never reused"
+                )));
             }
             if member.is_voter && !server.votes {
-                return Err(bad(format!("server.{id} has a vote and keeps it until it leaves")));
+                return Err(bad(format!("server.{id} is a voter and cannot be demoted to an observer")));
             }
         }
         let taken = |address: &str| {
@@ -194,17 +206,17 @@ fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joini
             others.chain(joiners).any(|(peer, client)| peer == address || client == address)
         };
         if taken(&server.peer) || taken(&server.client) {
-            return Err(bad(format!("server.{id} has another member's address")));
+            return Err(bad(format!("server.{id} uses the address of another member")));
         }
     }
     let stay = known.values().filter(|member| member.is_voter && !leaving.contains(&member.id.0)).count();
     if stay == 0 {
-        return Err(bad("at least one voter must stay".into()));
+        return Err(bad("at least one current voter must remain".into()));
     }
     Ok((joining, leaving))
 }
 
-/// Reads `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`.
+/// Parses `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`.
 pub fn parse(line: &str) -> Result<(u64, Joining), Error> {
     let wrong = || bad(format!("{line:?} is not server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"));
     let (name, value) = line.split_once('=').ok_or_else(wrong)?;
@@ -264,7 +276,7 @@ mod tests {
     fn members_join_and_leave_in_zookeepers_words() {
         let members = [member(1, true), member(2, true), member(3, false)];
         let (joining, leaving) =
-            plan(&asked("server.4=[::1]:1:2:observer;0.0.0.0:3", "3,9"), &members).expect("a plan");
+            plan(&asked("server.4=[::1]:1:2:observer;0.0.0.0:3", "3,9"), &members).expect("valid request");
         let server = &joining[&4];
         assert_eq!((server.peer.as_str(), server.client.as_str()), ("[::1]:1", "[::1]:2"));
         assert_eq!((server.votes, server.clients.as_str()), (false, "0.0.0.0:3"));
@@ -275,7 +287,7 @@ mod tests {
             members: Some("server.1=h1:1:2:participant;5\nserver.5=h5:1:2;5\nversion=a".into()),
             version: -1,
         };
-        let (joining, leaving) = plan(&whole, &members).expect("a plan");
+        let (joining, leaving) = plan(&whole, &members).expect("valid request");
         assert_eq!(joining.keys().copied().collect::<Vec<_>>(), [1, 5]);
         assert_eq!(leaving, BTreeSet::from([2, 3]));
     }
@@ -283,9 +295,9 @@ mod tests {
     #[test]
     fn who_leaves_and_joins_in_one_request_stays() {
         let members = [member(1, true), member(2, true)];
-        let (joining, leaving) = plan(&asked("server.2=h2:1:2;3", "2"), &members).expect("a plan");
+        let (joining, leaving) = plan(&asked("server.2=h2:1:2;3", "2"), &members).expect("valid request");
         assert_eq!((joining.keys().copied().collect::<Vec<_>>(), leaving), (vec![2], BTreeSet::new()));
-        // As another it cannot come back, and its address stays its own.
+        // The member cannot rejoin with a different address, and no other member can take its address.
         assert!(plan(&asked("server.2=elsewhere:1:2;3", "2"), &members).is_err());
         assert!(plan(&asked("server.2=h2:1:2;3,server.4=h2:1:4;3", "2"), &members).is_err());
     }

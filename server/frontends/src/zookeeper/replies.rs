@@ -1,5 +1,5 @@
-//! Encodes answers in ZooKeeper's format. They leave the outbox in the order of the requests, so each needs
-//! only the shape that its request expects.
+//! Encodes responses in ZooKeeper's wire format. Responses leave the outbox in request order, so encoding one
+//! needs only the xid and the response type that its request expects.
 
 use bytes::{BufMut, BytesMut};
 use quorate_core::error::{Error, ErrorKind};
@@ -11,7 +11,7 @@ use quorate_proto::zookeeper::records::{
 
 use super::requests::Shape;
 
-/// Puts the answer to a write.
+/// Encodes the response to a write.
 pub fn put_write(
     out: &mut BytesMut,
     (xid, zxid): (i32, u64),
@@ -35,7 +35,7 @@ pub fn put_write(
     }
 }
 
-/// Puts the answer to a read.
+/// Encodes the response to a read.
 pub fn put_read(
     out: &mut BytesMut,
     (xid, zxid): (i32, u64),
@@ -53,7 +53,7 @@ pub fn put_read(
     }
 }
 
-/// Puts a header with an error and nothing more.
+/// Encodes an error response, which is a header without a body.
 pub fn put_error(out: &mut BytesMut, (xid, zxid): (i32, u64), error: &Error) {
     let frame = begin_frame(out);
     put_reply_header(out, xid, zxid, error.kind.zookeeper_code());
@@ -87,8 +87,8 @@ fn put_write_body(out: &mut BytesMut, shape: &Shape, result: &WriteResult) {
     }
 }
 
-/// Writes the answer to a multi that failed at one operation: earlier ones have code 0, later ones were not
-/// tried.
+/// Encodes the body of a failed multi. Operations before the failed one get code 0, and later ones get
+/// `RuntimeInconsistency`, because they were not attempted.
 fn put_multi_failure(out: &mut BytesMut, count: usize, error: &Error) {
     let failed = error.operation.map_or(0, |operation| operation as usize);
     for index in 0..count {

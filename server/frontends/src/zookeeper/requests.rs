@@ -1,7 +1,7 @@
-//! Decodes a request into what the coordinator takes and the shape of its answer.
+//! Decodes a ZooKeeper request into a coordinator request and the expected type of its response.
 //!
-//! The core applies the rules of docs/semantics.md. This file checks only what the ZooKeeper protocol adds:
-//! operation codes, flags, watch modes and record shapes.
+//! `quorate_core` enforces the semantics in docs/semantics.md. This module checks only what the ZooKeeper
+//! protocol adds: operation codes, flags, watch modes and record formats.
 
 use bytes::Bytes;
 use quorate_core::command::{CloseReason, Create, MultiOperation, Operation};
@@ -12,16 +12,16 @@ use quorate_core::znode::CreateMode;
 use quorate_proto::zookeeper::jute::{Malformed, Reader};
 use quorate_proto::zookeeper::records::{opcode, read_acl};
 
-/// The one name that a connection's watches have here: ZooKeeper's events name only paths.
+/// The id shared by all watches of a connection. ZooKeeper's events identify a watch only by its path.
 const WATCH: WatchId = WatchId(0);
 
-/// What flags become that name no mode: a TTL that cannot be.
+/// Stands for invalid create flags. It is a mode with an impossible TTL, which the state machine rejects.
 const NO_MODE: CreateMode = CreateMode::Ttl { ttl_ms: i64::MIN };
 
-/// What the answer to a request looks like when it succeeds.
+/// The body that a successful response to a request contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Shape {
-    /// A header and nothing more.
+    /// No body, only the header.
     Empty,
     /// The created path.
     Path,
@@ -33,75 +33,75 @@ pub enum Shape {
     Data,
     /// ACL and Stat.
     Acl,
-    /// Children.
+    /// The names of the children.
     Children,
     /// Children and the parent's Stat.
     ChildrenAndStat,
-    /// Paths.
+    /// A list of paths.
     Paths,
-    /// A count.
+    /// A number of nodes.
     Count,
-    /// The path that was asked about.
+    /// The path given to `sync`.
     Synced,
     /// Scheme and id of each identity.
     Identities,
-    /// A zero.
+    /// An error code of 0, as `addWatch` returns.
     Zero,
-    /// One result for each of these operations.
+    /// One result per write operation. Holds their opcodes.
     Multi(Vec<i32>),
-    /// One result for each of these reads.
+    /// One result per read operation. Holds their opcodes.
     MultiRead(Vec<i32>),
 }
 
-/// Which members there shall be, in ZooKeeper's words.
+/// The fields of a ZooKeeper `reconfig` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MembersAsked {
-    /// `server.N=…`, comma-separated.
+    /// Servers to add, as comma-separated `server.N=…` entries.
     pub joining: Option<String>,
-    /// Ids, comma-separated.
+    /// Ids of the servers to remove, comma-separated.
     pub leaving: Option<String>,
-    /// All of them, instead of the two above.
+    /// The complete new membership, as an alternative to `joining` and `leaving`.
     pub members: Option<String>,
-    /// The version that this changes; −1 for any.
+    /// The expected configuration version, or −1 for any.
     pub version: i64,
 }
 
-/// What a request asks for.
+/// A decoded ZooKeeper request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Asked {
     /// A write.
     Write(Operation),
     /// A read.
     Read(ReadRequest),
-    /// Proof of an identity.
+    /// Adds a credential to the connection.
     Auth {
-        /// Its scheme.
+        /// The authentication scheme, such as `digest`.
         scheme: String,
-        /// Its credential.
+        /// The credential, in the scheme's format.
         credential: Bytes,
     },
-    /// Watches of an earlier connection.
+    /// Restores the watches of an earlier connection (`setWatches`).
     Rearm {
-        /// What the client has seen.
+        /// The last zxid that the client has seen.
         since: Zxid,
-        /// Kinds and paths.
+        /// The kind and path of each watch.
         watches: Vec<(WatchKind, String)>,
     },
-    /// Other members.
+    /// A membership change.
     Reconfig(MembersAsked),
-    /// Alive.
+    /// A heartbeat.
     Ping,
-    /// A request that is invalid or not allowed, and whether the connection ends after the answer.
+    /// An invalid or unsupported request. The flag says whether to close the connection after the response.
     Refused(Error, bool),
 }
 
-/// Reads a request's body.
+/// Decodes the body of a request with opcode `code`, and returns it with the expected response type.
 pub fn read(code: i32, reader: &mut Reader, session: SessionId) -> (Asked, Shape) {
     match understand(code, reader, session) {
         Ok(asked) => asked,
         Err(Malformed) => {
             let error = Error::new(ErrorKind::MarshallingError, format!("operation {code}: malformed"));
-            // Of all that is malformed, ZooKeeper counts only a multi as a transaction.
+            // As in ZooKeeper, a malformed multi consumes a zxid, while other malformed requests do not.
             match code {
                 opcode::MULTI => (Asked::Write(Operation::Refused(error)), Shape::Empty),
                 _ => (Asked::Refused(error, false), Shape::Empty),
@@ -126,7 +126,7 @@ fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Ask
             write(path.map_or_else(no_path, |path| Operation::Delete { path, version }), Shape::Empty)
         }
         opcode::SET_DATA => {
-            // Here a null path is a bad one.
+            // A null path becomes an empty one, which is rejected as invalid.
             let path = reader.nullable_string()?.unwrap_or_default();
             let (data, version) = (reader.buffer()?, reader.int()?);
             write(Operation::SetData { path, data, version }, Shape::Stat)
@@ -172,7 +172,7 @@ fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Ask
             read(request, Shape::Zero)
         }
         opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES => {
-            // There are no watches on a null path.
+            // A null path becomes an empty one, which matches no watch.
             let path = reader.nullable_string()?.unwrap_or_default();
             let kind = match reader.int()? {
                 1 => Some(WatchKind::Child),
@@ -218,7 +218,7 @@ fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Ask
     }
 }
 
-/// A write without a path: refused, but counted as a transaction.
+/// Returns the operation for a write with a null path. It is rejected but still consumes a zxid.
 fn no_path() -> Operation {
     Operation::Refused(Error::new(ErrorKind::MarshallingError, "path: null"))
 }
@@ -232,9 +232,8 @@ fn read_list(reader: &mut Reader) -> Result<ReadRequest, Malformed> {
     Ok(ReadRequest::List { path, after: None, limit: 0, with_stat: false, with_data: false, watch })
 }
 
-/// A create of any kind. Flags that are none become [`NO_MODE`]: the core refuses that as bad
-/// arguments before it looks at anything else, as ZooKeeper refuses the flags.
-/// `None` for a null path.
+/// Decodes any kind of create request, or returns `None` for a null path. Invalid flags become [`NO_MODE`],
+/// which the state machine rejects with `BadArguments` before any other check, as ZooKeeper does.
 fn read_create(code: i32, reader: &mut Reader) -> Result<Option<Create>, Malformed> {
     let path = reader.nullable_string()?;
     let data = reader.buffer()?;
@@ -254,8 +253,8 @@ fn read_create(code: i32, reader: &mut Reader) -> Result<Option<Create>, Malform
     Ok(path.map(|path| Create { path, data, acl, mode }))
 }
 
-/// Returns the mode of a single create. The operation decides whether it creates a container, not the
-/// flags. In a multi, the flags alone decide.
+/// Returns the mode of a create outside a multi, where the opcode rather than the flags decides whether the
+/// node is a container. In a multi, only the flags decide.
 fn mode_by_operation(code: i32, mode: CreateMode) -> CreateMode {
     match (code, mode) {
         (opcode::CREATE | opcode::CREATE2, CreateMode::Container) => CreateMode::Persistent,
@@ -264,7 +263,7 @@ fn mode_by_operation(code: i32, mode: CreateMode) -> CreateMode {
     }
 }
 
-/// Reads the header before each operation of a multi: its code, or `None` after the last.
+/// Reads the header before each operation of a multi. Returns its opcode, or `None` after the last operation.
 fn read_multi_header(reader: &mut Reader) -> Result<Option<i32>, Malformed> {
     let (code, is_done, _error) = (reader.int()?, reader.boolean()?, reader.int()?);
     Ok((!is_done).then_some(code))
@@ -325,7 +324,8 @@ mod tests {
     use super::*;
     use quorate_proto::zookeeper::jute::put_string;
 
-    /// The mode of a create of this operation and flags, on its own or in a multi; `None` if it is refused.
+    /// Decodes a create with this opcode and flags, alone or in a multi. Returns its mode, or `None` if it is
+    /// rejected.
     fn mode(code: i32, flags: i32, is_in_multi: bool) -> Option<CreateMode> {
         let mut record = BytesMut::new();
         if is_in_multi {

@@ -1,5 +1,5 @@
-//! Counts what a connection, or all ZooKeeper clients together, have sent and received, and how long answers
-//! took: for `srvr`, `stat`, `mntr` and `cons`. The member's own metrics are in /metrics.
+//! Packet counts and request latencies for the four-letter commands `srvr`, `stat`, `mntr` and `cons`, per
+//! connection and for all ZooKeeper clients together. These are separate from the Prometheus metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -15,18 +15,18 @@ pub struct Traffic {
     micros_max: AtomicU64,
 }
 
-/// What they stand at.
+/// A point-in-time copy of the counters.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Counts {
-    /// Frames that came in.
+    /// Number of frames received.
     pub received: u64,
-    /// Frames that went out.
+    /// Number of frames sent.
     pub sent: u64,
-    /// The quickest answer, in milliseconds.
+    /// Minimum request latency, in milliseconds.
     pub latency_min: u64,
-    /// The mean, in milliseconds.
+    /// Mean request latency, in milliseconds.
     pub latency_mean: f64,
-    /// The slowest, in milliseconds.
+    /// Maximum request latency, in milliseconds.
     pub latency_max: u64,
 }
 
@@ -44,7 +44,7 @@ impl Default for Traffic {
 }
 
 impl Traffic {
-    /// A frame came in.
+    /// Counts a received frame.
     pub fn receive(&self) {
         self.received.fetch_add(1, Ordering::Relaxed);
     }
@@ -54,7 +54,7 @@ impl Traffic {
         self.sent.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A request was answered, this long after it came.
+    /// Records the latency of a completed request.
     pub fn answer(&self, after: Duration) {
         let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         self.answered.fetch_add(1, Ordering::Relaxed);
@@ -71,7 +71,7 @@ impl Traffic {
         self.micros_min.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// What the counters stand at.
+    /// Returns the current values of the counters.
     pub fn counts(&self) -> Counts {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let answered = load(&self.answered);

@@ -1,4 +1,5 @@
-//! The ZooKeeper port of a member that waits for its cluster: it lives, and serves nobody yet.
+//! Serves the ZooKeeper port until the member has joined its cluster. It responds to liveness probes but
+//! opens no sessions.
 
 use std::io;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use tokio::time::timeout;
 
 use quorate_transport::connection_limit::Admission;
 
-/// How long a client may take to say something.
+/// Timeout for reading a client's first four bytes and responding.
 const WORD: Duration = Duration::from_secs(5);
 
-/// Answers `ruok` and turns everybody else away, until the future is dropped.
+/// Responds to `ruok` with `imok` and rejects all other requests, until the future is dropped.
 pub async fn refuse(listener: TcpListener) {
     let admission = Admission::of_process();
     let mut answering = JoinSet::new();
@@ -22,7 +23,7 @@ pub async fn refuse(listener: TcpListener) {
             (stream, _, place) = admission.accept(&listener) => {
                 answering.spawn(async move {
                     let _place = place;
-                    // Who says nothing, or has gone, needs no answer.
+                    // Ignore clients that time out or disconnect.
                     let _ = timeout(WORD, answer(stream)).await;
                 });
             }
