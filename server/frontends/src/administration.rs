@@ -23,24 +23,24 @@ pub struct Administration {
 
 impl Administration {
     /// Checks that the caller has `role`. Rejections, and all requests that need more than the reader role,
-    /// are written to the audit log under the operation name `what`.
+    /// are written to the audit log under the name `operation`.
     ///
     /// # Errors
     /// `NoAuth` names the role that is missing.
     pub async fn admit(
         &self,
         coordinator: &Coordinator,
-        what: &'static str,
+        operation: &'static str,
         identities: &[Identity],
         role: Role,
     ) -> Result<(), Error> {
-        let judged = self.judge(coordinator, identities, role).await;
+        let checked = self.check_role(coordinator, identities, role).await;
         if let Some(audit) = &self.audit
-            && (role > Role::Reader || judged.is_err())
+            && (role > Role::Reader || checked.is_err())
         {
-            audit.administration(what, identities, judged.as_ref().err().map(|error| error.kind));
+            audit.administration(operation, identities, checked.as_ref().err().map(|error| error.kind));
         }
-        judged
+        checked
     }
 
     /// Runs a membership change if the caller is an admin, and writes the outcome and the affected `members`
@@ -51,20 +51,20 @@ impl Administration {
     pub async fn change_members<T>(
         &self,
         coordinator: &Coordinator,
-        what: &'static str,
+        operation: &'static str,
         identities: &[Identity],
         members: Vec<u64>,
         change: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        self.admit(coordinator, what, identities, Role::Admin).await?;
+        self.admit(coordinator, operation, identities, Role::Admin).await?;
         let changed = change.await;
         if let Some(audit) = &self.audit {
-            audit.members_changed(what, identities, members, changed.as_ref().err());
+            audit.members_changed(operation, identities, members, changed.as_ref().err());
         }
         changed
     }
 
-    async fn judge(
+    async fn check_role(
         &self,
         coordinator: &Coordinator,
         identities: &[Identity],

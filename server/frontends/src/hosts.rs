@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_that_a_web_page_cannot_have_are_let_in_unasked() {
+    fn only_names_safe_from_rebinding_are_allowed_by_default() {
         for (host, expected) in [
             ("127.0.0.1:7480", true),
             ("[::1]:7480", true),

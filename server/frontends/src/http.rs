@@ -38,16 +38,16 @@ pub struct Door {
 }
 
 /// Serves HTTP requests until the future is dropped.
-pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
+pub async fn serve(listener: Arrivals, hosts: Hosts, frontend: Door) {
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/commands/ruok", get(zookeeper_ruok))
         .route("/v1/prometheus/targets", get(targets::targets))
-        .with_state(door)
+        .with_state(frontend)
         .layer(middleware::from_fn_with_state(hosts, hosts::guard));
-    if let Err(error) = axum::serve(arrivals, router).await {
+    if let Err(error) = axum::serve(listener, router).await {
         tracing::error!(%error, "the HTTP server failed");
     }
 }
@@ -58,16 +58,16 @@ async fn zookeeper_ruok() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], "{\"command\":\"ruok\",\"error\":null}\n")
 }
 
-async fn metrics(State(door): State<Door>) -> impl IntoResponse {
-    if let Some(backend) = door.backend.get() {
+async fn metrics(State(frontend): State<Door>) -> impl IntoResponse {
+    if let Some(backend) = frontend.backend.get() {
         backend.monitor.refresh_gauges();
     }
-    let text = door.metrics.show();
+    let text = frontend.metrics.show();
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
-async fn ready(State(door): State<Door>) -> impl IntoResponse {
-    match door.readiness() {
+async fn ready(State(frontend): State<Door>) -> impl IntoResponse {
+    match frontend.readiness() {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
     }

@@ -14,24 +14,24 @@ use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
 
 /// Capacity of the queue of connections waiting to be handed to the gRPC server.
-const ON_THE_WAY: usize = 16;
+const GRPC_QUEUE_MAX: usize = 16;
 
 /// Serves other members until the future is dropped.
-pub async fn serve(mut arrivals: Arrivals, switch: PeerSwitch) {
-    let (grpc, others) = mpsc::channel(ON_THE_WAY);
+pub async fn serve(mut listener: Arrivals, switch: PeerSwitch) {
+    let (grpc, others) = mpsc::channel(GRPC_QUEUE_MAX);
     let others = ReceiverStream::new(others).boxed();
     let _grpc = TaskGuard::spawn("grpc for members", serve_peers(others, peer_server(switch.clone())));
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            arrival = arrivals.next() => {
+            connection = listener.next() => {
                 let (switch, grpc) = (switch.clone(), grpc.clone());
                 connections.spawn(async move {
                     // Plaintext connections to a TLS port go to the gRPC server, which returns an error that
                     // explains the problem.
-                    let other = match arrival.lacks_tls {
-                        true => Some(arrival),
-                        false => answer(arrival, &switch).await.map(|(mut socket, read)| {
+                    let other = match connection.lacks_tls {
+                        true => Some(connection),
+                        false => answer(connection, &switch).await.map(|(mut socket, read)| {
                             socket.put_back(&read);
                             socket
                         }),

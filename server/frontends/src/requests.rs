@@ -13,33 +13,33 @@ use quorate_runtime::metrics::Metrics;
 
 /// Counts the responses that one frontend sends on its sessions.
 #[derive(Clone, Debug)]
-pub struct Answers {
-    door: &'static str,
+pub struct ResponseCounters {
+    frontend: &'static str,
     all: IntCounterVec,
     /// Cached counters for successful reads and writes, which avoids a label lookup in the common case.
-    done: [IntCounter; 2],
+    succeeded: [IntCounter; 2],
 }
 
-impl Answers {
+impl ResponseCounters {
     /// Creates the counters, labelled with the frontend's name.
-    pub fn new(metrics: &Metrics, door: &'static str) -> Answers {
+    pub fn new(metrics: &Metrics, frontend: &'static str) -> ResponseCounters {
         let all = metrics.requests.clone();
-        let done = ["read", "write"].map(|method| all.with_label_values(&[door, method, "ok"]));
-        Answers { door, all, done }
+        let succeeded = ["read", "write"].map(|method| all.with_label_values(&[frontend, method, "ok"]));
+        ResponseCounters { frontend, all, succeeded }
     }
 
     /// Counts `outgoing` if it is a response to a read or write. Events and heartbeats are ignored.
-    pub fn note(&self, outgoing: &Outgoing) {
-        let [read, write] = &self.done;
-        let (done, method, refusal) = match outgoing {
+    pub fn record(&self, outgoing: &Outgoing) {
+        let [read, write] = &self.succeeded;
+        let (succeeded, method, refusal) = match outgoing {
             Outgoing::Read { reply, .. } => (read, "read", reply.result.as_ref().err()),
             Outgoing::Write { reply, .. } => (write, "write", reply.result.as_ref().err()),
             Outgoing::Event(_) | Outgoing::Heartbeat { .. } => return,
         };
         match refusal {
-            None => done.inc(),
+            None => succeeded.inc(),
             Some(Error { kind, .. }) => {
-                self.all.with_label_values(&[self.door, method, name_of(code(*kind))]).inc();
+                self.all.with_label_values(&[self.frontend, method, name_of(code(*kind))]).inc();
             }
         }
     }

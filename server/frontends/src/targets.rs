@@ -16,7 +16,7 @@ use crate::http::Door;
 
 /// Query parameters that select instances and their port.
 #[derive(Debug, Default, Deserialize)]
-pub struct Wanted {
+pub struct TargetQuery {
     /// Returns only instances in this namespace.
     namespace: Option<String>,
     /// Returns only instances of this service.
@@ -35,11 +35,11 @@ pub struct Target {
 
 /// Handles `GET /v1/prometheus/targets`: returns the targets that match the query.
 pub async fn targets(
-    State(door): State<Door>,
-    Query(wanted): Query<Wanted>,
+    State(frontend): State<Door>,
+    Query(query): Query<TargetQuery>,
 ) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
     let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
-    let discovery = door
+    let discovery = frontend
         .backend
         .get()
         .map(|backend| &backend.discovery)
@@ -48,22 +48,22 @@ pub async fn targets(
         .wait_directory(Consistency::Linearizable)
         .await
         .map_err(|error| unavailable(error.to_string()))?;
-    let is = |asked: &Option<String>, own: &str| asked.as_ref().is_none_or(|asked| asked == own);
+    let selects = |filter: &Option<String>, own: &str| filter.as_ref().is_none_or(|filter| filter == own);
     let mut found = Vec::new();
     for service in discovery.services() {
         let name = service.name();
-        if !is(&wanted.namespace, name.namespace()) || !is(&wanted.service, name.service()) {
+        if !selects(&query.namespace, name.namespace()) || !selects(&query.service, name.service()) {
             continue;
         }
         for entry in discovery.visible(name, service.entries(), &[]) {
             let instance = &entry.instance;
-            if instance.port(&wanted.port).is_none() {
+            if instance.port(&query.port).is_none() {
                 continue;
             }
             let mut labels = labels(instance);
             labels.insert("__meta_quorate_namespace".into(), name.namespace().into());
             labels.insert("__meta_quorate_service".into(), name.service().into());
-            found.push(Target { targets: [instance.endpoint(&wanted.port)], labels });
+            found.push(Target { targets: [instance.endpoint(&query.port)], labels });
         }
     }
     Ok(Json(found))
@@ -80,8 +80,10 @@ fn labels(instance: &Instance) -> BTreeMap<String, String> {
     ];
     let own = own.into_iter().map(|(key, value)| (format!("__meta_quorate_{key}"), value.to_owned()));
     // Prometheus label names may contain only letters, digits and underscores.
-    let plain = |key: &str| key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+    let sanitise = |key: &str| key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
     let metadata = instance.metadata.iter();
-    own.chain(metadata.map(|(key, value)| (format!("__meta_quorate_metadata_{}", plain(key)), value.clone())))
-        .collect()
+    own.chain(
+        metadata.map(|(key, value)| (format!("__meta_quorate_metadata_{}", sanitise(key)), value.clone())),
+    )
+    .collect()
 }

@@ -21,7 +21,7 @@ use simple_dns::{
     CLASS, CharacterString, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, RCODE, ResourceRecord, TYPE,
 };
 
-use super::names::{Subject, read};
+use super::names::{QueryName, read};
 use quorate_coordination::serving::Serving;
 use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
@@ -70,7 +70,7 @@ type Record = ResourceRecord<'static>;
 #[derive(Default)]
 struct Reply {
     answers: Vec<Record>,
-    further: Vec<Record>,
+    additional: Vec<Record>,
     /// The name does not exist (NXDOMAIN).
     is_unknown: bool,
 }
@@ -94,25 +94,25 @@ impl Answers {
 
     /// Returns the encoded response to `message`, or `None` if it is not a query. If `bytes_max` is `None`,
     /// the size limit is the query's EDNS payload size, or 512 bytes without EDNS.
-    pub fn answer(&self, message: &[u8], from: IpAddr, bytes_max: Option<usize>) -> Option<Vec<u8>> {
+    pub fn respond(&self, message: &[u8], from: IpAddr, bytes_max: Option<usize>) -> Option<Vec<u8>> {
         // Ignore messages with the QR bit set: responding to a response could make two servers loop forever.
         let flags = *message.get(2)?;
         if message.len() < 12 || flags & 0x80 != 0 {
             return None;
         }
-        let Ok(asked) = Packet::parse(message) else {
-            let mut refusal = Packet::new_reply(u16::from_be_bytes([message[0], message[1]]));
-            *refusal.rcode_mut() = RCODE::FormatError;
-            return refusal.build_bytes_vec().ok();
+        let Ok(query) = Packet::parse(message) else {
+            let mut format_error = Packet::new_reply(u16::from_be_bytes([message[0], message[1]]));
+            *format_error.rcode_mut() = RCODE::FormatError;
+            return format_error.build_bytes_vec().ok();
         };
-        let mut reply = Packet::new_reply(asked.id());
-        *reply.opcode_mut() = asked.opcode();
-        if asked.has_flags(PacketFlag::RECURSION_DESIRED) {
+        let mut reply = Packet::new_reply(query.id());
+        *reply.opcode_mut() = query.opcode();
+        if query.has_flags(PacketFlag::RECURSION_DESIRED) {
             reply.set_flags(PacketFlag::RECURSION_DESIRED);
         }
-        let mut room = UDP_BYTES;
-        if let Some(options) = asked.opt() {
-            room = options.udp_packet_size.clamp(UDP_BYTES, EDNS_BYTES_MAX);
+        let mut udp_bytes_max = UDP_BYTES;
+        if let Some(options) = query.opt() {
+            udp_bytes_max = options.udp_packet_size.clamp(UDP_BYTES, EDNS_BYTES_MAX);
             *reply.opt_mut() =
                 Some(OPT { opt_codes: Vec::new(), udp_packet_size: EDNS_BYTES_MAX, version: 0 });
             if options.version > 0 {
@@ -120,12 +120,12 @@ impl Answers {
                 return reply.build_bytes_vec().ok();
             }
         }
-        let [question] = &asked.questions[..] else {
+        let [question] = &query.questions[..] else {
             *reply.rcode_mut() = RCODE::FormatError;
             return reply.build_bytes_vec().ok();
         };
         reply.questions.push(question.clone());
-        if asked.opcode() != OPCODE::StandardQuery {
+        if query.opcode() != OPCODE::StandardQuery {
             *reply.rcode_mut() = RCODE::NotImplemented;
             return reply.build_bytes_vec().ok();
         }
@@ -135,7 +135,7 @@ impl Answers {
         let is_ours = matches!(question.qclass, QCLASS::CLASS(CLASS::IN) | QCLASS::ANY);
         let subject = read(&labels, &self.settings.domain).filter(|_| is_ours);
         let found = subject.and_then(|subject| self.find(&subject, question.qtype, &question.qname, from));
-        let Some(Reply { answers, further, is_unknown }) = found else {
+        let Some(Reply { answers, additional, is_unknown }) = found else {
             *reply.rcode_mut() = RCODE::Refused;
             return reply.build_bytes_vec().ok();
         };
@@ -156,20 +156,19 @@ impl Answers {
         if answers.is_empty() {
             reply.name_servers.push(self.soa());
         }
-        (reply.answers, reply.additional_records) = (answers, further);
-        fit(reply, bytes_max.unwrap_or(room.into()))
+        (reply.answers, reply.additional_records) = (answers, additional);
+        encode_within(reply, bytes_max.unwrap_or(udp_bytes_max.into()))
     }
 
     /// Looks up the records for `subject`. Returns `None` if this server is not authoritative for it.
-    fn find(&self, subject: &Subject, wanted: QTYPE, asked: &Name<'_>, from: IpAddr) -> Option<Reply> {
-        let owner = asked.clone().into_owned();
+    fn find(&self, subject: &QueryName, qtype: QTYPE, query: &Name<'_>, from: IpAddr) -> Option<Reply> {
+        let owner = query.clone().into_owned();
         let identities = [Identity { scheme: "ip".into(), id: from.to_string() }];
         let record = |data| ResourceRecord::new(owner.clone(), CLASS::IN, self.settings.ttl, data);
-        let wants =
-            |kind: TYPE| matches!(wanted, QTYPE::TYPE(wanted) if wanted == kind) || wanted == QTYPE::ANY;
+        let wants = |kind: TYPE| matches!(qtype, QTYPE::TYPE(qtype) if qtype == kind) || qtype == QTYPE::ANY;
         let mut reply = Reply::default();
         match subject {
-            Subject::Domain => {
+            QueryName::Domain => {
                 if wants(TYPE::SOA) {
                     reply.answers.push(self.soa());
                 }
@@ -177,9 +176,9 @@ impl Answers {
                     reply.answers.push(record(RData::NS(NS(self.server()))));
                 }
             }
-            Subject::Between => {}
-            Subject::Nothing => reply.is_unknown = true,
-            Subject::Service(service) => {
+            QueryName::EmptyNonTerminal => {}
+            QueryName::Nonexistent => reply.is_unknown = true,
+            QueryName::Service(service) => {
                 for entry in self.nearest(service, &identities) {
                     let instance = &entry.instance;
                     match instance.address.parse::<IpAddr>() {
@@ -189,15 +188,15 @@ impl Answers {
                         _ => {}
                     }
                     if wants(TYPE::TXT) {
-                        reply.answers.push(record(text_of(instance)));
+                        reply.answers.push(record(txt_record(instance)));
                     }
                 }
                 // A single record is a sufficient answer to an ANY query (RFC 8482).
-                if wanted == QTYPE::ANY {
+                if qtype == QTYPE::ANY {
                     reply.answers.truncate(1);
                 }
             }
-            Subject::Port(service, port) => {
+            QueryName::Port(service, port) => {
                 let near = self.nearest(service, &identities);
                 let heaviest = near.iter().map(|entry| entry.instance.weight).max().unwrap_or(1);
                 for entry in near.iter().filter(|_| wants(TYPE::SRV)) {
@@ -214,17 +213,17 @@ impl Answers {
                         target: target.clone(),
                     })));
                     if let Ok(address) = instance.address.parse() {
-                        let further = address_data(address);
-                        reply.further.push(ResourceRecord::new(
+                        let additional = address_data(address);
+                        reply.additional.push(ResourceRecord::new(
                             target,
                             CLASS::IN,
                             self.settings.ttl,
-                            further,
+                            additional,
                         ));
                     }
                 }
             }
-            Subject::Instance(service, id) => {
+            QueryName::Instance(service, id) => {
                 let known = self.discovery.service(service);
                 let visible = self.discovery.visible(service, known.entry(id), &identities);
                 match visible.first() {
@@ -232,20 +231,20 @@ impl Answers {
                         Ok(address) if wants(type_of(address)) => {
                             reply.answers.push(record(address_data(address)))
                         }
-                        Err(_) if !wants(TYPE::TXT) || wanted == QTYPE::ANY => {
+                        Err(_) if !wants(TYPE::TXT) || qtype == QTYPE::ANY => {
                             reply.answers.push(record(RData::CNAME(CNAME(name(&entry.instance.address)))));
                         }
-                        _ if wants(TYPE::TXT) => reply.answers.push(record(text_of(&entry.instance))),
+                        _ if wants(TYPE::TXT) => reply.answers.push(record(txt_record(&entry.instance))),
                         _ => {}
                     },
                     None => reply.is_unknown = true,
                 }
             }
-            Subject::Address(address) => {
+            QueryName::Address(address) => {
                 let text = address.to_string();
                 for service in self.discovery.services() {
-                    let there = service.entries().iter().filter(|entry| entry.instance.address == text);
-                    for entry in self.discovery.visible(service.name(), there, &identities) {
+                    let matching = service.entries().iter().filter(|entry| entry.instance.address == text);
+                    for entry in self.discovery.visible(service.name(), matching, &identities) {
                         reply
                             .answers
                             .push(record(RData::PTR(PTR(self.name_of(service.name(), &entry.instance.id)))));
@@ -270,9 +269,9 @@ impl Answers {
         let tiers = serving(&service, &service.policy(), &locale, visible);
         let mut near: Vec<Arc<Entry>> = tiers.into_iter().next().into_iter().flatten().cloned().collect();
         let mut random = self.environment.random_u64();
-        for place in (1..near.len()).rev() {
+        for index in (1..near.len()).rev() {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-            near.swap(place, ((random >> 33) % (place as u64 + 1)) as usize);
+            near.swap(index, ((random >> 33) % (index as u64 + 1)) as usize);
         }
         near
     }
@@ -321,7 +320,7 @@ fn type_of(address: IpAddr) -> TYPE {
 
 /// Builds an instance's TXT record: `id=billing-1`, `version=2`, the zone and the metadata. Strings that
 /// exceed the DNS length limit are omitted.
-fn text_of(instance: &Instance) -> RData<'static> {
+fn txt_record(instance: &Instance) -> RData<'static> {
     let own = [("id", &instance.id), ("version", &instance.version), ("zone", &instance.locality.zone)];
     let own =
         own.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| format!("{key}={value}"));
@@ -332,7 +331,7 @@ fn text_of(instance: &Instance) -> RData<'static> {
 
 /// Encodes `reply` in at most `bytes_max` bytes. Additional records are dropped first. If that is not enough,
 /// answers are dropped too, and a UDP response gets the TC flag.
-fn fit(mut reply: Packet<'_>, bytes_max: usize) -> Option<Vec<u8>> {
+fn encode_within(mut reply: Packet<'_>, bytes_max: usize) -> Option<Vec<u8>> {
     let whole = reply.build_bytes_vec_compressed().ok()?;
     if whole.len() <= bytes_max {
         return Some(whole);

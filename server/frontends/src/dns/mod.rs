@@ -25,11 +25,11 @@ use quorate_runtime::tasks::TaskGuard;
 /// Maximum number of concurrent TCP connections. Further ones wait in the accept queue.
 const CONNECTIONS_MAX: usize = 256;
 /// A TCP connection is closed after this long without a query.
-const IDLE: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay after a socket error, such as running out of file descriptors.
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Size of the UDP receive buffer in bytes. A query holds only a name and options, so it is smaller.
-const QUESTION_MAX: usize = 4096;
+const QUERY_BYTES_MAX: usize = 4096;
 
 /// The UDP socket and the TCP listener, bound to the same port.
 #[derive(Debug)]
@@ -49,70 +49,70 @@ pub async fn listen(address: &str) -> io::Result<Sockets> {
 }
 
 /// Serves DNS queries until the future is dropped.
-pub async fn serve(Sockets { udp, tcp }: Sockets, answers: Answers) {
-    let answers = Arc::new(answers);
-    let _connections = TaskGuard::spawn("dns over tcp", accept(tcp, answers.clone()));
-    let mut question = vec![0; QUESTION_MAX];
+pub async fn serve(Sockets { udp, tcp }: Sockets, responder: Answers) {
+    let responder = Arc::new(responder);
+    let _connections = TaskGuard::spawn("dns over tcp", accept(tcp, responder.clone()));
+    let mut query = vec![0; QUERY_BYTES_MAX];
     loop {
-        match udp.recv_from(&mut question).await {
+        match udp.recv_from(&mut query).await {
             Ok((length, from)) => {
-                if let Some(answer) = answers.answer(&question[..length], from.ip(), None)
-                    && let Err(error) = udp.send_to(&answer, from).await
+                if let Some(response) = responder.respond(&query[..length], from.ip(), None)
+                    && let Err(error) = udp.send_to(&response, from).await
                 {
                     tracing::debug!(%error, %from, "failed to send a DNS response");
                 }
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to receive a DNS query");
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
-async fn accept(tcp: TcpListener, answers: Arc<Answers>) {
-    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+async fn accept(tcp: TcpListener, responder: Arc<Answers>) {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = tokio::task::JoinSet::new();
     loop {
-        let Ok(place) = room.clone().acquire_owned().await else { return };
+        let Ok(permit) = permits.clone().acquire_owned().await else { return };
         while connections.try_join_next().is_some() {}
         match tcp.accept().await {
             Ok((stream, from)) => {
-                let answers = answers.clone();
+                let responder = responder.clone();
                 connections.spawn(async move {
-                    let _place = place;
-                    if let Err(error) = converse(stream, from, &answers).await {
+                    let _permit = permit;
+                    if let Err(error) = serve_connection(stream, from, &responder).await {
                         tracing::debug!(%error, %from, "DNS connection failed");
                     }
                 });
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to accept a DNS connection");
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// Serves queries on one TCP connection until the client closes it or it is idle for too long.
-async fn converse(mut stream: TcpStream, from: SocketAddr, answers: &Answers) -> io::Result<()> {
+async fn serve_connection(mut stream: TcpStream, from: SocketAddr, responder: &Answers) -> io::Result<()> {
     loop {
-        let question = timeout(IDLE, async {
+        let query = timeout(IDLE_TIMEOUT, async {
             let length = stream.read_u16().await?;
-            let mut question = vec![0; length.into()];
-            stream.read_exact(&mut question).await?;
-            io::Result::Ok(question)
+            let mut query = vec![0; length.into()];
+            stream.read_exact(&mut query).await?;
+            io::Result::Ok(query)
         });
-        let question = match question.await {
-            Ok(Ok(question)) => question,
+        let query = match query.await {
+            Ok(Ok(query)) => query,
             Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
             Ok(Err(error)) => return Err(error),
             Err(_) => return Ok(()),
         };
-        let Some(answer) = answers.answer(&question, from.ip(), Some(TCP_BYTES_MAX)) else { return Ok(()) };
-        let length = u16::try_from(answer.len()).map_err(io::Error::other)?;
-        let message = [&length.to_be_bytes()[..], &answer].concat();
-        match timeout(IDLE, stream.write_all(&message)).await {
+        let Some(response) = responder.respond(&query, from.ip(), Some(TCP_BYTES_MAX)) else { return Ok(()) };
+        let length = u16::try_from(response.len()).map_err(io::Error::other)?;
+        let message = [&length.to_be_bytes()[..], &response].concat();
+        match timeout(IDLE_TIMEOUT, stream.write_all(&message)).await {
             Ok(written) => written?,
             Err(_) => return Ok(()),
         }

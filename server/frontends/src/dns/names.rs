@@ -7,11 +7,11 @@ use quorate_core::registry::ServiceName;
 
 /// What a query name refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Subject {
+pub enum QueryName {
     /// The domain itself.
     Domain,
     /// An empty non-terminal such as `shop.svc.DOMAIN`: the name exists but has no records.
-    Between,
+    EmptyNonTerminal,
     /// A service.
     Service(ServiceName),
     /// A named port of a service. The name is empty for the main port, which is queried as `_tcp` alone.
@@ -21,32 +21,32 @@ pub enum Subject {
     /// A reverse lookup of an instance's address.
     Address(IpAddr),
     /// A name inside the domain that cannot exist.
-    Nothing,
+    Nonexistent,
 }
 
 /// Parses a name, given as its labels. Returns `None` if it is outside `domain` and is not a reverse lookup.
-pub fn read(labels: &[String], domain: &[String]) -> Option<Subject> {
+pub fn read(labels: &[String], domain: &[String]) -> Option<QueryName> {
     if let Some(address) = address(labels) {
-        return Some(Subject::Address(address));
+        return Some(QueryName::Address(address));
     }
     let labels = labels.strip_suffix(domain)?;
-    let Some((last, rest)) = labels.split_last() else { return Some(Subject::Domain) };
+    let Some((last, rest)) = labels.split_last() else { return Some(QueryName::Domain) };
     if last != "svc" {
-        return Some(Subject::Nothing);
+        return Some(QueryName::Nonexistent);
     }
-    let Some((namespace, rest)) = rest.split_last() else { return Some(Subject::Between) };
-    let Some((service, rest)) = rest.split_last() else { return Some(Subject::Between) };
-    let Ok(name) = ServiceName::new(namespace, service) else { return Some(Subject::Nothing) };
+    let Some((namespace, rest)) = rest.split_last() else { return Some(QueryName::EmptyNonTerminal) };
+    let Some((service, rest)) = rest.split_last() else { return Some(QueryName::EmptyNonTerminal) };
+    let Ok(name) = ServiceName::new(namespace, service) else { return Some(QueryName::Nonexistent) };
     Some(match rest {
-        [] => Subject::Service(name),
+        [] => QueryName::Service(name),
         [port, protocol] if protocol == "_tcp" && port.starts_with('_') => {
-            Subject::Port(name, port[1..].into())
+            QueryName::Port(name, port[1..].into())
         }
-        [protocol] if protocol == "_tcp" => Subject::Port(name, String::new()),
-        [instance] => Subject::Instance(name, instance.clone()),
+        [protocol] if protocol == "_tcp" => QueryName::Port(name, String::new()),
+        [instance] => QueryName::Instance(name, instance.clone()),
         // An instance imported from a linked cluster.
-        [instance, link] => Subject::Instance(name, format!("{instance}.{link}")),
-        _ => Subject::Nothing,
+        [instance, link] => QueryName::Instance(name, format!("{instance}.{link}")),
+        _ => QueryName::Nonexistent,
     })
 }
 
@@ -79,28 +79,28 @@ mod tests {
     }
 
     #[test]
-    fn names_say_what_is_asked_for() {
+    fn query_names_are_parsed() {
         let billing: ServiceName = "shop/billing".parse().expect("valid service name");
         for (name, expected) in [
-            ("billing.shop.svc.q.internal", Some(Subject::Service(billing.clone()))),
-            ("_http._tcp.billing.shop.svc.q.internal", Some(Subject::Port(billing.clone(), "http".into()))),
-            ("_tcp.billing.shop.svc.q.internal", Some(Subject::Port(billing.clone(), String::new()))),
-            ("b-1.billing.shop.svc.q.internal", Some(Subject::Instance(billing.clone(), "b-1".into()))),
-            ("b-1.west.billing.shop.svc.q.internal", Some(Subject::Instance(billing, "b-1.west".into()))),
-            ("shop.svc.q.internal", Some(Subject::Between)),
-            ("q.internal", Some(Subject::Domain)),
-            ("x.q.internal", Some(Subject::Nothing)),
-            ("a.b.c.d.e.svc.q.internal", Some(Subject::Nothing)),
+            ("billing.shop.svc.q.internal", Some(QueryName::Service(billing.clone()))),
+            ("_http._tcp.billing.shop.svc.q.internal", Some(QueryName::Port(billing.clone(), "http".into()))),
+            ("_tcp.billing.shop.svc.q.internal", Some(QueryName::Port(billing.clone(), String::new()))),
+            ("b-1.billing.shop.svc.q.internal", Some(QueryName::Instance(billing.clone(), "b-1".into()))),
+            ("b-1.west.billing.shop.svc.q.internal", Some(QueryName::Instance(billing, "b-1.west".into()))),
+            ("shop.svc.q.internal", Some(QueryName::EmptyNonTerminal)),
+            ("q.internal", Some(QueryName::Domain)),
+            ("x.q.internal", Some(QueryName::Nonexistent)),
+            ("a.b.c.d.e.svc.q.internal", Some(QueryName::Nonexistent)),
             ("example.org", None),
             ("internal", None),
             ("", None),
-            ("4.3.2.1.in-addr.arpa", Some(Subject::Address(IpAddr::from([1, 2, 3, 4])))),
+            ("4.3.2.1.in-addr.arpa", Some(QueryName::Address(IpAddr::from([1, 2, 3, 4])))),
             ("x.3.2.1.in-addr.arpa", None),
         ] {
             assert_eq!(read(&labels(name), &labels("q.internal")), expected, "{name}");
         }
         let v6 = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
         let address: Ipv6Addr = "2001:db8::1".parse().expect("valid address");
-        assert_eq!(read(&labels(&v6), &[]), Some(Subject::Address(address.into())));
+        assert_eq!(read(&labels(&v6), &[]), Some(QueryName::Address(address.into())));
     }
 }

@@ -17,30 +17,32 @@ use tonic::body::Body;
 use tonic::{Response, Status};
 
 /// Messages larger than this many bytes bypass tonic's codec.
-pub(super) const LARGE: usize = 16 << 10;
+pub(super) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// Size of the gRPC message prefix: a compression flag and a length.
-pub(super) const HEAD_BYTES: usize = 1 + size_of::<u32>();
+pub(super) const PREFIX_BYTES: usize = 1 + size_of::<u32>();
 
 /// A boxed stream of response messages.
 pub type Streamed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
 /// A slot that passes one large message between a message stream and its HTTP body, bypassing tonic's codec.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Aside {
-    is_open: Arc<AtomicBool>,
+pub(super) struct BypassSlot {
+    is_enabled: Arc<AtomicBool>,
     /// The encoded large message that is next in the stream.
     message: Arc<Mutex<Option<Bytes>>>,
 }
 
-impl Aside {
+impl BypassSlot {
     /// Encodes `message` into the slot if it is large and the bypass is enabled. Returns whether it did.
     fn put(&self, message: &impl Message) -> bool {
-        if !self.is_open.load(Ordering::Relaxed) {
+        if !self.is_enabled.load(Ordering::Relaxed) {
             return false;
         }
         let length = message.encoded_len();
-        let Some(counted) = u32::try_from(length).ok().filter(|_| length > LARGE) else { return false };
-        let mut encoded = Vec::with_capacity(HEAD_BYTES + length);
+        let Some(counted) = u32::try_from(length).ok().filter(|_| length > LARGE_MESSAGE_BYTES) else {
+            return false;
+        };
+        let mut encoded = Vec::with_capacity(PREFIX_BYTES + length);
         encoded.put_u8(0);
         encoded.put_u32(counted);
         if message.encode(&mut encoded).is_err() {
@@ -71,36 +73,36 @@ impl Aside {
 pub fn streaming<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<Streamed<M>> {
-    let aside = Aside::default();
-    let (mut messages, large) = (Box::pin(messages), aside.clone());
+    let slot = BypassSlot::default();
+    let (mut messages, large) = (Box::pin(messages), slot.clone());
     let small = stream::poll_fn(move |context| match ready!(messages.poll_next_unpin(context)) {
         // No wake-up is needed: the body checks the slot right after this poll returns.
         Some(Ok(message)) if large.put(&message) => Poll::Pending,
         other => Poll::Ready(other),
     });
     let mut response = Response::new(Box::pin(small) as Streamed<M>);
-    response.extensions_mut().insert(aside);
+    response.extensions_mut().insert(slot);
     response
 }
 
 /// Enables the bypass for an uncompressed response built by [`streaming`]. Must be applied to every gRPC
 /// response.
-pub fn let_out(response: http::Response<Body>) -> http::Response<Body> {
+pub fn enable_bypass(response: http::Response<Body>) -> http::Response<Body> {
     let is_plain = !response.headers().contains_key("grpc-encoding");
-    let Some(aside) = response.extensions().get::<Aside>().filter(|_| is_plain).cloned() else {
+    let Some(slot) = response.extensions().get::<BypassSlot>().filter(|_| is_plain).cloned() else {
         return response;
     };
-    aside.is_open.store(true, Ordering::Relaxed);
-    response.map(|small| Body::new(Joined { small, aside }))
+    slot.is_enabled.store(true, Ordering::Relaxed);
+    response.map(|small| Body::new(InterleavedBody { small, slot }))
 }
 
 /// A response body that interleaves the small messages from tonic's encoder with the large ones, in order.
-struct Joined {
+struct InterleavedBody {
     small: Body,
-    aside: Aside,
+    slot: BypassSlot,
 }
 
-impl http_body::Body for Joined {
+impl http_body::Body for InterleavedBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -110,12 +112,12 @@ impl http_body::Body for Joined {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         // A message in the slot follows all small messages sent so far. To keep the order, do not poll for
         // more until it has been sent.
-        if self.aside.is_empty()
+        if self.slot.is_empty()
             && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context)
         {
             return Poll::Ready(small);
         }
-        self.aside.take().map_or(Poll::Pending, |large| Poll::Ready(Some(Ok(Frame::data(large)))))
+        self.slot.take().map_or(Poll::Pending, |large| Poll::Ready(Some(Ok(Frame::data(large)))))
     }
 
     fn is_end_stream(&self) -> bool {

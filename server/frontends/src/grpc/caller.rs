@@ -18,7 +18,7 @@ const BASIC: &[u8] = b"Basic ";
 /// The components that every gRPC service needs to authenticate a caller and serve its requests. Cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Callers {
+pub struct ServiceContext {
     /// Serves the requests.
     pub coordinator: Coordinator,
     /// The service registry.
@@ -26,14 +26,14 @@ pub struct Callers {
     authenticator: Authenticator,
 }
 
-impl Callers {
+impl ServiceContext {
     /// Bundles the registry, its coordinator and the authenticator.
-    pub fn new(discovery: Discovery, authenticator: Authenticator) -> Callers {
-        Callers { coordinator: discovery.coordinator().clone(), discovery, authenticator }
+    pub fn new(discovery: Discovery, authenticator: Authenticator) -> ServiceContext {
+        ServiceContext { coordinator: discovery.coordinator().clone(), discovery, authenticator }
     }
 
     /// Verifies a credential and returns the identities that it establishes.
-    pub fn prove(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
+    pub fn authenticate(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         self.authenticator.prove(scheme, credential)
     }
 
@@ -49,7 +49,7 @@ impl Callers {
         let mut identities = self.authenticator.welcome(caller);
         auth::check_count("credentials", credentials.len())?;
         for credential in credentials {
-            auth::gather(&mut identities, &self.prove(&credential.scheme, &credential.credential)?)?;
+            auth::gather(&mut identities, &self.authenticate(&credential.scheme, &credential.credential)?)?;
         }
         Ok(identities)
     }
@@ -62,10 +62,10 @@ impl Callers {
         credentials: impl FnOnce(&M) -> &[v1::Credential],
     ) -> Result<(M, Vec<Identity>), Status> {
         let caller = caller_of(&request);
-        let mut proofs = credentials_in(request.metadata()).map_err(refused)?;
+        let mut presented = header_credentials(request.metadata()).map_err(to_status)?;
         let message = request.into_inner();
-        proofs.extend_from_slice(credentials(&message));
-        let identities = self.identities(&caller, &proofs).map_err(refused)?;
+        presented.extend_from_slice(credentials(&message));
+        let identities = self.identities(&caller, &presented).map_err(to_status)?;
         Ok((message, identities))
     }
 }
@@ -80,7 +80,7 @@ pub fn caller_of<M>(request: &Request<M>) -> Caller {
 ///
 /// # Errors
 /// `AuthFailed` if a header is not valid base64.
-pub fn credentials_in(headers: &MetadataMap) -> Result<Vec<v1::Credential>, Error> {
+pub fn header_credentials(headers: &MetadataMap) -> Result<Vec<v1::Credential>, Error> {
     let mut credentials = Vec::new();
     for value in headers.get_all("authorization") {
         let value = value.as_bytes();
@@ -100,15 +100,15 @@ pub fn credentials_in(headers: &MetadataMap) -> Result<Vec<v1::Credential>, Erro
 }
 
 /// Converts an error to a gRPC status that carries Quorate's error details.
-pub fn refused(error: impl Into<Error>) -> Status {
+pub fn to_status(error: impl Into<Error>) -> Status {
     status_from_error(&error.into())
 }
 
 /// Converts the error of a lock or election call. Not acquiring the lock in time maps to `ABORTED`, since it
 /// is not a server failure.
-pub fn not_acquired(error: Error) -> Status {
+pub fn acquire_error_to_status(error: Error) -> Status {
     match error.kind {
         ErrorKind::NodeExists => status_with_code(Code::Aborted, &error),
-        _ => refused(error),
+        _ => to_status(error),
     }
 }

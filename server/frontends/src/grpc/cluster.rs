@@ -13,7 +13,7 @@ use quorate_core::roles::Role;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{Callers, refused};
+use super::caller::{ServiceContext, to_status};
 use crate::Backend;
 use crate::administration::Administration;
 use quorate_admin::backup::{LogPart, Reach};
@@ -23,49 +23,54 @@ use quorate_admin::membership::MembershipChange;
 
 /// The `Cluster` service.
 #[derive(Debug)]
-pub struct ClusterDoor {
-    callers: Callers,
+pub struct ClusterService {
+    context: ServiceContext,
     backend: Backend,
     administration: Administration,
 }
 
-impl ClusterDoor {
-    pub fn new(callers: Callers, backend: Backend, administration: Administration) -> ClusterDoor {
-        ClusterDoor { callers, backend, administration }
+impl ClusterService {
+    pub fn new(context: ServiceContext, backend: Backend, administration: Administration) -> ClusterService {
+        ClusterService { context, backend, administration }
     }
 
     /// Checks that the caller has `role`, and returns the request's message.
-    async fn admit<M>(&self, what: &'static str, request: Request<M>, role: Role) -> Result<M, Status> {
-        let (request, identities) = self.callers.open(request, |_| &[])?;
-        let coordinator = &self.callers.coordinator;
-        self.administration.admit(coordinator, what, &identities, role).await.map_err(refused)?;
+    async fn authorise<M>(
+        &self,
+        operation: &'static str,
+        request: Request<M>,
+        role: Role,
+    ) -> Result<M, Status> {
+        let (request, identities) = self.context.open(request, |_| &[])?;
+        let coordinator = &self.context.coordinator;
+        self.administration.admit(coordinator, operation, &identities, role).await.map_err(to_status)?;
         Ok(request)
     }
 
     /// Runs a membership change if the caller is an admin, and responds with the resulting member list.
     async fn change(
         &self,
-        what: &'static str,
+        operation: &'static str,
         identities: &[Identity],
         members: Vec<u64>,
         change: impl Future<Output = Result<(), Error>>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let coordinator = &self.callers.coordinator;
+        let coordinator = &self.context.coordinator;
         self.administration
-            .change_members(coordinator, what, identities, members, change)
+            .change_members(coordinator, operation, identities, members, change)
             .await
-            .map_err(refused)?;
+            .map_err(to_status)?;
         Ok(Response::new(v1::MembershipResponse { members: self.backend.monitor.member_list() }))
     }
 }
 
 #[tonic::async_trait]
-impl v1::cluster_server::Cluster for ClusterDoor {
+impl v1::cluster_server::Cluster for ClusterService {
     async fn status(
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        self.admit("status", request, Role::Reader).await?;
+        self.authorise("status", request, Role::Reader).await?;
         self.backend.monitor.refresh_file_gauges();
         Ok(Response::new(self.backend.monitor.status()))
     }
@@ -74,15 +79,15 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::HealthRequest>,
     ) -> Result<Response<v1::HealthResponse>, Status> {
-        let probe = self.admit("health", request, Role::Reader).await?.probe;
+        let probe = self.authorise("health", request, Role::Reader).await?.probe;
         Ok(Response::new(self.backend.monitor.check_health(probe).await))
     }
 
     async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
         // Wait until ready: a member that has just started may still have the cluster time from when it
         // stopped.
-        self.callers.coordinator.wait_ready().await.map_err(refused)?;
-        let time_ms = self.callers.coordinator.cluster_time().0;
+        self.context.coordinator.wait_ready().await.map_err(to_status)?;
+        let time_ms = self.context.coordinator.cluster_time().0;
         Ok(Response::new(v1::TimeResponse { time_ms }))
     }
 
@@ -90,7 +95,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::AddLearnerRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
         let member = message.id;
         let change = async {
             let address = address(member, message.peer_address, message.client_address)?;
@@ -103,7 +108,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::PromoteRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
         let admin = &self.backend.admin;
         let change = admin.change_membership(MembershipChange::Promote { member: message.id });
         self.change("promote", &identities, vec![message.id], change).await
@@ -113,7 +118,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::RemoveMemberRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
         let admin = &self.backend.admin;
         let change = admin.change_membership(MembershipChange::Remove { member: message.id });
         self.change("remove_member", &identities, vec![message.id], change).await
@@ -123,7 +128,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::ReplaceMemberRequest>,
     ) -> Result<Response<v1::MembershipResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |_| &[])?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
         let (lost, member) = (message.old_id, message.new_id);
         let admin = &self.backend.admin;
         let change = async {
@@ -140,8 +145,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradeResponse>, Status> {
-        let is_dry_run = self.admit("upgrade", request, Role::Admin).await?.dry_run;
-        let upgrade = self.backend.admin.upgrade(is_dry_run).await.map_err(refused)?;
+        let is_dry_run = self.authorise("upgrade", request, Role::Admin).await?.dry_run;
+        let upgrade = self.backend.admin.upgrade(is_dry_run).await.map_err(to_status)?;
         let members = upgrade.members.into_iter().map(|(member, problem)| v1::MemberRules {
             member_id: member.member.0,
             release: member.release,
@@ -160,8 +165,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::TransferLeaderRequest>,
     ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
-        let message = self.admit("transfer_leader", request, Role::Admin).await?;
-        let (leader_id, term) = self.backend.admin.transfer(message.to).await.map_err(refused)?;
+        let message = self.authorise("transfer_leader", request, Role::Admin).await?;
+        let (leader_id, term) = self.backend.admin.transfer(message.to).await.map_err(to_status)?;
         Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
     }
 
@@ -171,8 +176,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        self.admit("snapshot", request, Role::Operator).await?;
-        let snapshot = self.backend.backups.snapshot().await.map_err(refused)?;
+        self.authorise("snapshot", request, Role::Operator).await?;
+        let snapshot = self.backend.backups.snapshot().await.map_err(to_status)?;
         let (applied_index, zxid) = (snapshot.applied_index, snapshot.zxid);
         let part = move |data: Bytes, digest: Bytes| v1::SnapshotChunk {
             applied_index,
@@ -194,14 +199,14 @@ impl v1::cluster_server::Cluster for ClusterDoor {
     type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogPart, Status>> + Send>>;
 
     async fn log(&self, request: Request<v1::LogRequest>) -> Result<Response<Self::LogStream>, Status> {
-        let first = self.admit("log", request, Role::Operator).await?.from_index;
+        let first = self.authorise("log", request, Role::Operator).await?.from_index;
         let backups = self.backend.backups.clone();
         let parts = futures_util::stream::unfold(Some(first), move |next| {
             let backups = backups.clone();
             async move {
                 match backups.log_part(next?).await {
                     Ok(part) => Some((Ok(log_part(&part)), Some(part.through + 1))),
-                    Err(error) => Some((Err(refused(error)), None)),
+                    Err(error) => Some((Err(to_status(error)), None)),
                 }
             }
         });
@@ -212,10 +217,10 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::ReportBackupRequest>,
     ) -> Result<Response<v1::ReportBackupResponse>, Status> {
-        let message = self.admit("report_backup", request, Role::Operator).await?;
+        let message = self.authorise("report_backup", request, Role::Operator).await?;
         let v1::Backup { name, time_ms, zxid, place } = message.backup.unwrap_or_default();
         let reach = Reach { time_ms, zxid, place };
-        self.backend.backups.report_backup(&name, &reach).await.map_err(refused)?;
+        self.backend.backups.report_backup(&name, &reach).await.map_err(to_status)?;
         Ok(Response::new(v1::ReportBackupResponse {}))
     }
 
@@ -223,11 +228,11 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::DigestRequest>,
     ) -> Result<Response<v1::DigestResponse>, Status> {
-        let recompute = self.admit("digest", request, Role::Reader).await?.verify;
+        let recompute = self.authorise("digest", request, Role::Reader).await?.verify;
         // Members compare digests at a marker entry in the Raft log, so this member must be ready.
-        self.callers.coordinator.wait_ready().await.map_err(refused)?;
-        let patience = if recompute { digests::THOROUGH } else { digests::QUICK };
-        let compared = self.backend.admin.compare_digests(recompute, patience).await.map_err(refused)?;
+        self.context.coordinator.wait_ready().await.map_err(to_status)?;
+        let timeout = if recompute { digests::THOROUGH } else { digests::QUICK };
+        let compared = self.backend.admin.compare_digests(recompute, timeout).await.map_err(to_status)?;
         let agree = compared.agree();
         let digests = compared.members.into_iter().map(|(member, digest)| match digest {
             Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
@@ -250,13 +255,13 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::ListSessionsRequest>,
     ) -> Result<Response<v1::ListSessionsResponse>, Status> {
-        self.admit("list_sessions", request, Role::Operator).await?;
-        let coordinator = &self.callers.coordinator;
+        self.authorise("list_sessions", request, Role::Operator).await?;
+        let coordinator = &self.context.coordinator;
         let reply = coordinator
-            .read(&operator(), &ReadRequest::Sessions, Consistency::Linearizable)
+            .read(&superuser_identities(), &ReadRequest::Sessions, Consistency::Linearizable)
             .await
-            .map_err(refused)?;
-        match reply.result.map_err(refused)? {
+            .map_err(to_status)?;
+        match reply.result.map_err(to_status)? {
             ReadResult::Sessions(sessions) => Ok(Response::new(v1::ListSessionsResponse {
                 sessions: sessions.into_iter().map(Into::into).collect(),
             })),
@@ -268,8 +273,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::CloseSessionRequest>,
     ) -> Result<Response<v1::CloseSessionResponse>, Status> {
-        let session = SessionId(self.admit("close_session", request, Role::Admin).await?.session_id);
-        let ended = self.backend.admin.end_session(session).await.map_err(refused)?;
+        let session = SessionId(self.authorise("close_session", request, Role::Admin).await?.session_id);
+        let ended = self.backend.admin.end_session(session).await.map_err(to_status)?;
         Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
     }
 
@@ -277,7 +282,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::ListXdsClientsRequest>,
     ) -> Result<Response<v1::ListXdsClientsResponse>, Status> {
-        self.admit("list_xds_clients", request, Role::Reader).await?;
+        self.authorise("list_xds_clients", request, Role::Reader).await?;
         Ok(Response::new(v1::ListXdsClientsResponse { clients: self.administration.xds.all() }))
     }
 
@@ -285,8 +290,8 @@ impl v1::cluster_server::Cluster for ClusterDoor {
         &self,
         request: Request<v1::ListQuotasRequest>,
     ) -> Result<Response<v1::ListQuotasResponse>, Status> {
-        self.admit("list_quotas", request, Role::Reader).await?;
-        let quotas = self.callers.coordinator.quotas().into_iter().map(|quota| v1::QuotaUse {
+        self.authorise("list_quotas", request, Role::Reader).await?;
+        let quotas = self.context.coordinator.quotas().into_iter().map(|quota| v1::QuotaUse {
             path: quota.path,
             kind: quota.kind.into(),
             used: quota.used,
@@ -297,7 +302,7 @@ impl v1::cluster_server::Cluster for ClusterDoor {
 }
 
 /// Returns the superuser identity. A caller that passed the role check is not subject to ACLs.
-fn operator() -> Vec<Identity> {
+fn superuser_identities() -> Vec<Identity> {
     vec![Identity::superuser()]
 }
 

@@ -27,18 +27,18 @@ use quorate_runtime::traces::{TARGET, adopt};
 
 /// The layer that updates `quorate_requests_total` for each call.
 #[derive(Clone)]
-pub struct Counting {
+pub struct RequestMetricsLayer {
     requests: IntCounterVec,
     /// Maps a request path to its `method` label. Unknown paths share the label `other`, so that clients
     /// cannot create arbitrary label values.
     methods: Arc<BTreeMap<String, String>>,
 }
 
-impl Counting {
+impl RequestMetricsLayer {
     /// Creates the layer, with a label for each method in [`quorate_proto::FILE_DESCRIPTOR_SET`].
-    pub fn new(metrics: &Metrics) -> Counting {
+    pub fn new(metrics: &Metrics) -> RequestMetricsLayer {
         let methods = methods().into_iter().map(|method| (method.path, method.name)).collect();
-        Counting { requests: metrics.requests.clone(), methods: Arc::new(methods) }
+        RequestMetricsLayer { requests: metrics.requests.clone(), methods: Arc::new(methods) }
     }
 }
 
@@ -67,7 +67,7 @@ pub(super) fn methods() -> Vec<Method> {
     methods
 }
 
-impl<S> Layer<S> for Counting {
+impl<S> Layer<S> for RequestMetricsLayer {
     type Service = Counted<S>;
 
     fn layer(&self, inner: S) -> Counted<S> {
@@ -79,7 +79,7 @@ impl<S> Layer<S> for Counting {
 #[derive(Clone)]
 pub struct Counted<S> {
     inner: S,
-    counting: Counting,
+    counting: RequestMetricsLayer,
 }
 
 impl<S, B> Service<Request<B>> for Counted<S>
@@ -102,12 +102,12 @@ where
         let span =
             trace_span!(target: TARGET, "call", otel.name = method, otel.kind = "server", outcome = Empty);
         adopt(&span, request.headers());
-        let answered = self.inner.call(request).instrument(span.clone());
+        let pending = self.inner.call(request).instrument(span.clone());
         let requests = self.counting.requests.clone();
         let mut call = Call { method, outcome: Code::Cancelled, requests, span };
         Box::pin(async move {
-            let response = answered.await?;
-            call.note(response.headers());
+            let response = pending.await?;
+            call.record_status(response.headers());
             Ok(response.map(|body| CountedBody { body, call }))
         })
     }
@@ -122,7 +122,7 @@ struct Call {
 }
 
 impl Call {
-    fn note(&mut self, headers: &HeaderMap) {
+    fn record_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = Status::from_header_map(headers) {
             self.outcome = status.code();
         }
@@ -154,7 +154,7 @@ impl http_body::Body for CountedBody {
         if let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
         {
-            self.call.note(trailers);
+            self.call.record_status(trailers);
         }
         Poll::Ready(frame)
     }

@@ -8,38 +8,39 @@ use quorate_core::id::Zxid;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{Callers, not_acquired, refused};
-use super::leases::{self, Wanted};
+use super::caller::{ServiceContext, acquire_error_to_status, to_status};
+use super::leases::{self, AcquireParams};
 use super::observe::{Observed, observe};
 
 /// The `Elections` service.
 #[derive(Debug)]
-pub struct ElectionsDoor {
-    callers: Callers,
+pub struct ElectionsService {
+    context: ServiceContext,
 }
 
-impl ElectionsDoor {
-    pub fn new(callers: Callers) -> ElectionsDoor {
-        ElectionsDoor { callers }
+impl ElectionsService {
+    pub fn new(context: ServiceContext) -> ElectionsService {
+        ElectionsService { context }
     }
 }
 
 #[tonic::async_trait]
-impl v1::elections_server::Elections for ElectionsDoor {
+impl v1::elections_server::Elections for ElectionsService {
     async fn campaign(
         &self,
         request: Request<v1::CampaignRequest>,
     ) -> Result<Response<v1::CampaignResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let wanted = Wanted {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let params = AcquireParams {
             path: message.path,
             ttl_ms: message.ttl_ms,
             wait: message.wait_ms.map(|wait| Duration::from_millis(wait.into())),
             data: message.value,
-            request: message.request_id.map(TryInto::try_into).transpose().map_err(refused)?,
+            request: message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?,
             identities,
         };
-        let lease = leases::acquire(&self.callers.coordinator, wanted).await.map_err(not_acquired)?;
+        let lease =
+            leases::acquire(&self.context.coordinator, params).await.map_err(acquire_error_to_status)?;
         Ok(Response::new(v1::CampaignResponse { lease: Some(lease) }))
     }
 
@@ -47,10 +48,10 @@ impl v1::elections_server::Elections for ElectionsDoor {
         &self,
         request: Request<v1::ProclaimRequest>,
     ) -> Result<Response<v1::ProclaimResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let zxid = async {
             let (session, password) = leases::key(message.lease.as_ref())?;
-            self.callers.coordinator.keep_alive(session, password).await?;
+            self.context.coordinator.keep_alive(session, password).await?;
             let lease = message.lease.unwrap_or_default();
             let Some((path, _)) = lease.path.rsplit_once('/') else {
                 return Err(Error::new(
@@ -62,10 +63,10 @@ impl v1::elections_server::Elections for ElectionsDoor {
             let guard = Guard::Lock { path: path.into(), token: Zxid(lease.token) };
             let set = MultiOperation::SetData { path: lease.path.clone(), data: message.value, version: -1 };
             let operation = Operation::Multi(vec![MultiOperation::Guard(guard), set]);
-            let reply = self.callers.coordinator.write(identities, operation, None).await?;
+            let reply = self.context.coordinator.write(identities, operation, None).await?;
             reply.result.map(|_| reply.zxid)
         };
-        let zxid = zxid.await.map_err(refused)?;
+        let zxid = zxid.await.map_err(to_status)?;
         Ok(Response::new(v1::ProclaimResponse { zxid: zxid.0 }))
     }
 
@@ -73,11 +74,11 @@ impl v1::elections_server::Elections for ElectionsDoor {
         &self,
         request: Request<v1::LeaderRequest>,
     ) -> Result<Response<v1::LeaderResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let (leader, zxid) =
-            leases::holder(&self.callers.coordinator, &message.path, &identities).await.map_err(refused)?;
+            leases::holder(&self.context.coordinator, &message.path, &identities).await.map_err(to_status)?;
         if leader.is_none() {
-            return Err(refused(Error::new(
+            return Err(to_status(Error::new(
                 ErrorKind::NoNode,
                 format!("the election at {} has no leader", message.path),
             )));
@@ -91,11 +92,11 @@ impl v1::elections_server::Elections for ElectionsDoor {
         &self,
         request: Request<v1::ObserveLeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let observed = observe(self.callers.coordinator.clone(), message.path, identities, |leader, zxid| {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let observed = observe(self.context.coordinator.clone(), message.path, identities, |leader, zxid| {
             v1::LeaderResponse { leader, zxid: zxid.0 }
         });
-        Ok(Response::new(observed.await.map_err(refused)?))
+        Ok(Response::new(observed.await.map_err(to_status)?))
     }
 
     async fn resign(
@@ -103,7 +104,7 @@ impl v1::elections_server::Elections for ElectionsDoor {
         request: Request<v1::ResignRequest>,
     ) -> Result<Response<v1::ResignResponse>, Status> {
         let lease = request.into_inner().lease;
-        let zxid = leases::release(&self.callers.coordinator, lease).await.map_err(refused)?;
+        let zxid = leases::release(&self.context.coordinator, lease).await.map_err(to_status)?;
         Ok(Response::new(v1::ResignResponse { zxid: zxid.0 }))
     }
 }

@@ -14,12 +14,12 @@ use quorate_discovery::Discovery;
 
 /// One client's watch on a service. A removal is reported only if the client knew the instance. The client
 /// never learns of instances outside its filter, or of those that it may not read.
-pub(super) struct Follower {
+pub(super) struct ServiceWatch {
     discovery: Discovery,
     name: ServiceName,
     filter: Filter,
     identities: Vec<Identity>,
-    following: watch::Receiver<Arc<Service>>,
+    updates: watch::Receiver<Arc<Service>>,
     /// The version of the service that the client has, or `None` if it needs a full snapshot.
     last: Option<Arc<Service>>,
     /// Ids of the instances in `last` that were not sent, because the client may not read them.
@@ -27,7 +27,7 @@ pub(super) struct Follower {
     is_first: bool,
 }
 
-impl Follower {
+impl ServiceWatch {
     /// Starts a watch. It resumes from version `since` if possible, and otherwise begins with a full
     /// snapshot.
     pub(super) fn new(
@@ -36,20 +36,20 @@ impl Follower {
         filter: Filter,
         identities: Vec<Identity>,
         since: Option<Zxid>,
-    ) -> Follower {
-        let following = discovery.follow_service(&name);
-        let mut follower = Follower {
+    ) -> ServiceWatch {
+        let updates = discovery.follow_service(&name);
+        let mut service_watch = ServiceWatch {
             discovery,
             name,
             filter,
             identities,
-            following,
+            updates,
             last: None,
             hidden: BTreeSet::new(),
             is_first: true,
         };
-        follower.last = since.and_then(|since| follower.known_since(since));
-        follower
+        service_watch.last = since.and_then(|since| service_watch.known_since(since));
+        service_watch
     }
 
     /// Returns the service at `version` for a resuming client, if none of its instances has been removed or
@@ -65,13 +65,13 @@ impl Follower {
     pub(super) async fn next(&mut self) -> Option<v1::WatchServiceResponse> {
         loop {
             if !self.is_first {
-                self.following.changed().await.ok()?;
+                self.updates.changed().await.ok()?;
             }
-            let now = self.following.borrow_and_update().clone();
-            let news = self.compare(&now);
+            let now = self.updates.borrow_and_update().clone();
+            let update = self.compare(&now);
             self.last = Some(now);
-            if std::mem::take(&mut self.is_first) || !is_empty(&news) {
-                return Some(news);
+            if std::mem::take(&mut self.is_first) || !is_empty(&update) {
+                return Some(update);
             }
         }
     }
@@ -117,6 +117,6 @@ impl Follower {
     }
 }
 
-fn is_empty(news: &v1::WatchServiceResponse) -> bool {
-    news.put.is_empty() && news.removed.is_empty() && news.policy.is_none() && !news.policy_removed
+fn is_empty(update: &v1::WatchServiceResponse) -> bool {
+    update.put.is_empty() && update.removed.is_empty() && update.policy.is_none() && !update.policy_removed
 }

@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::{Request, Status, Streaming};
 
 use super::MESSAGE_BYTES_MAX;
-use super::apart::{Aside, HEAD_BYTES, LARGE};
+use super::bypassed::{BypassSlot, LARGE_MESSAGE_BYTES, PREFIX_BYTES};
 
 /// The only method whose handler reads through [`Requests`].
 const SESSION: &str = "/quorate.v1.Session/Open";
@@ -24,20 +24,20 @@ const SESSION: &str = "/quorate.v1.Session/Open";
 /// A request stream that yields small and large messages in their original order.
 pub struct Requests<M> {
     small: Streaming<M>,
-    aside: Aside,
+    slot: BypassSlot,
 }
 
 impl<M: Message + Default> Requests<M> {
     /// Wraps the request stream of a call.
     pub fn of(mut request: Request<Streaming<M>>) -> Requests<M> {
-        let aside = request.extensions_mut().remove().unwrap_or_default();
-        Requests { small: request.into_inner(), aside }
+        let slot = request.extensions_mut().remove().unwrap_or_default();
+        Requests { small: request.into_inner(), slot }
     }
 
     /// Returns the next message; `None` when the client has closed its side.
     pub async fn message(&mut self) -> Result<Option<M>, Status> {
         let small = self.small.message().await?;
-        match self.aside.take() {
+        match self.slot.take() {
             Some(large) => M::decode(large).map(Some).map_err(|error| Status::internal(error.to_string())),
             None => Ok(small),
         }
@@ -45,34 +45,34 @@ impl<M: Message + Default> Requests<M> {
 }
 
 /// Diverts the large messages of a session stream to [`Requests`]. Must be applied to every gRPC request.
-pub fn let_in(mut request: http::Request<Body>) -> http::Request<Body> {
+pub fn enable_bypass(mut request: http::Request<Body>) -> http::Request<Body> {
     if request.uri().path() != SESSION {
         return request;
     }
-    let aside = Aside::default();
-    request.extensions_mut().insert(aside.clone());
-    request.map(|body| Body::new(Sifted { body, aside, ..Sifted::default() }))
+    let slot = BypassSlot::default();
+    request.extensions_mut().insert(slot.clone());
+    request.map(|body| Body::new(FilteredBody { body, slot, ..FilteredBody::default() }))
 }
 
 /// A request body in which each large message is replaced by an empty placeholder.
 #[derive(Default)]
-struct Sifted {
+struct FilteredBody {
     body: Body,
-    aside: Aside,
+    slot: BypassSlot,
     /// Bytes that were received but not yet forwarded or buffered.
     unread: Bytes,
     /// A partial message prefix, or a partial large message including its prefix.
-    gathered: Vec<u8>,
+    buffered: Vec<u8>,
     /// Number of bytes that remain to be forwarded to tonic unchanged.
     passing: usize,
 }
 
-impl Sifted {
+impl FilteredBody {
     /// Consumes some unread bytes and returns the bytes to forward to tonic, if any.
-    fn sift(&mut self) -> Option<Bytes> {
-        if self.gathered.is_empty() {
-            while let Some(Head::Passes(length)) = self.unread.get(self.passing..).and_then(Head::of) {
-                self.passing += HEAD_BYTES + length;
+    fn filter_next(&mut self) -> Option<Bytes> {
+        if self.buffered.is_empty() {
+            while let Some(Prefix::Forward(length)) = self.unread.get(self.passing..).and_then(Prefix::of) {
+                self.passing += PREFIX_BYTES + length;
             }
         }
         if self.passing > 0 {
@@ -80,33 +80,33 @@ impl Sifted {
             self.passing -= passed.len();
             return Some(passed);
         }
-        let wanted = match Head::of(&self.gathered) {
-            Some(Head::Large(length)) => HEAD_BYTES + length,
-            _ => HEAD_BYTES,
+        let needed = match Prefix::of(&self.buffered) {
+            Some(Prefix::Large(length)) => PREFIX_BYTES + length,
+            _ => PREFIX_BYTES,
         };
-        let missing = wanted - self.gathered.len();
+        let missing = needed - self.buffered.len();
         let part = self.take_unread(missing);
-        self.gathered.reserve_exact(missing);
-        self.gathered.extend_from_slice(&part);
-        match Head::of(&self.gathered)? {
-            Head::Passes(length) => {
+        self.buffered.reserve_exact(missing);
+        self.buffered.extend_from_slice(&part);
+        match Prefix::of(&self.buffered)? {
+            Prefix::Forward(length) => {
                 self.passing = length;
-                Some(std::mem::take(&mut self.gathered).into())
+                Some(std::mem::take(&mut self.buffered).into())
             }
-            Head::Large(length) if self.gathered.len() == HEAD_BYTES + length => {
-                self.aside.keep(Bytes::from(std::mem::take(&mut self.gathered)).slice(HEAD_BYTES..));
-                Some(Bytes::from_static(&[0; HEAD_BYTES]))
+            Prefix::Large(length) if self.buffered.len() == PREFIX_BYTES + length => {
+                self.slot.keep(Bytes::from(std::mem::take(&mut self.buffered)).slice(PREFIX_BYTES..));
+                Some(Bytes::from_static(&[0; PREFIX_BYTES]))
             }
-            Head::Large(_) => None,
+            Prefix::Large(_) => None,
         }
     }
 
-    fn take_unread(&mut self, most: usize) -> Bytes {
-        if most < self.unread.len() { self.unread.split_to(most) } else { std::mem::take(&mut self.unread) }
+    fn take_unread(&mut self, limit: usize) -> Bytes {
+        if limit < self.unread.len() { self.unread.split_to(limit) } else { std::mem::take(&mut self.unread) }
     }
 }
 
-impl http_body::Body for Sifted {
+impl http_body::Body for FilteredBody {
     type Data = Bytes;
     type Error = Status;
 
@@ -116,13 +116,13 @@ impl http_body::Body for Sifted {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         loop {
             while !self.unread.is_empty() {
-                if let Some(passed) = self.sift() {
+                if let Some(passed) = self.filter_next() {
                     return Poll::Ready(Some(Ok(Frame::data(passed))));
                 }
             }
             match ready!(Pin::new(&mut self.body).poll_frame(context)?).map(Frame::into_data) {
                 Some(Ok(data)) => self.unread = data,
-                _ if !self.gathered.is_empty() => {
+                _ if !self.buffered.is_empty() => {
                     return Poll::Ready(Some(Err(Status::internal(
                         "the request stream ended in the middle of a message",
                     ))));
@@ -135,18 +135,18 @@ impl http_body::Body for Sifted {
 }
 
 /// A parsed gRPC message prefix: the message's length, and whether it goes to tonic or bypasses it.
-enum Head {
-    Passes(usize),
+enum Prefix {
+    Forward(usize),
     Large(usize),
 }
 
-impl Head {
+impl Prefix {
     /// Parses the prefix at the start of `bytes`. Returns `None` if it is incomplete.
-    fn of(bytes: &[u8]) -> Option<Head> {
-        let [compressed, length @ ..] = *bytes.first_chunk::<HEAD_BYTES>()?;
+    fn of(bytes: &[u8]) -> Option<Prefix> {
+        let [compressed, length @ ..] = *bytes.first_chunk::<PREFIX_BYTES>()?;
         let length = u32::from_be_bytes(length) as usize;
-        let is_large = compressed == 0 && LARGE < length && length <= MESSAGE_BYTES_MAX;
-        Some(if is_large { Head::Large(length) } else { Head::Passes(length) })
+        let is_large = compressed == 0 && LARGE_MESSAGE_BYTES < length && length <= MESSAGE_BYTES_MAX;
+        Some(if is_large { Prefix::Large(length) } else { Prefix::Forward(length) })
     }
 }
 
@@ -160,29 +160,36 @@ mod tests {
     }
 
     #[test]
-    fn messages_keep_their_order_wherever_the_network_cuts_them() {
-        let messages =
-            [(0, 3), (0, LARGE + 1), (0, LARGE + 2), (0, 0), (1, LARGE + 3), (0, LARGE), (0, LARGE + 4)];
+    fn messages_keep_their_order_for_any_chunk_size() {
+        let messages = [
+            (0, 3),
+            (0, LARGE_MESSAGE_BYTES + 1),
+            (0, LARGE_MESSAGE_BYTES + 2),
+            (0, 0),
+            (1, LARGE_MESSAGE_BYTES + 3),
+            (0, LARGE_MESSAGE_BYTES),
+            (0, LARGE_MESSAGE_BYTES + 4),
+        ];
         let sent: Vec<u8> =
             messages.into_iter().flat_map(|(compressed, length)| framed(compressed, length)).collect();
-        for size in (1..12).chain([LARGE, sent.len()]) {
-            let mut sifted = Sifted::default();
-            let (mut received, mut apart) = (Vec::new(), Vec::new());
+        for size in (1..12).chain([LARGE_MESSAGE_BYTES, sent.len()]) {
+            let mut filtered = FilteredBody::default();
+            let (mut received, mut bypassed) = (Vec::new(), Vec::new());
             for part in sent.chunks(size) {
-                sifted.unread = Bytes::copy_from_slice(part);
-                while !sifted.unread.is_empty() {
-                    let passed = sifted.sift().unwrap_or_default();
-                    let Some(large) = sifted.aside.take() else {
+                filtered.unread = Bytes::copy_from_slice(part);
+                while !filtered.unread.is_empty() {
+                    let passed = filtered.filter_next().unwrap_or_default();
+                    let Some(large) = filtered.slot.take() else {
                         received.extend(passed);
                         continue;
                     };
                     assert_eq!(passed, framed(0, 0));
-                    apart.push(large.len() - LARGE);
-                    received.extend([&framed(0, large.len())[..HEAD_BYTES], &large].concat());
+                    bypassed.push(large.len() - LARGE_MESSAGE_BYTES);
+                    received.extend([&framed(0, large.len())[..PREFIX_BYTES], &large].concat());
                 }
             }
             assert!(received == sent, "chunks of {size} bytes");
-            assert_eq!(apart, [1, 2, 4], "chunks of {size} bytes");
+            assert_eq!(bypassed, [1, 2, 4], "chunks of {size} bytes");
         }
     }
 }

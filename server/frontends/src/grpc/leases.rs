@@ -31,11 +31,11 @@ use quorate_discovery::registrar::Abandon;
 
 /// Timeout for closing a contender's session after it gives up waiting. If this elapses, the session is left
 /// to expire.
-const LEAVING: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parameters of a request to acquire a lock.
 #[derive(Debug)]
-pub struct Wanted {
+pub struct AcquireParams {
     /// The path of the lock's node.
     pub path: String,
     /// How long the lease lives without being extended.
@@ -55,25 +55,25 @@ pub struct Wanted {
 /// # Cancel safety
 /// Dropping the future leaves the queue immediately. With a request id, the contender instead stays until its
 /// TTL expires, so that a retry can resume it.
-pub async fn acquire(coordinator: &Coordinator, wanted: Wanted) -> Result<v1::Lease, Error> {
-    let deadline = wanted.wait.map(|wait| Instant::now() + wait);
-    create_parents(coordinator, &wanted.path, &wanted.identities).await?;
+pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result<v1::Lease, Error> {
+    let deadline = params.wait.map(|wait| Instant::now() + wait);
+    create_parents(coordinator, &params.path, &params.identities).await?;
     let connect = Connect {
-        resume: match wanted.request.clone() {
+        resume: match params.request.clone() {
             Some(request) => {
-                Some(coordinator.open_session_once(wanted.ttl_ms, wanted.identities.clone(), request).await?)
+                Some(coordinator.open_session_once(params.ttl_ms, params.identities.clone(), request).await?)
             }
             None => None,
         },
-        timeout_ms: wanted.ttl_ms,
+        timeout_ms: params.ttl_ms,
         last_zxid_seen: Zxid(0),
         acknowledged: WriteNumber(0),
-        identities: wanted.identities,
+        identities: params.identities,
     };
     let connection = coordinator.connect(connect).await?;
-    let mut abandon = Abandon::new(coordinator, &connection, wanted.request.as_ref());
-    let mut queue = Queue::new(coordinator, connection);
-    let granted = queue.take_turn(&wanted.path, wanted.data, deadline).await;
+    let mut abandon = Abandon::new(coordinator, &connection, params.request.as_ref());
+    let mut queue = Contender::new(coordinator, connection);
+    let granted = queue.enqueue_and_wait(&params.path, params.data, deadline).await;
     if !matches!(granted, Ok(None)) {
         abandon.settle(&granted);
     } else if queue.leave().await {
@@ -82,7 +82,7 @@ pub async fn acquire(coordinator: &Coordinator, wanted: Wanted) -> Result<v1::Le
     let Some((contender, token)) = granted? else {
         return Err(Error::new(
             ErrorKind::NodeExists,
-            format!("another client holds {}; timed out waiting for it", wanted.path),
+            format!("another client holds {}; timed out waiting for it", params.path),
         ));
     };
     let attachment = queue.connection.attachment;
@@ -120,7 +120,7 @@ pub async fn holder(
     identities: &[Identity],
 ) -> Result<(Option<v1::Holder>, Zxid), Error> {
     loop {
-        let reply = coordinator.read(identities, &names(path), Consistency::Linearizable).await?;
+        let reply = coordinator.read(identities, &list_children(path), Consistency::Linearizable).await?;
         let children = match reply.result {
             Ok(ReadResult::Children { children, .. }) => children,
             Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
@@ -157,7 +157,7 @@ pub async fn holder(
 }
 
 /// Builds a request that lists all children of a lock's node, contenders or not.
-fn names(path: &str) -> ReadRequest {
+fn list_children(path: &str) -> ReadRequest {
     ReadRequest::List {
         path: path.into(),
         after: None,
@@ -181,7 +181,7 @@ async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Ide
 }
 
 /// A contender in a lock's queue, with its own session connection.
-struct Queue<'a> {
+struct Contender<'a> {
     coordinator: &'a Coordinator,
     connection: Connection,
     /// The number of the session's last write.
@@ -189,26 +189,26 @@ struct Queue<'a> {
     xid: u64,
 }
 
-impl<'a> Queue<'a> {
-    fn new(coordinator: &'a Coordinator, connection: Connection) -> Queue<'a> {
-        Queue { coordinator, written: connection.attachment.last_applied, connection, xid: 0 }
+impl<'a> Contender<'a> {
+    fn new(coordinator: &'a Coordinator, connection: Connection) -> Contender<'a> {
+        Contender { coordinator, written: connection.attachment.last_applied, connection, xid: 0 }
     }
 
     /// Joins the queue and waits until the contender is first. Returns its path and fencing token, or `None`
     /// if the deadline passes.
-    async fn take_turn(
+    async fn enqueue_and_wait(
         &mut self,
         path: &str,
         data: Option<Bytes>,
         deadline: Option<Instant>,
     ) -> Result<Option<(String, Zxid)>, Error> {
-        let (contender, token) = self.enter(path, data).await?;
+        let (contender, token) = self.enqueue(path, data).await?;
         let is_first = self.wait_first(path, &contender, deadline).await?;
         Ok(is_first.then_some((contender, token)))
     }
 
     /// Creates the contender's node, at most once across retries. Returns its path and fencing token.
-    async fn enter(&mut self, path: &str, data: Option<Bytes>) -> Result<(String, Zxid), Error> {
+    async fn enqueue(&mut self, path: &str, data: Option<Bytes>) -> Result<(String, Zxid), Error> {
         let create = Create {
             path: format!("{}/{CONTENDER}", path.trim_end_matches('/')),
             data,
@@ -259,7 +259,7 @@ impl<'a> Queue<'a> {
             while !self.connection.outbox.take(16).await?.is_empty() {}
             Ok(())
         };
-        let end: Result<Result<(), Error>, _> = timeout(LEAVING, end).await;
+        let end: Result<Result<(), Error>, _> = timeout(CLOSE_TIMEOUT, end).await;
         let is_over = |kind| matches!(kind, ErrorKind::SessionExpired | ErrorKind::SessionMoved);
         end.is_ok_and(|end| end.is_err_and(|error| is_over(error.kind)))
     }
@@ -274,12 +274,12 @@ impl<'a> Queue<'a> {
     ) -> Result<bool, Error> {
         let own = contender.rsplit('/').next().unwrap_or(contender).to_owned();
         loop {
-            let ReadResult::Children { children, .. } = self.ask(names(path)).await? else {
+            let ReadResult::Children { children, .. } = self.send_read(list_children(path)).await? else {
                 return Err(Error::new(ErrorKind::Internal, "unexpected result of a list"));
             };
-            let place = queue_number(&own);
+            let own_number = queue_number(&own);
             let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
-            let Some((_, before)) = queued.filter(|(number, _)| Some(*number) < place).max() else {
+            let Some((_, before)) = queued.filter(|(number, _)| Some(*number) < own_number).max() else {
                 return match children.iter().any(|child| child.name == own) {
                     true => Ok(true),
                     false => Err(Error::new(
@@ -289,7 +289,7 @@ impl<'a> Queue<'a> {
                 };
             };
             let path = format!("{}/{before}", path.trim_end_matches('/'));
-            match self.ask(ReadRequest::Exists { path, watch: Some(WatchId(1)) }).await {
+            match self.send_read(ReadRequest::Exists { path, watch: Some(WatchId(1)) }).await {
                 Ok(_) => {
                     if !self.wait_event(deadline).await? {
                         return Ok(false);
@@ -320,14 +320,14 @@ impl<'a> Queue<'a> {
         }
     }
 
-    async fn ask(&mut self, request: ReadRequest) -> Result<ReadResult, Error> {
+    async fn send_read(&mut self, request: ReadRequest) -> Result<ReadResult, Error> {
         self.xid += 1;
-        let asked = self.xid;
-        self.send(Incoming::Read { xid: asked, request, consistency: Consistency::Session }).await?;
+        let sent_xid = self.xid;
+        self.send(Incoming::Read { xid: sent_xid, request, consistency: Consistency::Session }).await?;
         loop {
             for outgoing in self.connection.outbox.take(1).await? {
                 if let Outgoing::Read { xid, reply: ReadReply { result, .. } } = outgoing
-                    && xid == asked
+                    && xid == sent_xid
                 {
                     return result;
                 }

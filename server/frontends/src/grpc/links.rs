@@ -13,7 +13,7 @@ use quorate_core::roles::Role;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{Callers, refused};
+use super::caller::{ServiceContext, to_status};
 use crate::Backend;
 use crate::administration::Administration;
 use quorate_coordination::Coordinator;
@@ -25,27 +25,27 @@ const MESSAGE_BYTES: usize = 1 << 20;
 
 /// The `Links` service.
 #[derive(Debug)]
-pub struct LinksDoor {
-    callers: Callers,
+pub struct LinksService {
+    context: ServiceContext,
     backend: Backend,
     administration: Administration,
 }
 
-impl LinksDoor {
-    pub fn new(callers: Callers, backend: Backend, administration: Administration) -> LinksDoor {
-        LinksDoor { callers, backend, administration }
+impl LinksService {
+    pub fn new(context: ServiceContext, backend: Backend, administration: Administration) -> LinksService {
+        LinksService { context, backend, administration }
     }
 
-    async fn admit<M>(
+    async fn authorise<M>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         request: Request<M>,
         credentials: impl FnOnce(&M) -> &[v1::Credential],
         role: Role,
     ) -> Result<M, Status> {
-        let (message, identities) = self.callers.open(request, credentials)?;
-        let coordinator = &self.callers.coordinator;
-        self.administration.admit(coordinator, what, &identities, role).await.map_err(refused)?;
+        let (message, identities) = self.context.open(request, credentials)?;
+        let coordinator = &self.context.coordinator;
+        self.administration.admit(coordinator, operation, &identities, role).await.map_err(to_status)?;
         Ok(message)
     }
 
@@ -81,12 +81,13 @@ impl LinksDoor {
 }
 
 #[tonic::async_trait]
-impl v1::links_server::Links for LinksDoor {
+impl v1::links_server::Links for LinksService {
     async fn create(
         &self,
         request: Request<v1::CreateLinkRequest>,
     ) -> Result<Response<v1::CreateLinkResponse>, Status> {
-        let message = self.admit("create_link", request, |message| &message.credentials, Role::Admin).await?;
+        let message =
+            self.authorise("create_link", request, |message| &message.credentials, Role::Admin).await?;
         let link = message.link.unwrap_or_default();
         let link = Link {
             name: link.name,
@@ -96,7 +97,7 @@ impl v1::links_server::Links for LinksDoor {
             server_name: link.server_name,
             changed: Zxid(0),
         };
-        self.backend.links.create_link(link, message.replace).await.map_err(refused)?;
+        self.backend.links.create_link(link, message.replace).await.map_err(to_status)?;
         Ok(Response::new(v1::CreateLinkResponse {}))
     }
 
@@ -104,9 +105,10 @@ impl v1::links_server::Links for LinksDoor {
         &self,
         request: Request<v1::RemoveLinkRequest>,
     ) -> Result<Response<v1::RemoveLinkResponse>, Status> {
-        let message = self.admit("remove_link", request, |message| &message.credentials, Role::Admin).await?;
-        check_label("name", &message.name).map_err(refused)?;
-        self.backend.links.remove_link(&message.name).await.map_err(refused)?;
+        let message =
+            self.authorise("remove_link", request, |message| &message.credentials, Role::Admin).await?;
+        check_label("name", &message.name).map_err(to_status)?;
+        self.backend.links.remove_link(&message.name).await.map_err(to_status)?;
         Ok(Response::new(v1::RemoveLinkResponse {}))
     }
 
@@ -114,9 +116,9 @@ impl v1::links_server::Links for LinksDoor {
         &self,
         request: Request<v1::ListLinksRequest>,
     ) -> Result<Response<v1::ListLinksResponse>, Status> {
-        self.admit("list_links", request, |message| &message.credentials, Role::Reader).await?;
-        let coordinator = &self.callers.coordinator;
-        let links = self.backend.links.links().await.map_err(refused)?;
+        self.authorise("list_links", request, |message| &message.credentials, Role::Reader).await?;
+        let coordinator = &self.context.coordinator;
+        let links = self.backend.links.links().await.map_err(to_status)?;
         let lags = self.backend.links.fetch_lags().await;
         let mut exports: BTreeMap<String, v1::Exports> = BTreeMap::new();
         for (to, services) in self.backend.links.exports() {
@@ -138,7 +140,7 @@ impl v1::links_server::Links for LinksDoor {
         &self,
         request: Request<v1::ExportRequest>,
     ) -> Result<Response<v1::ExportResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         if !message.configuration.is_empty() {
             let exporting = self.backend.links.export_values(
                 &message.configuration,
@@ -146,11 +148,11 @@ impl v1::links_server::Links for LinksDoor {
                 message.stop,
                 &identities,
             );
-            exporting.await.map_err(refused)?;
+            exporting.await.map_err(to_status)?;
             return Ok(Response::new(v1::ExportResponse {}));
         }
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        self.backend.links.export(&name, &message.to, message.stop, &identities).await.map_err(refused)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        self.backend.links.export(&name, &message.to, message.stop, &identities).await.map_err(to_status)?;
         Ok(Response::new(v1::ExportResponse {}))
     }
 
@@ -160,9 +162,9 @@ impl v1::links_server::Links for LinksDoor {
         &self,
         request: Request<v1::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
-        let (message, identities) = self.callers.open(request, |_| &[])?;
-        check_label("name", &message.name).map_err(refused)?;
-        let coordinator = self.callers.coordinator.clone();
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        check_label("name", &message.name).map_err(to_status)?;
+        let coordinator = self.context.coordinator.clone();
         let own = format!("{:032x}", coordinator.cluster_id());
         let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
         // Ignore the importer's versions if they come from another cluster, or from this one before a
@@ -170,7 +172,7 @@ impl v1::links_server::Links for LinksDoor {
         if message.known_cluster_id == own {
             for known_service in &message.known {
                 let name = ServiceName::new(&known_service.namespace, &known_service.service);
-                known.insert(name.map_err(refused)?, Zxid(known_service.version));
+                known.insert(name.map_err(to_status)?, Zxid(known_service.version));
             }
             known_values
                 .extend(message.known_values.into_iter().map(|value| (value.name, Zxid(value.version))));
@@ -183,7 +185,7 @@ impl v1::links_server::Links for LinksDoor {
                 let (mut importer, is_first) = state?;
                 Some(match importer.next().await {
                     Ok(exported) => (Ok(messages(&coordinator, exported, is_first)), Some((importer, false))),
-                    Err(error) => (Err(refused(error)), None),
+                    Err(error) => (Err(to_status(error)), None),
                 })
             }
         });
@@ -247,14 +249,14 @@ fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Ve
             messages.push(std::mem::replace(last, empty()));
         }
     };
-    for told in unchanged_values.chain(values) {
-        let bytes = told.encoded_len();
-        last.values.push(told);
+    for item in unchanged_values.chain(values) {
+        let bytes = item.encoded_len();
+        last.values.push(item);
         close_if_full(&mut last, bytes);
     }
-    for told in unchanged.chain(put) {
-        let bytes = told.encoded_len();
-        last.services.push(told);
+    for item in unchanged.chain(put) {
+        let bytes = item.encoded_len();
+        last.services.push(item);
         close_if_full(&mut last, bytes);
     }
     last.complete = is_first;

@@ -5,38 +5,39 @@ use std::time::Duration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{Callers, not_acquired, refused};
-use super::leases::{self, Wanted};
+use super::caller::{ServiceContext, acquire_error_to_status, to_status};
+use super::leases::{self, AcquireParams};
 use super::observe::{Observed, observe};
 
 /// The `Locks` service.
 #[derive(Debug)]
-pub struct LocksDoor {
-    callers: Callers,
+pub struct LocksService {
+    context: ServiceContext,
 }
 
-impl LocksDoor {
-    pub fn new(callers: Callers) -> LocksDoor {
-        LocksDoor { callers }
+impl LocksService {
+    pub fn new(context: ServiceContext) -> LocksService {
+        LocksService { context }
     }
 }
 
 #[tonic::async_trait]
-impl v1::locks_server::Locks for LocksDoor {
+impl v1::locks_server::Locks for LocksService {
     async fn acquire(
         &self,
         request: Request<v1::AcquireRequest>,
     ) -> Result<Response<v1::AcquireResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let wanted = Wanted {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let params = AcquireParams {
             path: message.path,
             ttl_ms: message.ttl_ms,
             wait: message.wait_ms.map(|wait| Duration::from_millis(wait.into())),
             data: message.data,
-            request: message.request_id.map(TryInto::try_into).transpose().map_err(refused)?,
+            request: message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?,
             identities,
         };
-        let lease = leases::acquire(&self.callers.coordinator, wanted).await.map_err(not_acquired)?;
+        let lease =
+            leases::acquire(&self.context.coordinator, params).await.map_err(acquire_error_to_status)?;
         Ok(Response::new(v1::AcquireResponse { lease: Some(lease) }))
     }
 
@@ -45,7 +46,7 @@ impl v1::locks_server::Locks for LocksDoor {
         request: Request<v1::ReleaseRequest>,
     ) -> Result<Response<v1::ReleaseResponse>, Status> {
         let lease = request.into_inner().lease;
-        let zxid = leases::release(&self.callers.coordinator, lease).await.map_err(refused)?;
+        let zxid = leases::release(&self.context.coordinator, lease).await.map_err(to_status)?;
         Ok(Response::new(v1::ReleaseResponse { zxid: zxid.0 }))
     }
 
@@ -54,8 +55,8 @@ impl v1::locks_server::Locks for LocksDoor {
         request: Request<v1::ExtendRequest>,
     ) -> Result<Response<v1::ExtendResponse>, Status> {
         let lease = request.into_inner().lease;
-        let (session, password) = leases::key(lease.as_ref()).map_err(refused)?;
-        let ttl_ms = self.callers.coordinator.keep_alive(session, password).await.map_err(refused)?;
+        let (session, password) = leases::key(lease.as_ref()).map_err(to_status)?;
+        let ttl_ms = self.context.coordinator.keep_alive(session, password).await.map_err(to_status)?;
         Ok(Response::new(v1::ExtendResponse { ttl_ms }))
     }
 
@@ -65,10 +66,10 @@ impl v1::locks_server::Locks for LocksDoor {
         &self,
         request: Request<v1::ObserveRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let observed = observe(self.callers.coordinator.clone(), message.path, identities, |holder, zxid| {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let observed = observe(self.context.coordinator.clone(), message.path, identities, |holder, zxid| {
             v1::ObserveResponse { holder, zxid: zxid.0 }
         });
-        Ok(Response::new(observed.await.map_err(refused)?))
+        Ok(Response::new(observed.await.map_err(to_status)?))
     }
 }

@@ -54,15 +54,15 @@ use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
 use tower::util::{MapRequestLayer, MapResponseLayer};
 
-use self::caller::Callers;
-use self::counting::Counting;
-use self::refusing::only_welcome;
+use self::caller::ServiceContext;
+use self::counting::RequestMetricsLayer;
+use self::refusing::reject_plaintext;
 use self::streams::EndStaleStreams;
 use crate::Backend;
 use crate::administration::Administration;
-use crate::linkerd::LinkerdDoor;
-use crate::scaler::ScalerDoor;
-use crate::xds::XdsDoor;
+use crate::linkerd::LinkerdService;
+use crate::scaler::ScalerService;
+use crate::xds::XdsService;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::Authenticator;
 use quorate_runtime::tasks::TaskGuard;
@@ -77,11 +77,11 @@ const KEEP_ALIVE: Duration = Duration::from_secs(10);
 const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
 /// Maximum number of streams per connection that the client has reset before this member accepted them, for
 /// example during a stall. Beyond this, the connection is closed with all its other calls.
-const GIVEN_UP_MAX: usize = 4096;
+const RESET_STREAMS_MAX: usize = 4096;
 /// Maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 4096;
 /// The names for which health is reported: the whole server, and each service.
-const HEALTH_OF: [&str; 9] = [
+const HEALTH_SERVICES: [&str; 9] = [
     "",
     v1::session_server::SERVICE_NAME,
     v1::znodes_server::SERVICE_NAME,
@@ -95,7 +95,7 @@ const HEALTH_OF: [&str; 9] = [
 
 /// Serves clients until the future is dropped.
 pub async fn serve(
-    arrivals: BoxStream<'static, Socket>,
+    incoming: BoxStream<'static, Socket>,
     backend: Backend,
     authenticator: Authenticator,
     administration: Administration,
@@ -105,8 +105,8 @@ pub async fn serve(
     // Report NOT_SERVING before accepting connections, until the member is known to be ready.
     report_health(&health, ServingStatus::NotServing).await;
     let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
-    let counting = Counting::new(coordinator.metrics());
-    let callers = Callers::new(backend.discovery.clone(), authenticator);
+    let counting = RequestMetricsLayer::new(coordinator.metrics());
+    let context = ServiceContext::new(backend.discovery.clone(), authenticator);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
@@ -119,37 +119,37 @@ pub async fn serve(
             return;
         }
     };
-    let linkerd = LinkerdDoor::new(callers.clone());
+    let linkerd = LinkerdService::new(context.clone());
     let routes = Routes::default()
         .add_service(limited!(
             v1::session_server::SessionServer,
-            session::SessionDoor::new(callers.clone(), administration.clone())
+            session::SessionService::new(context.clone(), administration.clone())
         ))
-        .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesDoor::new(callers.clone())))
-        .add_service(limited!(v1::locks_server::LocksServer, locks::LocksDoor::new(callers.clone())))
+        .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesService::new(context.clone())))
+        .add_service(limited!(v1::locks_server::LocksServer, locks::LocksService::new(context.clone())))
         .add_service(limited!(
             v1::elections_server::ElectionsServer,
-            elections::ElectionsDoor::new(callers.clone())
+            elections::ElectionsService::new(context.clone())
         ))
         .add_service(limited!(
             v1::registry_server::RegistryServer,
-            registry::RegistryDoor::new(callers.clone())
+            registry::RegistryService::new(context.clone())
         ))
-        .add_service(limited!(v1::ring_server::RingServer, ring::RingDoor::new(callers.clone())))
+        .add_service(limited!(v1::ring_server::RingServer, ring::RingService::new(context.clone())))
         .add_service(limited!(
             AggregatedDiscoveryServiceServer,
-            XdsDoor::new(callers.clone(), administration.xds.clone())
+            XdsService::new(context.clone(), administration.xds.clone())
         ))
         .add_service(DestinationServer::new(linkerd.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(OutboundPoliciesServer::new(linkerd).max_decoding_message_size(MESSAGE_BYTES_MAX))
-        .add_service(limited!(ExternalScalerServer, ScalerDoor::new(callers.clone())))
+        .add_service(limited!(ExternalScalerServer, ScalerService::new(context.clone())))
         .add_service(limited!(
             v1::links_server::LinksServer,
-            links::LinksDoor::new(callers.clone(), backend.clone(), administration.clone())
+            links::LinksService::new(context.clone(), backend.clone(), administration.clone())
         ))
         .add_service(limited!(
             v1::cluster_server::ClusterServer,
-            cluster::ClusterDoor::new(callers, backend, administration)
+            cluster::ClusterService::new(context, backend, administration)
         ))
         .add_service(health_service)
         .add_service(reflection_v1)
@@ -157,22 +157,22 @@ pub async fn serve(
     let mut server = server()
         .layer(counting)
         .layer(EndStaleStreams::new(coordinator.clone()))
-        .layer(MapRequestLayer::new(large_requests::let_in))
-        .layer(MapResponseLayer::new(apart::let_out));
+        .layer(MapRequestLayer::new(large_requests::enable_bypass))
+        .layer(MapResponseLayer::new(apart::enable_bypass));
     // A client behind a load balancer, or one that keeps the first address that connects, retries on the same
     // connection forever. So a stale member sends GOAWAY. tonic does that only when a server shuts down, hence
     // successive servers share the listener. The calls in flight on the previous ones still complete.
-    let arrivals = Arc::new(Mutex::new(only_welcome(arrivals).boxed()));
+    let incoming = Arc::new(Mutex::new(reject_plaintext(incoming).boxed()));
     let mut servers = JoinSet::new();
     loop {
-        let shared = arrivals.clone();
-        let arrivals = futures_util::stream::poll_fn(move |context| {
+        let shared = incoming.clone();
+        let incoming = futures_util::stream::poll_fn(move |context| {
             shared.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
         });
         let (retire, retired) = oneshot::channel::<()>();
         let (stopped, has_stopped) = oneshot::channel::<()>();
         let shutdown = retired.map(move |_| drop(stopped));
-        servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(arrivals, shutdown));
+        servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(incoming, shutdown));
         until_clients_should_move(&coordinator).await;
         drop(retire);
         // The listener wakes only the task that polled it last, which must be the next server.
@@ -203,18 +203,18 @@ async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>
 }
 
 async fn report_health(health: &HealthReporter, status: ServingStatus) {
-    for service in HEALTH_OF {
+    for service in HEALTH_SERVICES {
         health.set_service_status(service, status).await;
     }
 }
 
 /// Serves other members until the future is dropped.
-pub async fn serve_peers(arrivals: BoxStream<'static, Socket>, service: PeerServer<PeerListener>) {
+pub async fn serve_peers(incoming: BoxStream<'static, Socket>, service: PeerServer<PeerListener>) {
     let served = server()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
         .add_service(service)
-        .serve_with_incoming(only_welcome(arrivals))
+        .serve_with_incoming(reject_plaintext(incoming))
         .await;
     if let Err(error) = served {
         tracing::error!(%error, "the peer gRPC server failed");
@@ -225,7 +225,7 @@ fn server() -> Server {
     Server::builder()
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
-        .http2_max_pending_accept_reset_streams(Some(GIVEN_UP_MAX))
+        .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .max_concurrent_streams(STREAMS_MAX)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
@@ -233,9 +233,9 @@ fn server() -> Server {
 
 /// Wraps a service with the message size limit, and with gzip and zstd compression for clients that use it.
 macro_rules! limited {
-    ($server:path, $door:expr) => {{
+    ($server:path, $inner:expr) => {{
         use $server as Service;
-        Service::new($door)
+        Service::new($inner)
             .max_decoding_message_size($crate::grpc::MESSAGE_BYTES_MAX)
             .answer_compressed(tonic::codec::CompressionEncoding::Gzip)
             .answer_compressed(tonic::codec::CompressionEncoding::Zstd)

@@ -11,7 +11,7 @@ use quorate_core::request::{ReadRequest, WatchId, WatchKind};
 use quorate_proto::v1;
 use tonic::Status;
 
-use super::caller::refused;
+use super::caller::to_status;
 use super::leases::holder;
 use quorate_coordination::Coordinator;
 use quorate_coordination::watcher::Watcher;
@@ -20,7 +20,7 @@ use quorate_coordination::watcher::Watcher;
 pub type Observed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
 /// Maximum number of watch events per batch. The holder is read once per batch.
-const EVENTS: usize = 1024;
+const EVENT_BATCH_MAX: usize = 1024;
 
 /// Streams the holder of `path`, converting each update to a message with `show`.
 pub async fn observe<M: Send + 'static>(
@@ -45,7 +45,7 @@ pub async fn observe<M: Send + 'static>(
         let mut observer = observer?;
         match observer.next().await {
             Ok((holder, zxid)) => Some((Ok(show(holder, zxid)), Some(observer))),
-            Err(error) => Some((Err(refused(error)), None)),
+            Err(error) => Some((Err(to_status(error)), None)),
         }
     })))
 }
@@ -63,7 +63,7 @@ impl Observer {
     async fn next(&mut self) -> Result<(Option<v1::Holder>, Zxid), Error> {
         loop {
             if self.last.is_some() {
-                self.watcher.take(EVENTS).await?;
+                self.watcher.take(EVENT_BATCH_MAX).await?;
             }
             let (holder, zxid) = holder(&self.coordinator, &self.path, &self.identities).await?;
             if self.last.as_ref() != Some(&holder) {

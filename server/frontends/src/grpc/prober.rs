@@ -41,36 +41,36 @@ const LOOKUPS_MAX: usize = 32;
 pub struct NetworkProber {
     targets: CheckTargets,
     lookups: Arc<Semaphore>,
-    look_up: LookUp,
+    resolver: Resolver,
 }
 
 /// A blocking function that resolves `host:port` to socket addresses.
-type LookUp = fn(&str) -> io::Result<Vec<SocketAddr>>;
+type Resolver = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
 impl NetworkProber {
     /// Creates a prober that connects only to addresses allowed by `targets`.
     pub fn new(targets: CheckTargets) -> NetworkProber {
-        let look_up: LookUp = |address| Ok(address.to_socket_addrs()?.collect());
-        NetworkProber { targets, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), look_up }
+        let resolver: Resolver = |address| Ok(address.to_socket_addrs()?.collect());
+        NetworkProber { targets, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), resolver }
     }
 
     /// Resolves `address` (`host:port`). Returns `None` if no lookup permit became available in time.
-    async fn places(&self, address: &str, patience: Duration) -> Option<io::Result<Vec<SocketAddr>>> {
+    async fn resolve(&self, address: &str, permit_timeout: Duration) -> Option<io::Result<Vec<SocketAddr>>> {
         if let Ok(literal) = address.parse() {
             return Some(Ok(vec![literal]));
         }
-        let turn = timeout(patience, self.lookups.clone().acquire_owned()).await.ok()?.ok()?;
-        let (look_up, address) = (self.look_up, address.to_owned());
+        let permit = timeout(permit_timeout, self.lookups.clone().acquire_owned()).await.ok()?.ok()?;
+        let (resolver, address) = (self.resolver, address.to_owned());
         // Hold the permit until the lookup returns, even if the check has timed out.
-        let looking = spawn_blocking(move || {
-            let _turn = turn;
-            look_up(&address)
+        let lookup = spawn_blocking(move || {
+            let _permit = permit;
+            resolver(&address)
         });
-        Some(looking.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped))))
+        Some(lookup.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped))))
     }
 
     /// Filters resolved addresses to those that checks may connect to. Fails if none remains.
-    fn judge(&self, found: io::Result<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>, String> {
+    fn filter_allowed(&self, found: io::Result<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>, String> {
         let found = found.map_err(|error| error.to_string())?;
         let allowed: Vec<SocketAddr> =
             found.iter().copied().filter(|found| self.targets.allow(found.ip())).collect();
@@ -92,23 +92,23 @@ impl Prober for NetworkProber {
         Box::pin(async move {
             // Wait at most half the timeout for a lookup permit, which leaves the rest for the instance to
             // respond.
-            let Some(found) = self.places(address, limit / 2).await else { return Finding::Unasked };
-            let places = match self.judge(found) {
-                Ok(places) => places,
+            let Some(found) = self.resolve(address, limit / 2).await else { return Finding::Unasked };
+            let addrs = match self.filter_allowed(found) {
+                Ok(addrs) => addrs,
                 Err(why) => return Finding::Bad(why),
             };
             let finding = match kind {
-                CheckKind::Tcp => TcpStream::connect(&places[..]).await.map(|_| Finding::Good),
-                CheckKind::Http { path } => http(&places, address, path).await,
-                CheckKind::Grpc { service } => return grpc(&places, address, service).await,
+                CheckKind::Tcp => TcpStream::connect(&addrs[..]).await.map(|_| Finding::Good),
+                CheckKind::Http { path } => http(&addrs, address, path).await,
+                CheckKind::Grpc { service } => return grpc(&addrs, address, service).await,
             };
             finding.unwrap_or_else(|error| Finding::Bad(error.to_string()))
         })
     }
 }
 
-async fn http(places: &[SocketAddr], address: &str, path: &str) -> io::Result<Finding> {
-    let mut stream = TcpStream::connect(places).await?;
+async fn http(addrs: &[SocketAddr], address: &str, path: &str) -> io::Result<Finding> {
+    let mut stream = TcpStream::connect(addrs).await?;
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
@@ -119,11 +119,11 @@ async fn http(places: &[SocketAddr], address: &str, path: &str) -> io::Result<Fi
             read => length += read,
         }
     }
-    Ok(judge(&String::from_utf8_lossy(&head[..length])))
+    Ok(parse_status_line(&String::from_utf8_lossy(&head[..length])))
 }
 
 /// Maps an HTTP status line to a check result.
-fn judge(head: &str) -> Finding {
+fn parse_status_line(head: &str) -> Finding {
     let line = head.lines().next().unwrap_or_default();
     let mut words = line.split(' ');
     let is_http = words.next().is_some_and(|word| word.starts_with("HTTP/1."));
@@ -135,13 +135,13 @@ fn judge(head: &str) -> Finding {
     }
 }
 
-async fn grpc(places: &[SocketAddr], address: &str, service: &str) -> Finding {
-    let channel = match connect(places, address).await {
+async fn grpc(addrs: &[SocketAddr], address: &str, service: &str) -> Finding {
+    let channel = match connect(addrs, address).await {
         Ok(channel) => channel,
         Err(why) => return Finding::Bad(why),
     };
     match HealthClient::new(channel).check(HealthCheckRequest { service: service.into() }).await {
-        Ok(answer) => match answer.into_inner().status() {
+        Ok(response) => match response.into_inner().status() {
             ServingStatus::Serving => Finding::Good,
             status => Finding::Bad(status.as_str_name().into()),
         },
@@ -150,11 +150,11 @@ async fn grpc(places: &[SocketAddr], address: &str, service: &str) -> Finding {
 }
 
 /// Connects to the first address that accepts, using the registered `address` as the HTTP/2 authority.
-async fn connect(places: &[SocketAddr], address: &str) -> Result<Channel, String> {
+async fn connect(addrs: &[SocketAddr], address: &str) -> Result<Channel, String> {
     let origin: Uri = format!("http://{address}").parse().map_err(|error: InvalidUri| error.to_string())?;
     let mut last = String::new();
-    for place in places {
-        let endpoint = Endpoint::from_shared(format!("http://{place}")).map_err(|error| error.to_string())?;
+    for addr in addrs {
+        let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|error| error.to_string())?;
         match endpoint.origin(origin.clone()).connect().await {
             Ok(channel) => return Ok(channel),
             Err(error) => last = error.to_string(),
@@ -174,7 +174,7 @@ mod tests {
     const LIMIT: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn nobody_is_asked_where_checks_may_not_go() {
+    async fn probes_never_connect_to_forbidden_targets() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         let kinds = [
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lookups_that_were_given_up_count_until_they_end_and_literals_need_none() {
+    async fn abandoned_lookups_hold_permits_and_ip_literals_need_none() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
         // The fake resolver blocks until this guard is dropped.
@@ -211,7 +211,7 @@ mod tests {
         }
         let outage = Outage;
         let prober = NetworkProber {
-            look_up: |_| {
+            resolver: |_| {
                 STARTED.fetch_add(1, Ordering::SeqCst);
                 while IS_OUT.load(Ordering::SeqCst) {
                     std::thread::sleep(Duration::from_millis(1));
@@ -243,14 +243,17 @@ mod tests {
     }
 
     #[test]
-    fn status_lines_are_judged() {
-        assert_eq!(judge("HTTP/1.1 200 OK\r\n"), Finding::Good);
-        assert_eq!(judge("HTTP/1.0 204\r\n"), Finding::Good);
-        assert_eq!(judge("HTTP/1.1 429 Too Many Requests\r\n"), Finding::Doubtful("HTTP 429".into()));
+    fn status_lines_map_to_check_results() {
+        assert_eq!(parse_status_line("HTTP/1.1 200 OK\r\n"), Finding::Good);
+        assert_eq!(parse_status_line("HTTP/1.0 204\r\n"), Finding::Good);
+        assert_eq!(
+            parse_status_line("HTTP/1.1 429 Too Many Requests\r\n"),
+            Finding::Doubtful("HTTP 429".into())
+        );
         for bad in
             ["HTTP/1.1 500 x\r\n", "HTTP/1.1 301 x", "", "SSH-2.0-x 200", "HTTP/1.1 2000 x", "HTTP/1.1"]
         {
-            assert!(matches!(judge(bad), Finding::Bad(_)), "{bad}");
+            assert!(matches!(parse_status_line(bad), Finding::Bad(_)), "{bad}");
         }
     }
 }

@@ -18,35 +18,38 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::security::socket::Socket;
 
 /// Maximum number of plaintext connections queued for rejection. Further ones are closed without a response.
-const WAITING_MAX: usize = 64;
+const QUEUED_MAX: usize = 64;
 const TLS_ONLY: &str = "this port requires TLS: prefix the address with https:// and pass the cluster's CA certificate (--tls-ca)";
 
-/// Adds a fallback to `router` that rejects every unrouted call with the error from `why`.
-pub fn refuse_others(router: Router, why: impl Fn() -> Error + Clone + Send + Sync + 'static) -> Router {
-    router.fallback(move || std::future::ready(status_from_error(&why()).into_http::<Body>()))
+/// Adds a fallback to `router` that rejects every unrouted call with the error from `make_error`.
+pub fn reject_unrouted(
+    router: Router,
+    make_error: impl Fn() -> Error + Clone + Send + Sync + 'static,
+) -> Router {
+    router.fallback(move || std::future::ready(status_from_error(&make_error()).into_http::<Body>()))
 }
 
 /// Returns the connections that may be served. Plaintext connections to a port that requires TLS are diverted
 /// to a server that rejects every call.
-pub fn only_welcome(arrivals: BoxStream<'static, Socket>) -> impl Stream<Item = io::Result<Socket>> {
-    let (sender, refused) = mpsc::channel(WAITING_MAX);
-    let telling = TaskGuard::spawn("plaintext rejection", tell(refused));
-    arrivals.filter_map(move |arrival| {
-        let _ = &telling;
-        let welcome = if arrival.lacks_tls {
+pub fn reject_plaintext(incoming: BoxStream<'static, Socket>) -> impl Stream<Item = io::Result<Socket>> {
+    let (sender, rejected) = mpsc::channel(QUEUED_MAX);
+    let rejecting = TaskGuard::spawn("plaintext rejection", serve_rejections(rejected));
+    incoming.filter_map(move |socket| {
+        let _ = &rejecting;
+        let accepted = if socket.lacks_tls {
             // If the queue is full, the connection is dropped.
-            let _ = sender.try_send(arrival);
+            let _ = sender.try_send(socket);
             None
         } else {
-            Some(Ok(arrival))
+            Some(Ok(socket))
         };
-        std::future::ready(welcome)
+        std::future::ready(accepted)
     })
 }
 
-async fn tell(refused: mpsc::Receiver<Socket>) {
-    let routes = refuse_others(Router::new(), || Error::new(ErrorKind::BadArguments, TLS_ONLY));
-    let connections = ReceiverStream::new(refused).map(io::Result::Ok);
+async fn serve_rejections(rejected: mpsc::Receiver<Socket>) {
+    let routes = reject_unrouted(Router::new(), || Error::new(ErrorKind::BadArguments, TLS_ONLY));
+    let connections = ReceiverStream::new(rejected).map(io::Result::Ok);
     let served = Server::builder().add_routes(Routes::from(routes)).serve_with_incoming(connections).await;
     if let Err(error) = served {
         tracing::debug!(%error, "the server that rejects plaintext clients failed");

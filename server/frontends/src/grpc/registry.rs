@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use super::apart::{Streamed, streaming};
-use super::caller::{Callers, refused};
-use super::follower::Follower;
+use super::caller::{ServiceContext, to_status};
+use super::follower::ServiceWatch;
 use super::leases;
 use quorate_discovery::Discovery;
 use quorate_discovery::registrar::{Lifetime, Registered};
@@ -30,41 +30,41 @@ const REPORTS_MAX: usize = 1000;
 
 /// The `Registry` service.
 #[derive(Debug)]
-pub struct RegistryDoor {
-    callers: Callers,
+pub struct RegistryService {
+    context: ServiceContext,
 }
 
-impl RegistryDoor {
-    pub fn new(callers: Callers) -> RegistryDoor {
-        RegistryDoor { callers }
+impl RegistryService {
+    pub fn new(context: ServiceContext) -> RegistryService {
+        RegistryService { context }
     }
 
     async fn register_one(
         &self,
         request: Request<v1::RegisterRequest>,
     ) -> Result<v1::RegisterResponse, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let instance = message.instance.ok_or_else(|| missing("instance"))?;
-        let instance = Instance::try_from(instance).map_err(refused)?;
+        let instance = Instance::try_from(instance).map_err(to_status)?;
         let lifetime = match (&message.lease, message.ttl_ms) {
             (Some(lease), _) => {
-                let (session, password) = leases::key(Some(lease)).map_err(refused)?;
+                let (session, password) = leases::key(Some(lease)).map_err(to_status)?;
                 Lifetime::Shared { session, password }
             }
             (None, 0) => Lifetime::Lasting,
             (None, ttl_ms) => Lifetime::Leased { ttl_ms },
         };
-        let request = message.request_id.map(TryInto::try_into).transpose().map_err(refused)?;
+        let request = message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
         let path = service.instance_path(&instance.id);
         let registered =
-            self.callers.discovery.register(&service, instance, lifetime, request, identities).await;
-        Ok(show_registered(registered.map_err(refused)?, path))
+            self.context.discovery.register(&service, instance, lifetime, request, identities).await;
+        Ok(register_response(registered.map_err(to_status)?, path))
     }
 }
 
 #[tonic::async_trait]
-impl v1::registry_server::Registry for RegistryDoor {
+impl v1::registry_server::Registry for RegistryService {
     async fn register(
         &self,
         request: Request<v1::RegisterRequest>,
@@ -80,19 +80,19 @@ impl v1::registry_server::Registry for RegistryDoor {
     ) -> Result<Response<Self::KeepStream>, Status> {
         let message = request.get_ref();
         if message.lease.is_none() && message.ttl_ms == 0 {
-            return Err(refused(Error::new(
+            return Err(to_status(Error::new(
                 ErrorKind::BadArguments,
                 "ttl_ms: Keep requires a leased instance; set ttl_ms or lease",
             )));
         }
         let registered = self.register_one(request).await?;
         let first = v1::KeepResponse { lease: registered.lease, zxid: registered.zxid };
-        let keeper = Keeper::new(self.callers.discovery.clone(), first).map_err(refused)?;
-        Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(keeper), |keeper| async move {
-            let mut keeper = keeper?;
-            match keeper.next().await {
-                Ok(news) => Some((Ok(news), Some(keeper))),
-                Err(error) => Some((Err(refused(error)), None)),
+        let renewer = LeaseRenewer::new(self.context.discovery.clone(), first).map_err(to_status)?;
+        Ok(Response::new(Box::pin(futures_util::stream::unfold(Some(renewer), |renewer| async move {
+            let mut renewer = renewer?;
+            match renewer.next().await {
+                Ok(update) => Some((Ok(update), Some(renewer))),
+                Err(error) => Some((Err(to_status(error)), None)),
             }
         }))))
     }
@@ -102,8 +102,8 @@ impl v1::registry_server::Registry for RegistryDoor {
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
         let lease = request.into_inner().lease;
-        let (session, password) = leases::key(lease.as_ref()).map_err(refused)?;
-        let ttl_ms = self.callers.coordinator.keep_alive(session, password).await.map_err(refused)?;
+        let (session, password) = leases::key(lease.as_ref()).map_err(to_status)?;
+        let ttl_ms = self.context.coordinator.keep_alive(session, password).await.map_err(to_status)?;
         Ok(Response::new(v1::HeartbeatResponse { ttl_ms }))
     }
 
@@ -111,39 +111,39 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::DeregisterRequest>,
     ) -> Result<Response<v1::DeregisterResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let discovery = &self.callers.discovery;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let discovery = &self.context.discovery;
         let zxid = if message.service.is_empty() {
             leases::release(discovery.coordinator(), message.lease).await
         } else {
-            let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+            let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
             discovery.deregister(&service, &message.instance_id, &identities).await
         };
-        Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(refused)?.0 }))
+        Ok(Response::new(v1::DeregisterResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
 
     async fn set_mode(
         &self,
         request: Request<v1::SetModeRequest>,
     ) -> Result<Response<v1::SetModeResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let mode = mode(message.mode, message.drain_window_ms).map_err(refused)?;
-        let discovery = &self.callers.discovery;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let mode = mode(message.mode, message.drain_window_ms).map_err(to_status)?;
+        let discovery = &self.context.discovery;
         let zxid = discovery.set_mode(&service, &message.instance_id, mode, &identities).await;
-        Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(refused)?.0 }))
+        Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
 
     async fn list_services(
         &self,
         request: Request<v1::ListServicesRequest>,
     ) -> Result<Response<v1::ListServicesResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let discovery = &self.callers.discovery;
-        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        let zxid = discovery.wait_directory(consistency).await.map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let discovery = &self.context.discovery;
+        let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
+        let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
         let services = discovery.services_open_to(&identities);
-        let wanted = services.iter().filter(|service| {
+        let selected = services.iter().filter(|service| {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace
         });
@@ -151,7 +151,7 @@ impl v1::registry_server::Registry for RegistryDoor {
             let entries = service.entries();
             entries.is_empty() || !discovery.visible(service.name(), entries, &identities).is_empty()
         };
-        let services = wanted.filter(is_shown).map(|service| v1::ServiceSummary::from(service.as_ref()));
+        let services = selected.filter(is_shown).map(|service| v1::ServiceSummary::from(service.as_ref()));
         Ok(Response::new(v1::ListServicesResponse { services: services.collect(), zxid: zxid.0 }))
     }
 
@@ -159,11 +159,11 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::DiscoverRequest>,
     ) -> Result<Response<v1::DiscoverResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let discovery = &self.callers.discovery;
-        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        let zxid = discovery.wait_directory(consistency).await.map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let discovery = &self.context.discovery;
+        let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
+        let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
         let service = discovery.service(&name);
         let filter: Filter = message.filter.unwrap_or_default().into();
         let visible = discovery.visible(&name, service.filtered(&filter), &identities);
@@ -182,17 +182,17 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::WatchServiceRequest>,
     ) -> Result<Response<Self::WatchServiceStream>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let discovery = self.callers.discovery.clone();
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let discovery = self.context.discovery.clone();
         let since = message.since_version.filter(|version| *version > 0).map(Zxid);
         let fresh = since.map_or(Consistency::Linearizable, Consistency::AtLeast);
-        discovery.wait_directory(fresh).await.map_err(refused)?;
+        discovery.wait_directory(fresh).await.map_err(to_status)?;
         let filter = message.filter.unwrap_or_default().into();
-        let follower = Follower::new(discovery, name, filter, identities, since);
+        let follower = ServiceWatch::new(discovery, name, filter, identities, since);
         Ok(streaming(futures_util::stream::unfold(follower, |mut follower| async move {
-            let news = follower.next().await?;
-            Some((Ok(news), follower))
+            let update = follower.next().await?;
+            Some((Ok(update), follower))
         })))
     }
 
@@ -200,25 +200,25 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::ReportRequest>,
     ) -> Result<Response<v1::ReportResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         if message.reports.len() > REPORTS_MAX {
             let detail = format!("reports: {} entries, at most {REPORTS_MAX}", message.reports.len());
-            return Err(refused(Error::new(ErrorKind::TooLarge, detail)));
+            return Err(to_status(Error::new(ErrorKind::TooLarge, detail)));
         }
         let reports = message.reports.into_iter().map(|report| {
-            let health = report.health.map(health).transpose().map_err(refused)?;
+            let health = report.health.map(health).transpose().map_err(to_status)?;
             let health = health.map(|health| (health, report.reason));
             Ok(Report { id: report.instance_id, health, load: report.load })
         });
         let reports = reports.collect::<Result<Vec<Report>, Status>>()?;
-        let discovery = &self.callers.discovery;
+        let discovery = &self.context.discovery;
         let known = discovery.service(&service);
         if reports.iter().any(|report| known.entry(&report.id).is_none()) {
             // The instance may have just registered through another member, so catch up first.
-            discovery.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
+            discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
         }
-        let unknown = discovery.report(&service, reports, &identities).map_err(refused)?;
+        let unknown = discovery.report(&service, reports, &identities).map_err(to_status)?;
         Ok(Response::new(v1::ReportResponse { unknown }))
     }
 
@@ -226,11 +226,11 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::ReportDemandRequest>,
     ) -> Result<Response<v1::ReportDemandResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let service = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let discovery = &self.callers.discovery;
-        let noted = discovery.report_demand(&service, &message.caller, message.waiting, &identities).await;
-        noted.map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let discovery = &self.context.discovery;
+        let recorded = discovery.report_demand(&service, &message.caller, message.waiting, &identities).await;
+        recorded.map_err(to_status)?;
         Ok(Response::new(v1::ReportDemandResponse {}))
     }
 
@@ -238,11 +238,11 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::GetPolicyRequest>,
     ) -> Result<Response<v1::GetPolicyResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let discovery = &self.callers.discovery;
-        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        discovery.wait_directory(consistency).await.map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let discovery = &self.context.discovery;
+        let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
+        discovery.wait_directory(consistency).await.map_err(to_status)?;
         let service = discovery.service(&name);
         let entry = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &identities));
         match entry {
@@ -251,7 +251,7 @@ impl v1::registry_server::Registry for RegistryDoor {
                 version: entry.version,
                 changed_zxid: entry.changed.0,
             })),
-            None => Err(refused(Error::new(ErrorKind::NoNode, format!("{name} has no policy")))),
+            None => Err(to_status(Error::new(ErrorKind::NoNode, format!("{name} has no policy")))),
         }
     }
 
@@ -259,16 +259,16 @@ impl v1::registry_server::Registry for RegistryDoor {
         &self,
         request: Request<v1::SetPolicyRequest>,
     ) -> Result<Response<v1::SetPolicyResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let policy = message.policy.map(TryInto::try_into).transpose().map_err(refused)?;
-        let discovery = &self.callers.discovery;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let policy = message.policy.map(TryInto::try_into).transpose().map_err(to_status)?;
+        let discovery = &self.context.discovery;
         let zxid = discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await;
-        Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(refused)?.0 }))
+        Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
 }
 
-fn show_registered(registered: Registered, path: String) -> v1::RegisterResponse {
+fn register_response(registered: Registered, path: String) -> v1::RegisterResponse {
     let lease = registered.lease.map(|(session, password, ttl_ms)| v1::Lease {
         session_id: session.0,
         password: Bytes::copy_from_slice(&password),
@@ -290,36 +290,36 @@ pub(super) fn policy(
 }
 
 fn missing(field: &str) -> Status {
-    refused(Error::new(ErrorKind::BadArguments, format!("{field} is missing")))
+    to_status(Error::new(ErrorKind::BadArguments, format!("{field} is missing")))
 }
 
 /// Renews a lease while its `Keep` stream is open, even if the client does not read the responses. If the
 /// stream breaks, the lease survives until its TTL expires, so that the client can resume on another member.
-struct Keeper {
+struct LeaseRenewer {
     first: Option<v1::KeepResponse>,
-    told: v1::KeepResponse,
+    response: v1::KeepResponse,
     /// The zxid at the last renewal, or the error that ended the renewals.
-    beats: watch::Receiver<Result<Zxid, Error>>,
+    renewals: watch::Receiver<Result<Zxid, Error>>,
     _task: TaskGuard,
 }
 
-impl Keeper {
-    fn new(discovery: Discovery, first: v1::KeepResponse) -> Result<Keeper, Error> {
+impl LeaseRenewer {
+    fn new(discovery: Discovery, first: v1::KeepResponse) -> Result<LeaseRenewer, Error> {
         let (session, password) = leases::key(first.lease.as_ref())?;
         let pause =
             Duration::from_millis(u64::from(first.lease.as_ref().map_or(0, |lease| lease.ttl_ms)) / 3);
-        let (told, beats) = watch::channel(Ok(Zxid(first.zxid)));
+        let (sender, renewals) = watch::channel(Ok(Zxid(first.zxid)));
         let task = TaskGuard::spawn("lease renewal", async move {
             let end = loop {
                 sleep(pause).await;
-                match beat(&discovery, session, password).await {
-                    Ok(()) => drop(told.send_replace(Ok(discovery.coordinator().last_zxid()))),
+                match renew(&discovery, session, password).await {
+                    Ok(()) => drop(sender.send_replace(Ok(discovery.coordinator().last_zxid()))),
                     Err(error) => break error,
                 }
             };
-            drop(told.send_replace(Err(end)));
+            drop(sender.send_replace(Err(end)));
         });
-        Ok(Keeper { first: Some(first.clone()), told: first, beats, _task: task })
+        Ok(LeaseRenewer { first: Some(first.clone()), response: first, renewals, _task: task })
     }
 
     async fn next(&mut self) -> Result<v1::KeepResponse, Error> {
@@ -327,13 +327,13 @@ impl Keeper {
             return Ok(first);
         }
         let stopping = |_| Error::new(ErrorKind::Unavailable, "this member is stopping");
-        self.beats.changed().await.map_err(stopping)?;
-        let zxid = self.beats.borrow_and_update().clone()?;
-        Ok(v1::KeepResponse { zxid: zxid.0, ..self.told.clone() })
+        self.renewals.changed().await.map_err(stopping)?;
+        let zxid = self.renewals.borrow_and_update().clone()?;
+        Ok(v1::KeepResponse { zxid: zxid.0, ..self.response.clone() })
     }
 }
 
-async fn beat(discovery: &Discovery, session: SessionId, password: [u8; 16]) -> Result<(), Error> {
+async fn renew(discovery: &Discovery, session: SessionId, password: [u8; 16]) -> Result<(), Error> {
     loop {
         match discovery.coordinator().keep_alive(session, password).await {
             Ok(_) => return Ok(()),

@@ -15,7 +15,7 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::apart::{Streamed, streaming};
-use super::caller::{Callers, refused};
+use super::caller::{ServiceContext, to_status};
 
 /// Maximum number of replicas in one lookup.
 const REPLICAS_MAX: u32 = 100;
@@ -24,13 +24,13 @@ const KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// The `Ring` service.
 #[derive(Debug)]
-pub struct RingDoor {
-    callers: Callers,
+pub struct RingService {
+    context: ServiceContext,
 }
 
-impl RingDoor {
-    pub fn new(callers: Callers) -> RingDoor {
-        RingDoor { callers }
+impl RingService {
+    pub fn new(context: ServiceContext) -> RingService {
+        RingService { context }
     }
 
     /// Returns the service at `version`, or its current state if `version` is 0.
@@ -40,7 +40,7 @@ impl RingDoor {
         version: u64,
         consistency: Consistency,
     ) -> Result<Arc<Service>, Error> {
-        let discovery = &self.callers.discovery;
+        let discovery = &self.context.discovery;
         let fresh = if version == 0 { consistency } else { Consistency::AtLeast(Zxid(version)) };
         discovery.wait_directory(fresh).await?;
         match version {
@@ -57,20 +57,20 @@ impl RingDoor {
         identities: &[Identity],
     ) -> Result<Arc<Service>, Error> {
         let service = self.service(name, version, Consistency::Linearizable).await?;
-        let now = self.callers.discovery.service(name);
-        self.judge(name, now.entries(), identities)?;
+        let now = self.context.discovery.service(name);
+        self.check_visible(name, now.entries(), identities)?;
         Ok(service)
     }
 
     /// Fails with `NoAuth` unless the caller may read all instances in `shown`. Removed instances have no
     /// ACL, so only roles protect them.
-    fn judge<'a>(
+    fn check_visible<'a>(
         &self,
         name: &ServiceName,
         shown: impl IntoIterator<Item = &'a Arc<Entry>>,
         identities: &[Identity],
     ) -> Result<(), Error> {
-        let discovery = &self.callers.discovery;
+        let discovery = &self.context.discovery;
         discovery.check_open(name, identities)?;
         let mut shown: Vec<&Arc<Entry>> = shown.into_iter().collect();
         loop {
@@ -89,12 +89,12 @@ impl RingDoor {
 }
 
 /// The ring that was last sent on a `WatchRing` stream.
-struct Told {
+struct SentRing {
     ring: Arc<ConsistentRing>,
     message: v1::GetRingResponse,
 }
 
-impl Told {
+impl SentRing {
     /// Returns whether `service` still has this ring. Versions with the same instances share one ring
     /// allocation, so this compares pointers instead of ring points.
     fn is_ring_of(&self, service: &Service) -> bool {
@@ -107,15 +107,15 @@ impl Told {
 }
 
 #[tonic::async_trait]
-impl v1::ring_server::Ring for RingDoor {
+impl v1::ring_server::Ring for RingService {
     async fn get_ring(
         &self,
         request: Request<v1::GetRingRequest>,
     ) -> Result<Response<v1::GetRingResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let service = self.service_in_full(&name, message.version, &identities).await;
-        Ok(Response::new(ring(service.map_err(refused)?.as_ref())))
+        Ok(Response::new(ring(service.map_err(to_status)?.as_ref())))
     }
 
     type WatchRingStream = Streamed<v1::GetRingResponse>;
@@ -124,12 +124,12 @@ impl v1::ring_server::Ring for RingDoor {
         &self,
         request: Request<v1::WatchRingRequest>,
     ) -> Result<Response<Self::WatchRingStream>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
-        let following = self.callers.discovery.follow_service(&name);
-        self.service_in_full(&name, 0, &identities).await.map_err(refused)?;
-        let discovery = self.callers.discovery.clone();
-        let state = (following, None::<Told>);
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let following = self.context.discovery.follow_service(&name);
+        self.service_in_full(&name, 0, &identities).await.map_err(to_status)?;
+        let discovery = self.context.discovery.clone();
+        let state = (following, None::<SentRing>);
         let rings = futures_util::stream::unfold(Some(state), move |state| {
             let (discovery, name, identities) = (discovery.clone(), name.clone(), identities.clone());
             async move {
@@ -151,17 +151,17 @@ impl v1::ring_server::Ring for RingDoor {
                         if current.version() != service.version() {
                             continue;
                         }
-                        return Some((Err(refused(Error::new(ErrorKind::NoAuth, name.path()))), None));
+                        return Some((Err(to_status(Error::new(ErrorKind::NoAuth, name.path()))), None));
                     }
-                    let now = Told { ring: service.ring().ring.clone(), message: ring(&service) };
+                    let now = SentRing { ring: service.ring().ring.clone(), message: ring(&service) };
                     let is_same = last.as_ref().is_some_and(|last| {
                         let message = &now.message;
                         *message == v1::GetRingResponse { version: message.version, ..last.message.clone() }
                     });
-                    let told = (!is_same).then(|| now.message.clone());
+                    let update = (!is_same).then(|| now.message.clone());
                     last = Some(now);
-                    if let Some(told) = told {
-                        return Some((Ok(told), Some((following, last))));
+                    if let Some(update) = update {
+                        return Some((Ok(update), Some((following, last))));
                     }
                 }
             }
@@ -173,25 +173,26 @@ impl v1::ring_server::Ring for RingDoor {
         &self,
         request: Request<v1::LocateRequest>,
     ) -> Result<Response<v1::LocateResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let name = ServiceName::new(&message.namespace, &message.service).map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         if message.replicas > REPLICAS_MAX {
             let detail = format!("replicas: {} exceeds the limit of {REPLICAS_MAX}", message.replicas);
-            return Err(refused(Error::new(ErrorKind::BadArguments, detail)));
+            return Err(to_status(Error::new(ErrorKind::BadArguments, detail)));
         }
         if message.key.len() > KEY_BYTES_MAX {
             let detail = format!("key: {} bytes exceeds the limit of {KEY_BYTES_MAX}", message.key.len());
-            return Err(refused(Error::new(ErrorKind::TooLarge, detail)));
+            return Err(to_status(Error::new(ErrorKind::TooLarge, detail)));
         }
-        let consistency = consistency_or_default(message.consistency).map_err(refused)?;
-        let service = self.service(&name, message.version, consistency).await.map_err(refused)?;
+        let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
+        let service = self.service(&name, message.version, consistency).await.map_err(to_status)?;
         let hash = hash_key(&message.key);
         let ring = service.ring();
         let owners = ring.locate(&message.key, message.replicas.max(1) as usize);
         let handing_over = service.handing_over(hash);
         // Check access only for the instances in the response, so that the cost does not grow with the
         // service.
-        self.judge(&name, owners.iter().copied().chain(handing_over), &identities).map_err(refused)?;
+        self.check_visible(&name, owners.iter().copied().chain(handing_over), &identities)
+            .map_err(to_status)?;
         Ok(Response::new(v1::LocateResponse {
             version: service.version().0,
             owners: owners.into_iter().map(|entry| entry.as_ref().into()).collect(),

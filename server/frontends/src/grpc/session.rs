@@ -20,10 +20,10 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::apart::streaming;
-use super::caller::{Callers, caller_of, credentials_in, refused};
+use super::caller::{ServiceContext, caller_of, header_credentials, to_status};
 use super::large_requests::Requests;
 use crate::administration::Administration;
-use crate::requests::Answers;
+use crate::requests::ResponseCounters;
 use quorate_coordination::auth::gather;
 use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
 use quorate_coordination::inbox::{InboxSender, Incoming};
@@ -35,39 +35,40 @@ const FRAME_MESSAGES: usize = 256;
 
 /// The `Session` service.
 #[derive(Debug)]
-pub struct SessionDoor {
-    callers: Callers,
+pub struct SessionService {
+    context: ServiceContext,
     administration: Administration,
-    answers: Answers,
+    responses: ResponseCounters,
 }
 
-impl SessionDoor {
+impl SessionService {
     /// Creates the service and its request counters.
-    pub fn new(callers: Callers, administration: Administration) -> SessionDoor {
-        let answers = Answers::new(callers.coordinator.metrics(), "session");
-        SessionDoor { callers, administration, answers }
+    pub fn new(context: ServiceContext, administration: Administration) -> SessionService {
+        let responses = ResponseCounters::new(context.coordinator.metrics(), "session");
+        SessionService { context, administration, responses }
     }
 }
 
 type Frames = Pin<Box<dyn Stream<Item = Result<v1::ServerFrame, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl v1::session_server::Session for SessionDoor {
+impl v1::session_server::Session for SessionService {
     type OpenStream = Frames;
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
         let caller = caller_of(&request);
-        let in_headers = credentials_in(request.metadata());
+        let in_headers = header_credentials(request.metadata());
         let mut incoming = Requests::of(request);
         let Some(first) = incoming.message().await? else {
             return Err(Status::invalid_argument("connect: required in the first frame of the stream"));
         };
-        let Some(hello) = first.connect else {
+        let Some(connect_request) = first.connect else {
             return Err(Status::invalid_argument("connect: required in the first frame of the stream"));
         };
-        let greeted = async {
-            let identities = self.callers.identities(&caller, &[in_headers?, hello.credentials].concat())?;
-            let resume = match hello.resume {
+        let attached = async {
+            let identities =
+                self.context.identities(&caller, &[in_headers?, connect_request.credentials].concat())?;
+            let resume = match connect_request.resume {
                 None => None,
                 Some(resume) => Some((
                     SessionId(resume.session_id),
@@ -76,24 +77,24 @@ impl v1::session_server::Session for SessionDoor {
             };
             let connect = Connect {
                 resume,
-                timeout_ms: hello.timeout_ms,
-                last_zxid_seen: Zxid(hello.last_zxid_seen),
+                timeout_ms: connect_request.timeout_ms,
+                last_zxid_seen: Zxid(connect_request.last_zxid_seen),
                 acknowledged: WriteNumber(first.acknowledged),
                 identities: identities.clone(),
             };
-            self.callers.coordinator.connect(connect).await.map(|connection| (connection, identities))
+            self.context.coordinator.connect(connect).await.map(|connection| (connection, identities))
         };
-        let (connection, identities): (Connection, _) = match greeted.await {
-            Ok(greeted) => greeted,
+        let (connection, identities): (Connection, _) = match attached.await {
+            Ok(attached) => attached,
             Err(error) => {
                 let greeting = Some(v1::server_frame::Greeting::Refused(error.into()));
                 let frame = v1::ServerFrame { greeting, messages: Vec::new() };
                 return Ok(Response::new(Box::pin(futures_util::stream::once(async move { Ok(frame) }))));
             }
         };
-        let greeting = connected(connection.attachment, self.callers.coordinator.member(), connection.zxid);
+        let greeting = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
         let reader = Reader {
-            callers: self.callers.clone(),
+            context: self.context.clone(),
             administration: self.administration.clone(),
             identities,
             session: connection.attachment.session,
@@ -105,8 +106,8 @@ impl v1::session_server::Session for SessionDoor {
         let writer = Writer {
             greeting: Some(v1::server_frame::Greeting::Connected(greeting)),
             outbox: connection.outbox,
-            delivery: self.callers.coordinator.metrics().delivery.clone(),
-            answers: self.answers.clone(),
+            delivery: self.context.coordinator.metrics().delivery.clone(),
+            responses: self.responses.clone(),
             _reader: TaskGuard::spawn(
                 "session reader",
                 reader.run(first.requests, first.heartbeat, incoming),
@@ -118,7 +119,7 @@ impl v1::session_server::Session for SessionDoor {
             match writer.next_frame().await {
                 Ok(Some(frame)) => Some((Ok(frame), Some(writer))),
                 Ok(None) => None,
-                Err(reason) => Some((Err(refused(reason)), None)),
+                Err(reason) => Some((Err(to_status(reason)), None)),
             }
         });
         Ok(streaming(frames))
@@ -127,7 +128,7 @@ impl v1::session_server::Session for SessionDoor {
 
 /// Reads the client's frames and forwards their requests to the session's inbox.
 struct Reader {
-    callers: Callers,
+    context: ServiceContext,
     administration: Administration,
     /// The identities that the client has authenticated as so far.
     identities: Vec<Identity>,
@@ -176,12 +177,12 @@ impl Reader {
             }
             // Heartbeats bypass the request queue: they only confirm that the leader has heard from the
             // session.
-            self.callers.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
+            self.context.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
         }
         for request in requests {
-            let Some(mut incoming) = self.understand(request) else { continue };
+            let Some(mut incoming) = self.decode(request) else { continue };
             if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
-                && let Err(error) = Box::pin(self.admit_operator()).await
+                && let Err(error) = Box::pin(self.authorise_operator()).await
             {
                 incoming = Incoming::Refused { xid, error };
             }
@@ -191,13 +192,13 @@ impl Reader {
     }
 
     /// Checks for the operator role, which listing sessions requires here just as in `Cluster.ListSessions`.
-    async fn admit_operator(&self) -> Result<(), Error> {
+    async fn authorise_operator(&self) -> Result<(), Error> {
         self.administration
-            .admit(&self.callers.coordinator, "list_sessions", &self.identities, Role::Operator)
+            .admit(&self.context.coordinator, "list_sessions", &self.identities, Role::Operator)
             .await
     }
 
-    fn understand(&mut self, request: v1::Request) -> Option<Incoming> {
+    fn decode(&mut self, request: v1::Request) -> Option<Incoming> {
         let (xid, number) = (request.xid, request.write_number);
         let acknowledged = WriteNumber(self.acknowledged);
         let operations = match &request.operation {
@@ -205,11 +206,11 @@ impl Reader {
             Some(v1::request::Operation::MultiRead(multi)) => multi.reads.len(),
             _ => 0,
         };
-        let understood = match self.callers.coordinator.limits().check_operations(operations) {
+        let decoded = match self.context.coordinator.limits().check_operations(operations) {
             Ok(()) => SessionRequest::from_wire(request, self.session).map_err(Error::from),
             Err(error) => Err(error),
         };
-        match understood {
+        match decoded {
             Ok(SessionRequest::Write { number, operation }) => {
                 Some(Incoming::Write { number, acknowledged, operation })
             }
@@ -217,7 +218,7 @@ impl Reader {
                 Some(Incoming::Read { xid, request, consistency })
             }
             Ok(SessionRequest::Auth { xid, scheme, credential }) => {
-                match self.callers.prove(&scheme, &credential) {
+                match self.context.authenticate(&scheme, &credential) {
                     Ok(identities) => Some(match gather(&mut self.identities, &identities) {
                         Ok(()) => Incoming::Identified { xid, identities },
                         Err(error) => Incoming::Refused { xid, error },
@@ -251,7 +252,7 @@ struct Writer {
     greeting: Option<v1::server_frame::Greeting>,
     outbox: OutboxReader,
     delivery: Histogram,
-    answers: Answers,
+    responses: ResponseCounters,
     _reader: TaskGuard,
     _connection: ConnectionGuard,
 }
@@ -267,7 +268,7 @@ impl Writer {
             return Ok(None);
         }
         let _timer = self.delivery.start_timer();
-        taken.iter().for_each(|outgoing| self.answers.note(outgoing));
+        taken.iter().for_each(|outgoing| self.responses.record(outgoing));
         let messages = taken.into_iter().map(message).collect();
         Ok(Some(v1::ServerFrame { greeting: None, messages }))
     }
@@ -279,12 +280,12 @@ fn message(outgoing: Outgoing) -> v1::ServerMessage {
         Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
         Outgoing::Event(event) => (&event).into(),
         Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
-            let answer = v1::HeartbeatAnswer {
+            let response = v1::HeartbeatAnswer {
                 sequence,
                 zxid: zxid.0,
                 delivered_through: Some(delivered_through.into()),
             };
-            v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(answer)) }
+            v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(response)) }
         }
     }
 }

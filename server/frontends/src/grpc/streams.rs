@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use super::caller::refused;
+use super::caller::to_status;
 use super::counting::methods;
 use quorate_coordination::Coordinator;
 use quorate_coordination::serving::StaleReason;
@@ -85,7 +85,7 @@ where
         let (coordinator, response) = (self.layer.coordinator.clone(), self.inner.call(request));
         Either::Right(Box::pin(async move {
             if let Err(error) = coordinator.ensure_serving().await {
-                return Ok(refused(error).into_http());
+                return Ok(to_status(error).into_http());
             }
             let stale = Some(async move { coordinator.until_stale().await }.boxed());
             Ok(response.await?.map(|body| Body::new(GuardedBody { body, stale })))
@@ -114,7 +114,7 @@ impl http_body::Body for GuardedBody {
         };
         (self.stale, self.body) = (None, Body::empty());
         let mut trailers = http::HeaderMap::new();
-        let added = refused(quorate_core::error::Error::from(reason)).add_header(&mut trailers);
+        let added = to_status(quorate_core::error::Error::from(reason)).add_header(&mut trailers);
         Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 

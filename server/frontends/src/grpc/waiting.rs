@@ -11,26 +11,22 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 
-use super::refusing::{only_welcome, refuse_others};
+use super::refusing::{reject_plaintext, reject_unrouted};
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::Socket;
 
-/// Rejects every call with a retryable error, and reports NOT_SERVING to health checks, until `is_part`
+/// Rejects every call with a retryable error, and reports NOT_SERVING to health checks, until `joined`
 /// signals that the member has joined. Connected clients then get GOAWAY, and reconnect to the real services.
-pub async fn refuse(
-    arrivals: BoxStream<'static, Socket>,
-    switch: PeerSwitch,
-    is_part: oneshot::Receiver<()>,
-) {
+pub async fn refuse(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joined: oneshot::Receiver<()>) {
     let (mut health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status("", ServingStatus::NotServing).await;
     let health_alone = Routes::new(health_service).into_axum_router();
     let why = move || Error::new(ErrorKind::Unavailable, switch.waits_for());
-    let routes = refuse_others(health_alone, why);
-    let clients = only_welcome(arrivals);
+    let routes = reject_unrouted(health_alone, why);
+    let clients = reject_plaintext(incoming);
     let ended = async move {
         // A dropped sender has the same effect.
-        let _ = is_part.await;
+        let _ = joined.await;
         // Graceful shutdown waits for open calls, so end the health watch streams, which would otherwise
         // never finish.
         health.clear_service_status("").await;

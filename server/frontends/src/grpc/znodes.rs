@@ -17,29 +17,29 @@ use quorate_proto::v1::watch_response::News;
 use tonic::{Request, Response, Status};
 
 use super::apart::{Streamed, streaming};
-use super::caller::{Callers, refused};
+use super::caller::{ServiceContext, to_status};
 use quorate_coordination::outbox::Outgoing;
 use quorate_coordination::watcher::Watcher;
 
 /// Maximum number of children in one `List` message.
-const LIST_MESSAGE: usize = 1000;
+const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
 /// An idle watch reports its position this often, even if it has not advanced. `quorate watch` treats a
 /// member that sends nothing as unreachable.
-const QUIET: Duration = Duration::from_secs(1);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of events taken from the watcher at once.
-const EVENTS: usize = 256;
+const EVENT_BATCH_MAX: usize = 256;
 
 /// The `Znodes` service.
 #[derive(Debug)]
-pub struct ZnodesDoor {
-    callers: Callers,
+pub struct ZnodesService {
+    context: ServiceContext,
 }
 
-impl ZnodesDoor {
-    pub fn new(callers: Callers) -> ZnodesDoor {
-        ZnodesDoor { callers }
+impl ZnodesService {
+    pub fn new(context: ServiceContext) -> ZnodesService {
+        ZnodesService { context }
     }
 
     async fn write(
@@ -49,8 +49,9 @@ impl ZnodesDoor {
         request: Option<v1::RequestId>,
     ) -> Result<(WriteResult, Zxid), Status> {
         let request: Option<RequestId> = request.map(TryInto::try_into).transpose().map_err(wire)?;
-        let reply = self.callers.coordinator.write(identities, operation, request).await.map_err(refused)?;
-        Ok((reply.result.map_err(refused)?, reply.zxid))
+        let reply =
+            self.context.coordinator.write(identities, operation, request).await.map_err(to_status)?;
+        Ok((reply.result.map_err(to_status)?, reply.zxid))
     }
 
     async fn read(
@@ -60,18 +61,19 @@ impl ZnodesDoor {
         consistency: Option<v1::Consistency>,
     ) -> Result<(ReadResult, Zxid), Status> {
         let consistency = consistency_or_default(consistency).map_err(wire)?;
-        let reply = self.callers.coordinator.read(identities, request, consistency).await.map_err(refused)?;
-        Ok((reply.result.map_err(refused)?, reply.zxid))
+        let reply =
+            self.context.coordinator.read(identities, request, consistency).await.map_err(to_status)?;
+        Ok((reply.result.map_err(to_status)?, reply.zxid))
     }
 }
 
 #[tonic::async_trait]
-impl v1::znodes_server::Znodes for ZnodesDoor {
+impl v1::znodes_server::Znodes for ZnodesService {
     async fn create(
         &self,
         request: Request<v1::CreateRequest>,
     ) -> Result<Response<v1::CreateResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let create = Create {
             path: message.path,
             data: message.data,
@@ -90,7 +92,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
         &self,
         request: Request<v1::DeleteRequest>,
     ) -> Result<Response<v1::DeleteResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let (path, version) = (message.path, expected_version(message.version));
         let operation = match message.recursive {
             true => Operation::DeleteRecursive { path, version, limit: delete_limit(message.limit) },
@@ -106,7 +108,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
     }
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::Get { path: message.path, watch: None };
         match self.read(&identities, &read, message.consistency).await? {
             (ReadResult::Data { data, stat }, zxid) => {
@@ -120,21 +122,22 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
         &self,
         request: Request<v1::ExistsRequest>,
     ) -> Result<Response<v1::ExistsResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::Exists { path: message.path, watch: None };
         let consistency = consistency_or_default(message.consistency).map_err(wire)?;
-        let reply = self.callers.coordinator.read(&identities, &read, consistency).await.map_err(refused)?;
+        let reply =
+            self.context.coordinator.read(&identities, &read, consistency).await.map_err(to_status)?;
         let stat = match reply.result {
             Ok(ReadResult::Exists(stat)) => Some(stat.into()),
             Err(error) if error.kind == ErrorKind::NoNode => None,
             Ok(other) => return Err(unexpected(&other)),
-            Err(error) => return Err(refused(error)),
+            Err(error) => return Err(to_status(error)),
         };
         Ok(Response::new(v1::ExistsResponse { stat, zxid: reply.zxid.0 }))
     }
 
     async fn set(&self, request: Request<v1::SetRequest>) -> Result<Response<v1::SetResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let operation = Operation::SetData {
             path: message.path,
             data: message.data,
@@ -151,7 +154,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
     type ListStream = Streamed<v1::ListResponse>;
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::List {
             path: message.path,
             after: message.after,
@@ -174,7 +177,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
             is_first = false;
             let mut bytes = 0;
             let mut children = Vec::new();
-            while children.len() < LIST_MESSAGE
+            while children.len() < LIST_MESSAGE_CHILDREN
                 && let Some(child) = rest.next_if(|child| {
                     bytes += child.name.len() + child.data.as_ref().map_or(0, Bytes::len);
                     children.is_empty() || bytes <= LIST_MESSAGE_BYTES
@@ -192,7 +195,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
         &self,
         request: Request<v1::GetAclRequest>,
     ) -> Result<Response<v1::GetAclResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::GetAcl { path: message.path };
         match self.read(&identities, &read, message.consistency).await? {
             (ReadResult::Acl { acl, stat }, zxid) => Ok(Response::new(v1::GetAclResponse {
@@ -208,7 +211,7 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
         &self,
         request: Request<v1::SetAclRequest>,
     ) -> Result<Response<v1::SetAclResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let operation = Operation::SetAcl {
             path: message.path,
             acl: acl_or_open(message.acl).map_err(wire)?,
@@ -223,9 +226,9 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
     }
 
     async fn multi(&self, request: Request<v1::MultiRequest>) -> Result<Response<v1::MultiResponse>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
-        let limits = self.callers.coordinator.limits();
-        limits.check_operations(message.operations.len()).map_err(refused)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let limits = self.context.coordinator.limits();
+        limits.check_operations(message.operations.len()).map_err(to_status)?;
         let operations = multi_operations(message.operations).map_err(wire)?;
         match self.write(identities, Operation::Multi(operations), message.request_id).await? {
             (WriteResult::Multi(results), zxid) => Ok(Response::new(v1::MultiResponse {
@@ -247,17 +250,17 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
     type WatchStream = Streamed<v1::WatchResponse>;
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (message, identities) = self.callers.open(request, |message| &message.credentials)?;
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let kind = watch_kind(message.kind).map_err(wire)?;
         let since: Option<Position> = message.since.map(Into::into);
-        let coordinator = &self.callers.coordinator;
-        coordinator.limits().check_path(&message.path).map_err(refused)?;
+        let coordinator = &self.context.coordinator;
+        coordinator.limits().check_path(&message.path).map_err(to_status)?;
         // A watch without a position must not replay writes that were acknowledged before the call. A watch
         // with a position must not start on a member that has not reached it.
         let freshness = since.map_or(Consistency::Linearizable, |since| Consistency::AtLeast(since.zxid));
-        coordinator.wait_fresh(freshness).await.map_err(refused)?;
+        coordinator.wait_fresh(freshness).await.map_err(to_status)?;
         let watcher = Watcher::new(coordinator, identities);
-        let mut watching = Watching { watcher, started: None, is_one_shot: kind.is_one_shot() };
+        let mut watch_state = WatchState { watcher, started: None, is_one_shot: kind.is_one_shot() };
         let add = ReadRequest::AddWatch {
             id: WatchId(0),
             path: message.path,
@@ -265,17 +268,17 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
             since,
             with_value: message.with_value,
         };
-        let zxid = watching.watcher.add(&add).map_err(refused)?;
-        watching.started = Some(since.unwrap_or(Position::after(zxid)));
-        let news = futures_util::stream::unfold(Some((watching, Vec::new())), |state| async move {
-            let (mut watching, mut waiting) = state?;
-            match watching.next(&mut waiting).await {
+        let zxid = watch_state.watcher.add(&add).map_err(to_status)?;
+        watch_state.started = Some(since.unwrap_or(Position::after(zxid)));
+        let news = futures_util::stream::unfold(Some((watch_state, Vec::new())), |state| async move {
+            let (mut watch_state, mut waiting) = state?;
+            match watch_state.next(&mut waiting).await {
                 Ok(news) => {
-                    let is_last = watching.is_one_shot && matches!(news, News::Event(_));
-                    let rest = (!is_last).then_some((watching, waiting));
+                    let is_last = watch_state.is_one_shot && matches!(news, News::Event(_));
+                    let rest = (!is_last).then_some((watch_state, waiting));
                     Some((Ok(v1::WatchResponse { news: Some(news) }), rest))
                 }
-                Err(reason) => Some((Err(refused(reason)), None)),
+                Err(reason) => Some((Err(to_status(reason)), None)),
             }
         });
         Ok(streaming(news))
@@ -283,14 +286,14 @@ impl v1::znodes_server::Znodes for ZnodesDoor {
 }
 
 /// The state of one `Watch` stream. Dropping it removes the watch.
-struct Watching {
+struct WatchState {
     watcher: Watcher,
     started: Option<Position>,
     /// The stream ends after the first event.
     is_one_shot: bool,
 }
 
-impl Watching {
+impl WatchState {
     /// Returns the next notification. `waiting` buffers events that were taken but not yet sent, newest
     /// first.
     async fn next(&mut self, waiting: &mut Vec<Outgoing>) -> Result<News, Error> {
@@ -304,7 +307,7 @@ impl Watching {
                 }
                 continue;
             }
-            match tokio::time::timeout(QUIET, self.watcher.take(EVENTS)).await {
+            match tokio::time::timeout(PROGRESS_INTERVAL, self.watcher.take(EVENT_BATCH_MAX)).await {
                 Ok(taken) => {
                     *waiting = taken?;
                     waiting.reverse();
@@ -323,7 +326,7 @@ impl Watching {
 }
 
 fn wire(error: WireError) -> Status {
-    refused(error)
+    to_status(error)
 }
 
 fn unexpected(result: &impl std::fmt::Debug) -> Status {

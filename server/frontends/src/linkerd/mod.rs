@@ -32,49 +32,49 @@ use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
 use self::names::Target;
-use self::policies::{Way, outbound};
-use crate::grpc::caller::{Callers, refused};
+use self::policies::{CallTarget, outbound};
+use crate::grpc::caller::{ServiceContext, to_status};
 
 /// The weight that Linkerd's own control plane sends for an endpoint of weight 1.
 const WEIGHT: u32 = 10_000;
 
 /// Implements the `Destination` and `OutboundPolicies` gRPC services. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct LinkerdDoor {
-    callers: Callers,
+pub struct LinkerdService {
+    context: ServiceContext,
 }
 
 /// The addresses of the serving instances, with their weights.
 type Endpoints = BTreeMap<SocketAddr, u32>;
 
 /// One proxy's subscription to a service.
-struct Followed {
-    door: LinkerdDoor,
+struct Subscription {
+    frontend: LinkerdService,
     name: ServiceName,
     identities: Vec<Identity>,
     services: watch::Receiver<Arc<Service>>,
 }
 
-impl LinkerdDoor {
-    pub fn new(callers: Callers) -> LinkerdDoor {
-        LinkerdDoor { callers }
+impl LinkerdService {
+    pub fn new(context: ServiceContext) -> LinkerdService {
+        LinkerdService { context }
     }
 
     /// Subscribes to changes of a service. An unknown service is treated as having no instances yet.
-    fn follow(&self, name: ServiceName, identities: Vec<Identity>) -> Followed {
-        let services = self.callers.discovery.follow_service(&name);
-        Followed { door: self.clone(), name, identities, services }
+    fn follow(&self, name: ServiceName, identities: Vec<Identity>) -> Subscription {
+        let services = self.context.discovery.follow_service(&name);
+        Subscription { frontend: self.clone(), name, identities, services }
     }
 
     /// Waits until this member's registry is up to date. An empty response from a lagging member would stop
     /// traffic.
     async fn wait_current(&self) -> Result<(), Status> {
-        let waited = self.callers.discovery.wait_directory(Consistency::Linearizable).await;
-        waited.map(drop).map_err(refused)
+        let waited = self.context.discovery.wait_directory(Consistency::Linearizable).await;
+        waited.map(drop).map_err(to_status)
     }
 
     fn policy(&self, name: &ServiceName, identities: &[Identity]) -> Policy {
-        let discovery = &self.callers.discovery;
+        let discovery = &self.context.discovery;
         match discovery.may_read_policy(name, identities) {
             true => discovery.service(name).policy(),
             false => Policy::default(),
@@ -83,7 +83,7 @@ impl LinkerdDoor {
 
     /// Returns the service and weight of the instance at `address`, if the caller may read that instance.
     fn instance_at(&self, address: SocketAddr, identities: &[Identity]) -> Option<(ServiceName, u32)> {
-        let discovery = &self.callers.discovery;
+        let discovery = &self.context.discovery;
         discovery.services().into_iter().find_map(|service| {
             let policy = self.policy(service.name(), identities);
             let entries = discovery.visible(service.name(), service.entries(), identities);
@@ -96,41 +96,42 @@ impl LinkerdDoor {
 
     /// Resolves a target to a service or a single instance. Returns `None` for an address with no registered
     /// instance.
-    fn way(&self, target: Target, path: &str, identities: &[Identity]) -> Option<Way> {
+    fn call_target(&self, target: Target, path: &str, identities: &[Identity]) -> Option<CallTarget> {
         match target {
-            Target::Service(name) => Some(Way::Service(name, path.to_owned())),
+            Target::Service(name) => Some(CallTarget::Service(name, path.to_owned())),
             Target::Address(address) => {
                 let (name, weight) = self.instance_at(address, identities)?;
-                Some(Way::Instance(name, Box::new(weighted(address, weight))))
+                Some(CallTarget::Instance(name, Box::new(weighted(address, weight))))
             }
         }
     }
 
-    fn outbound(&self, request: Request<TrafficSpec>) -> Result<(Way, Vec<Identity>), Status> {
-        let (asked, identities) = self.callers.open(request, |_| &[])?;
-        let (target, path) = match asked.target {
+    fn outbound(&self, request: Request<TrafficSpec>) -> Result<(CallTarget, Vec<Identity>), Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let (target, path) = match message.target {
             Some(traffic_spec::Target::Authority(authority)) => {
-                (Target::parse(&authority).map_err(refused)?, authority)
+                (Target::parse(&authority).map_err(to_status)?, authority)
             }
             Some(traffic_spec::Target::Addr(address)) => {
                 let address = address_of(&address)?;
                 (Target::Address(address), address.to_string())
             }
-            None => return Err(refused(Error::new(ErrorKind::BadArguments, "target is missing"))),
+            None => return Err(to_status(Error::new(ErrorKind::BadArguments, "target is missing"))),
         };
         // On NOT_FOUND, the proxy falls back to the destination profile.
-        let way = self.way(target, &path, &identities);
-        way.map(|way| (way, identities))
+        let call_target = self.call_target(target, &path, &identities);
+        call_target
+            .map(|call_target| (call_target, identities))
             .ok_or_else(|| Status::not_found(format!("no instance is registered at {path}")))
     }
 }
 
-impl Followed {
+impl Subscription {
     /// Returns the endpoints of the nearest serving instances.
     fn endpoints(&mut self) -> Endpoints {
         let service = self.services.borrow_and_update().clone();
-        let discovery = &self.door.callers.discovery;
-        let policy = self.door.policy(&self.name, &self.identities);
+        let discovery = &self.frontend.context.discovery;
+        let policy = self.frontend.policy(&self.name, &self.identities);
         let seen = discovery.visible(&self.name, service.entries(), &self.identities);
         let tiers = serving(&service, &policy, &Locale::default(), seen);
         let nearest = tiers.into_iter().next().unwrap_or_default();
@@ -140,35 +141,35 @@ impl Followed {
 
     /// Compares the current endpoints with those already sent. Returns the endpoints that the proxy will have
     /// after the next update, and that update, or `None` if nothing changed.
-    fn change(&mut self, told: Option<&Endpoints>) -> (Endpoints, Option<Change>) {
+    fn change(&mut self, sent: Option<&Endpoints>) -> (Endpoints, Option<Change>) {
         let now = self.endpoints();
-        let Some(told) = told else {
-            let change = if now.is_empty() { none() } else { self.add(now.clone()) };
+        let Some(sent) = sent else {
+            let change = if now.is_empty() { no_endpoints() } else { self.add(now.clone()) };
             return (now, Some(change));
         };
-        let is_same = |(address, weight): &(&SocketAddr, &u32)| told.get(address) == Some(weight);
+        let is_same = |(address, weight): &(&SocketAddr, &u32)| sent.get(address) == Some(weight);
         let new: Endpoints =
             now.iter().filter(|one| !is_same(one)).map(|(address, weight)| (*address, *weight)).collect();
-        let gone: Vec<TcpAddress> = told
+        let gone: Vec<TcpAddress> = sent
             .keys()
             .filter(|address| !now.contains_key(address))
             .map(|address| (*address).into())
             .collect();
         let change = match (new.is_empty(), gone.is_empty()) {
             (true, true) => None,
-            _ if now.is_empty() => Some(none()),
+            _ if now.is_empty() => Some(no_endpoints()),
             (false, _) => Some(self.add(new)),
             (true, false) => Some(Change::Remove(AddrSet { addrs: gone })),
         };
         // Additions are sent first. Removed endpoints stay in the returned set, so that the next call reports
         // their removal.
-        let said = match &change {
+        let next_sent = match &change {
             Some(Change::Add(_)) => {
-                told.iter().chain(&now).map(|(address, weight)| (*address, *weight)).collect()
+                sent.iter().chain(&now).map(|(address, weight)| (*address, *weight)).collect()
             }
             _ => now,
         };
-        (said, change)
+        (next_sent, change)
     }
 
     fn add(&self, endpoints: Endpoints) -> Change {
@@ -181,7 +182,7 @@ impl Followed {
 
 /// Builds the update for a service without instances. It sets `exists`, because the proxy would otherwise
 /// fall back to DNS.
-fn none() -> Change {
+fn no_endpoints() -> Change {
     Change::NoEndpoints(NoEndpoints { exists: true })
 }
 
@@ -205,34 +206,37 @@ fn address_of(address: &TcpAddress) -> Result<SocketAddr, Status> {
     let port = u16::try_from(address.port).ok();
     let both = ip.zip(port).map(SocketAddr::from);
     both.ok_or_else(|| {
-        refused(Error::new(ErrorKind::BadArguments, "target.addr: not a valid IP address and port"))
+        to_status(Error::new(ErrorKind::BadArguments, "target.addr: not a valid IP address and port"))
     })
 }
 
 #[tonic::async_trait]
-impl Destination for LinkerdDoor {
+impl Destination for LinkerdService {
     type GetStream = BoxStream<'static, Result<Update, Status>>;
 
     async fn get(&self, request: Request<GetDestination>) -> Result<Response<Self::GetStream>, Status> {
-        let (asked, identities) = self.callers.open(request, |_| &[])?;
-        let Target::Service(name) = Target::parse(&asked.path).map_err(refused)? else {
-            let detail = format!("path: {:?} is an address, not a service name; use GetProfile", asked.path);
-            return Err(refused(Error::new(ErrorKind::BadArguments, detail)));
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let Target::Service(name) = Target::parse(&message.path).map_err(to_status)? else {
+            let detail =
+                format!("path: {:?} is an address, not a service name; use GetProfile", message.path);
+            return Err(to_status(Error::new(ErrorKind::BadArguments, detail)));
         };
         self.wait_current().await?;
-        let followed = self.follow(name, identities);
-        let changes =
-            unfold((followed, None), |(mut followed, mut told): (Followed, Option<Endpoints>)| async move {
+        let subscription = self.follow(name, identities);
+        let changes = unfold(
+            (subscription, None),
+            |(mut subscription, mut sent): (Subscription, Option<Endpoints>)| async move {
                 loop {
-                    let (said, change) = followed.change(told.as_ref());
-                    told = Some(said);
+                    let (next_sent, change) = subscription.change(sent.as_ref());
+                    sent = Some(next_sent);
                     if let Some(change) = change {
-                        return Some((Ok(Update { update: Some(change) }), (followed, told)));
+                        return Some((Ok(Update { update: Some(change) }), (subscription, sent)));
                     }
                     // The channel closes when the member shuts down.
-                    followed.services.changed().await.ok()?;
+                    subscription.services.changed().await.ok()?;
                 }
-            });
+            },
+        );
         Ok(Response::new(Box::pin(changes)))
     }
 
@@ -242,59 +246,64 @@ impl Destination for LinkerdDoor {
         &self,
         request: Request<GetDestination>,
     ) -> Result<Response<Self::GetProfileStream>, Status> {
-        let (asked, identities) = self.callers.open(request, |_| &[])?;
-        let target = Target::parse(&asked.path).map_err(refused)?;
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let target = Target::parse(&message.path).map_err(to_status)?;
         self.wait_current().await?;
-        let profile = match self.way(target, &asked.path, &identities) {
-            Some(Way::Service(name, _)) => DestinationProfile {
+        let profile = match self.call_target(target, &message.path, &identities) {
+            Some(CallTarget::Service(name, _)) => DestinationProfile {
                 fully_qualified_name: format!("{}.{}.svc", name.service(), name.namespace()),
                 ..DestinationProfile::default()
             },
-            Some(Way::Instance(_, address)) => {
+            Some(CallTarget::Instance(_, address)) => {
                 DestinationProfile { endpoint: Some(*address), ..DestinationProfile::default() }
             }
             None => DestinationProfile::default(),
         };
         // The profile never changes, but keep the stream open: the proxy treats its end as an error.
-        let stays = futures_util::StreamExt::chain(
+        let open_stream = futures_util::StreamExt::chain(
             futures_util::stream::once(async { Ok(profile) }),
             futures_util::stream::pending(),
         );
-        Ok(Response::new(Box::pin(stays)))
+        Ok(Response::new(Box::pin(open_stream)))
     }
 }
 
 #[tonic::async_trait]
-impl OutboundPolicies for LinkerdDoor {
+impl OutboundPolicies for LinkerdService {
     async fn get(&self, request: Request<TrafficSpec>) -> Result<Response<OutboundPolicy>, Status> {
         self.wait_current().await?;
-        let (way, identities) = self.outbound(request)?;
-        let (Way::Service(name, _) | Way::Instance(name, _)) = &way;
-        Ok(Response::new(outbound(&way, &self.policy(name, &identities))))
+        let (call_target, identities) = self.outbound(request)?;
+        let (CallTarget::Service(name, _) | CallTarget::Instance(name, _)) = &call_target;
+        Ok(Response::new(outbound(&call_target, &self.policy(name, &identities))))
     }
 
     type WatchStream = BoxStream<'static, Result<OutboundPolicy, Status>>;
 
     async fn watch(&self, request: Request<TrafficSpec>) -> Result<Response<Self::WatchStream>, Status> {
         self.wait_current().await?;
-        let (way, identities) = self.outbound(request)?;
-        let (Way::Service(name, _) | Way::Instance(name, _)) = &way;
-        let followed = self.follow(name.clone(), identities);
-        let policies =
-            unfold((followed, None), move |(mut followed, mut told): (Followed, Option<OutboundPolicy>)| {
-                let way = way.clone();
+        let (call_target, identities) = self.outbound(request)?;
+        let (CallTarget::Service(name, _) | CallTarget::Instance(name, _)) = &call_target;
+        let subscription = self.follow(name.clone(), identities);
+        let policies = unfold(
+            (subscription, None),
+            move |(mut subscription, mut sent): (Subscription, Option<OutboundPolicy>)| {
+                let call_target = call_target.clone();
                 async move {
                     loop {
-                        followed.services.borrow_and_update();
-                        let now = outbound(&way, &followed.door.policy(&followed.name, &followed.identities));
-                        if told.as_ref() != Some(&now) {
-                            told = Some(now.clone());
-                            return Some((Ok(now), (followed, told)));
+                        subscription.services.borrow_and_update();
+                        let now = outbound(
+                            &call_target,
+                            &subscription.frontend.policy(&subscription.name, &subscription.identities),
+                        );
+                        if sent.as_ref() != Some(&now) {
+                            sent = Some(now.clone());
+                            return Some((Ok(now), (subscription, sent)));
                         }
-                        followed.services.changed().await.ok()?;
+                        subscription.services.changed().await.ok()?;
                     }
                 }
-            });
+            },
+        );
         Ok(Response::new(Box::pin(policies)))
     }
 }

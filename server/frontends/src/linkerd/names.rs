@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn proxies_ask_for_services_and_addresses() {
+    fn targets_are_services_or_addresses() {
         let billing = Target::Service("shop/billing".parse().expect("valid name"));
         for name in
             ["billing.shop.svc.cluster.local:8080", "billing.shop.svc.quorate.internal", "billing.shop.svc."]

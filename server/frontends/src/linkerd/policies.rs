@@ -14,15 +14,15 @@ use prost_types::Duration as WireDuration;
 use quorate_core::registry::{Policy, ServiceName};
 
 // These values match the defaults of Linkerd's own control plane.
-const QUEUE: u32 = 100;
-const FAIL_FAST: Duration = Duration::from_secs(3);
-const DETECTION: Duration = Duration::from_secs(10);
-const ROUND_TRIP: Duration = Duration::from_millis(30);
+const QUEUE_CAPACITY: u32 = 100;
+const FAIL_FAST_TIMEOUT: Duration = Duration::from_secs(3);
+const DETECT_TIMEOUT: Duration = Duration::from_secs(10);
+const DEFAULT_RTT: Duration = Duration::from_millis(30);
 const DECAY: Duration = Duration::from_secs(10);
 
 /// Where the proxy should send requests.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Way {
+pub enum CallTarget {
     /// Balance across a service's instances. The string is the path that the proxy passes to
     /// `Destination.Get`.
     Service(ServiceName, String),
@@ -31,10 +31,10 @@ pub enum Way {
 }
 
 /// Builds the outbound policy for calls to a service or one of its instances.
-pub fn outbound(way: &Way, policy: &Policy) -> OutboundPolicy {
-    let (service, kind) = match way {
-        Way::Service(service, path) => (service, backend::Kind::Balancer(balancer(path.clone()))),
-        Way::Instance(service, address) => (service, backend::Kind::Forward((**address).clone())),
+pub fn outbound(call_target: &CallTarget, policy: &Policy) -> OutboundPolicy {
+    let (service, kind) = match call_target {
+        CallTarget::Service(service, path) => (service, backend::Kind::Balancer(balancer(path.clone()))),
+        CallTarget::Instance(service, address) => (service, backend::Kind::Forward((**address).clone())),
     };
     let metadata = Some(Metadata {
         kind: Some(metadata::Kind::Resource(Resource {
@@ -45,12 +45,12 @@ pub fn outbound(way: &Way, policy: &Policy) -> OutboundPolicy {
             ..Resource::default()
         })),
     });
-    let queue = Some(Queue { capacity: QUEUE, failfast_timeout: wire(FAIL_FAST) });
+    let queue = Some(Queue { capacity: QUEUE_CAPACITY, failfast_timeout: wire(FAIL_FAST_TIMEOUT) });
     let backend = Backend { metadata: metadata.clone(), queue, kind: Some(kind) };
     let routes = vec![http(metadata.clone(), backend.clone(), policy)];
     let opaque = Opaque { routes: vec![opaque(metadata.clone(), backend)] };
     let detect = Detect {
-        timeout: wire(DETECTION),
+        timeout: wire(DETECT_TIMEOUT),
         opaque: Some(opaque),
         http1: Some(Http1 { routes: routes.clone(), failure_accrual: None }),
         http2: Some(Http2 { routes, failure_accrual: None }),
@@ -61,7 +61,7 @@ pub fn outbound(way: &Way, policy: &Policy) -> OutboundPolicy {
 fn balancer(path: String) -> BalanceP2c {
     let get = endpoint_discovery::DestinationGet { path };
     let discovery = EndpointDiscovery { kind: Some(endpoint_discovery::Kind::Dst(get)) };
-    let load = balance_p2c::PeakEwma { default_rtt: wire(ROUND_TRIP), decay: wire(DECAY) };
+    let load = balance_p2c::PeakEwma { default_rtt: wire(DEFAULT_RTT), decay: wire(DECAY) };
     BalanceP2c { discovery: Some(discovery), load: Some(balance_p2c::Load::PeakEwma(load)) }
 }
 

@@ -21,7 +21,7 @@ use quorate_proto::keda;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use crate::grpc::caller::{Callers, refused};
+use crate::grpc::caller::{ServiceContext, to_status};
 
 /// Name of the metric for the total load of all instances, where 1 is one instance at full capacity.
 const LOAD: &str = "quorate-load";
@@ -31,31 +31,35 @@ const WAITING: &str = "quorate-waiting";
 /// target.
 const TARGETS: [(&str, &str, f64); 2] = [(LOAD, "targetLoad", 0.7), (WAITING, "targetWaiting", 10.0)];
 /// How often `StreamIsActive` checks for a change.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The `ExternalScaler` gRPC service. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ScalerDoor {
-    callers: Callers,
+pub struct ScalerService {
+    context: ServiceContext,
 }
 
 /// The current load of a service and its number of waiting requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct Work {
+struct Usage {
     load: f64,
     waiting: f64,
     is_active: bool,
 }
 
-impl ScalerDoor {
-    pub fn new(callers: Callers) -> ScalerDoor {
-        ScalerDoor { callers }
+impl ScalerService {
+    pub fn new(context: ServiceContext) -> ScalerService {
+        ScalerService { context }
     }
 
-    async fn work(&self, metadata: &HashMap<String, String>, identities: &[Identity]) -> Result<Work, Error> {
-        let service = service_in(metadata)?;
-        let target = target_in(metadata, LOAD)?;
-        let discovery = &self.callers.discovery;
+    async fn usage(
+        &self,
+        metadata: &HashMap<String, String>,
+        identities: &[Identity],
+    ) -> Result<Usage, Error> {
+        let service = parse_service(metadata)?;
+        let target = parse_target(metadata, LOAD)?;
+        let discovery = &self.context.discovery;
         discovery.wait_directory(Consistency::Linearizable).await?;
         discovery.check_open(&service, identities)?;
         let waiting = discovery.demand(&service).await? as f64;
@@ -67,12 +71,12 @@ impl ScalerDoor {
         let loads: Vec<f64> =
             serving.map(|one| one.load.map_or(target, |load| f64::from(load) / 1000.0)).collect();
         let is_active = waiting > 0.0 || loads.iter().any(|load| *load > 0.0);
-        Ok(Work { load: loads.iter().sum(), waiting, is_active })
+        Ok(Usage { load: loads.iter().sum(), waiting, is_active })
     }
 }
 
 /// Parses the service name from a trigger's metadata.
-fn service_in(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> {
+fn parse_service(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> {
     let named = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
     if named("service").is_empty() {
         let detail = "the trigger's metadata has no service: set service to NAME or NAMESPACE/NAME";
@@ -85,12 +89,12 @@ fn service_in(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> 
 }
 
 /// Returns the per-instance target of `metric` from a trigger's metadata, or its default.
-fn target_in(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Error> {
-    let Some((_, key, usual)) = TARGETS.iter().find(|(name, ..)| *name == metric) else {
+fn parse_target(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Error> {
+    let Some((_, key, default_target)) = TARGETS.iter().find(|(name, ..)| *name == metric) else {
         let detail = format!("metricName: {metric:?} is neither {LOAD} nor {WAITING}");
         return Err(Error::new(ErrorKind::BadArguments, detail));
     };
-    let Some(text) = metadata.get(*key) else { return Ok(*usual) };
+    let Some(text) = metadata.get(*key) else { return Ok(*default_target) };
     let target = text.trim().parse().ok().filter(|target: &f64| target.is_finite() && *target > 0.0);
     target.ok_or_else(|| {
         Error::new(ErrorKind::BadArguments, format!("{key}: {text:?} is not a positive number"))
@@ -98,14 +102,14 @@ fn target_in(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Er
 }
 
 #[tonic::async_trait]
-impl keda::external_scaler_server::ExternalScaler for ScalerDoor {
+impl keda::external_scaler_server::ExternalScaler for ScalerService {
     async fn is_active(
         &self,
         request: Request<keda::ScaledObjectRef>,
     ) -> Result<Response<keda::IsActiveResponse>, Status> {
-        let (asked, identities) = self.callers.open(request, |_| &[])?;
-        let work = self.work(&asked.scaler_metadata, &identities).await.map_err(refused)?;
-        Ok(Response::new(keda::IsActiveResponse { result: work.is_active }))
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let usage = self.usage(&message.scaler_metadata, &identities).await.map_err(to_status)?;
+        Ok(Response::new(keda::IsActiveResponse { result: usage.is_active }))
     }
 
     type StreamIsActiveStream = BoxStream<'static, Result<keda::IsActiveResponse, Status>>;
@@ -114,25 +118,25 @@ impl keda::external_scaler_server::ExternalScaler for ScalerDoor {
         &self,
         request: Request<keda::ScaledObjectRef>,
     ) -> Result<Response<Self::StreamIsActiveStream>, Status> {
-        let (asked, identities) = self.callers.open(request, |_| &[])?;
-        service_in(&asked.scaler_metadata).map_err(refused)?;
-        let door = self.clone();
-        let changes = unfold(None, move |told: Option<bool>| {
-            let (door, asked, identities) = (door.clone(), asked.clone(), identities.clone());
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        parse_service(&message.scaler_metadata).map_err(to_status)?;
+        let frontend = self.clone();
+        let changes = unfold(None, move |last_sent: Option<bool>| {
+            let (frontend, message, identities) = (frontend.clone(), message.clone(), identities.clone());
             async move {
                 loop {
-                    if told.is_some() {
-                        sleep(LOOK).await;
+                    if last_sent.is_some() {
+                        sleep(POLL_INTERVAL).await;
                     }
-                    match door.work(&asked.scaler_metadata, &identities).await {
-                        Ok(work) if told == Some(work.is_active) => {}
-                        Ok(work) => {
-                            let answer = keda::IsActiveResponse { result: work.is_active };
-                            return Some((Ok(answer), Some(work.is_active)));
+                    match frontend.usage(&message.scaler_metadata, &identities).await {
+                        Ok(usage) if last_sent == Some(usage.is_active) => {}
+                        Ok(usage) => {
+                            let response = keda::IsActiveResponse { result: usage.is_active };
+                            return Some((Ok(response), Some(usage.is_active)));
                         }
                         // Keep the stream open and retry: KEDA keeps the last reported value.
-                        Err(error) if error.kind.is_retryable() => sleep(LOOK).await,
-                        Err(error) => return Some((Err(refused(error)), told)),
+                        Err(error) if error.kind.is_retryable() => sleep(POLL_INTERVAL).await,
+                        Err(error) => return Some((Err(to_status(error)), last_sent)),
                     }
                 }
             }
@@ -145,9 +149,9 @@ impl keda::external_scaler_server::ExternalScaler for ScalerDoor {
         request: Request<keda::ScaledObjectRef>,
     ) -> Result<Response<keda::GetMetricSpecResponse>, Status> {
         let metadata = request.into_inner().scaler_metadata;
-        let specs = TARGETS.iter().map(|(name, _, usual)| {
+        let specs = TARGETS.iter().map(|(name, _, default_target)| {
             // An invalid target is reported by `GetMetrics`, because this method must not fail.
-            let target = target_in(&metadata, name).unwrap_or(*usual);
+            let target = parse_target(&metadata, name).unwrap_or(*default_target);
             let target_size = (target.ceil() as i64).max(1);
             keda::MetricSpec { metric_name: (*name).into(), target_size, target_size_float: target }
         });
@@ -158,13 +162,13 @@ impl keda::external_scaler_server::ExternalScaler for ScalerDoor {
         &self,
         request: Request<keda::GetMetricsRequest>,
     ) -> Result<Response<keda::GetMetricsResponse>, Status> {
-        let (asked, identities) = self.callers.open(request, |_| &[])?;
-        let metadata = asked.scaled_object_ref.unwrap_or_default().scaler_metadata;
-        target_in(&metadata, &asked.metric_name).map_err(refused)?;
-        let work = self.work(&metadata, &identities).await.map_err(refused)?;
-        let value = if asked.metric_name == LOAD { work.load } else { work.waiting };
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let metadata = message.scaled_object_ref.unwrap_or_default().scaler_metadata;
+        parse_target(&metadata, &message.metric_name).map_err(to_status)?;
+        let usage = self.usage(&metadata, &identities).await.map_err(to_status)?;
+        let value = if message.metric_name == LOAD { usage.load } else { usage.waiting };
         let metric_value = keda::MetricValue {
-            metric_name: asked.metric_name,
+            metric_name: message.metric_name,
             metric_value: value.ceil() as i64,
             metric_value_float: value,
         };

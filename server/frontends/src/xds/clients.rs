@@ -14,21 +14,21 @@ use quorate_runtime::metrics::Metrics;
 /// The xDS clients connected to this member. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Clients {
-    known: Arc<Mutex<Known>>,
+    table: Arc<Mutex<ClientTable>>,
     environment: Environment,
     connected: IntGauge,
     refusals: IntCounter,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ClientTable {
     last: u64,
     clients: BTreeMap<u64, v1::XdsClient>,
 }
 
 /// A handle to one client's entry in [`Clients`]. Dropping it removes the entry.
 #[derive(Debug)]
-pub struct Place {
+pub struct ClientHandle {
     clients: Clients,
     number: u64,
 }
@@ -40,7 +40,7 @@ impl Clients {
         let refusals =
             IntCounter::new("quorate_xds_refusals_total", "Responses that xDS clients rejected (NACKs).");
         Clients {
-            known: Arc::default(),
+            table: Arc::default(),
             environment,
             connected: metrics.add(connected),
             refusals: metrics.add(refusals),
@@ -48,64 +48,64 @@ impl Clients {
     }
 
     /// Adds a newly connected client and returns the handle to its entry.
-    pub fn enter(&self, address: Option<SocketAddr>) -> Place {
+    pub fn register(&self, address: Option<SocketAddr>) -> ClientHandle {
         let client = v1::XdsClient {
             address: address.map(|address| address.to_string()).unwrap_or_default(),
             connected_ms: self.environment.wall_clock().0,
             ..Default::default()
         };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.last += 1;
-        let number = known.last;
-        known.clients.insert(number, client);
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        table.last += 1;
+        let number = table.last;
+        table.clients.insert(number, client);
         self.connected.inc();
-        Place { clients: self.clone(), number }
+        ClientHandle { clients: self.clone(), number }
     }
 
     /// Returns all clients, oldest connection first.
     pub fn all(&self) -> Vec<v1::XdsClient> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).clients.values().cloned().collect()
+        self.table.lock().unwrap_or_else(PoisonError::into_inner).clients.values().cloned().collect()
     }
 }
 
-impl Place {
-    fn note(&self, change: impl FnOnce(&mut v1::XdsClient)) {
-        let mut known = self.clients.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(client) = known.clients.get_mut(&self.number) {
+impl ClientHandle {
+    fn update(&self, change: impl FnOnce(&mut v1::XdsClient)) {
+        let mut table = self.clients.table.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(client) = table.clients.get_mut(&self.number) {
             change(client);
         }
     }
 
     /// Records the client's node id and user agent.
     pub fn name(&self, node: &str, program: &str) {
-        self.note(|client| (client.node, client.program) = (node.into(), program.into()));
+        self.update(|client| (client.node, client.program) = (node.into(), program.into()));
     }
 
     /// Records how many resources of type `kind` the client subscribes to.
-    pub fn subscribed(&self, kind: Kind, count: usize) {
-        self.note(|client| _ = client.subscriptions.insert(kind.name().into(), count as u64));
+    pub fn record_subscriptions(&self, kind: Kind, count: usize) {
+        self.update(|client| _ = client.subscriptions.insert(kind.name().into(), count as u64));
     }
 
     /// Records that `count` instances were omitted from resource `name`. Clients accept only IP addresses,
     /// not host names.
     pub fn left_out(&self, name: &str, count: usize) {
-        self.note(|client| _ = client.left_out.insert(name.into(), count as u64));
+        self.update(|client| _ = client.left_out.insert(name.into(), count as u64));
     }
 
     /// Records an ACK, and clears any earlier NACK for this resource type.
-    pub fn accepted(&self, kind: Kind) {
+    pub fn record_ack(&self, kind: Kind) {
         let now = self.clients.environment.wall_clock().0;
-        self.note(|client| {
+        self.update(|client| {
             client.accepted_ms = Some(now);
             client.refusals.remove(kind.name());
         });
     }
 
     /// Records and logs a NACK, with the client's error message.
-    pub fn refused(&self, kind: Kind, why: &str) {
+    pub fn record_nack(&self, kind: Kind, why: &str) {
         self.clients.refusals.inc();
         let why: String = why.chars().take(1000).collect();
-        self.note(|client| {
+        self.update(|client| {
             tracing::warn!(
                 node = client.node,
                 address = client.address,
@@ -117,9 +117,9 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ClientHandle {
     fn drop(&mut self) {
-        self.clients.known.lock().unwrap_or_else(PoisonError::into_inner).clients.remove(&self.number);
+        self.clients.table.lock().unwrap_or_else(PoisonError::into_inner).clients.remove(&self.number);
         self.clients.connected.dec();
     }
 }

@@ -26,21 +26,21 @@ use quorate_proto::xds;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::clients::Clients;
-use self::stream::{Delta, Variant, Whole, XdsStream};
+use self::stream::{Delta, StateOfTheWorld, Variant, XdsStream};
 use crate::grpc::apart::{Streamed, streaming};
-use crate::grpc::caller::{Callers, caller_of, credentials_in, refused};
+use crate::grpc::caller::{ServiceContext, caller_of, header_credentials, to_status};
 
 /// The Aggregated Discovery Service (ADS). Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct XdsDoor {
-    callers: Callers,
+pub struct XdsService {
+    context: ServiceContext,
     clients: Clients,
 }
 
-impl XdsDoor {
+impl XdsService {
     /// Creates the service. Connected clients are recorded in `clients`.
-    pub fn new(callers: Callers, clients: Clients) -> XdsDoor {
-        XdsDoor { callers, clients }
+    pub fn new(context: ServiceContext, clients: Clients) -> XdsService {
+        XdsService { context, clients }
     }
 
     async fn open<V: Variant>(
@@ -48,34 +48,34 @@ impl XdsDoor {
         request: Request<Streaming<V::Request>>,
     ) -> Result<Response<Streamed<V::Response>>, Status> {
         let caller = caller_of(&request);
-        let proofs = credentials_in(request.metadata()).map_err(refused)?;
-        let identities = self.callers.identities(&caller, &proofs).map_err(refused)?;
-        let discovery = self.callers.discovery.clone();
+        let presented = header_credentials(request.metadata()).map_err(to_status)?;
+        let identities = self.context.identities(&caller, &presented).map_err(to_status)?;
+        let discovery = self.context.discovery.clone();
         // Fail if this member cannot catch up: an empty response would make the client stop sending traffic.
-        discovery.wait_directory(Consistency::Linearizable).await.map_err(refused)?;
-        let client = self.clients.enter(caller.address);
+        discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
+        let client = self.clients.register(caller.address);
         let stream = XdsStream::<V>::new(discovery, identities, client, request.into_inner());
-        let answers = unfold(Some(stream), |stream| async move {
+        let responses = unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
             match stream.next().await {
-                Ok(Some(answer)) => Some((Ok(answer), Some(stream))),
+                Ok(Some(response)) => Some((Ok(response), Some(stream))),
                 Ok(None) => None,
                 Err(status) => Some((Err(status), None)),
             }
         });
-        Ok(streaming(answers))
+        Ok(streaming(responses))
     }
 }
 
 #[tonic::async_trait]
-impl xds::aggregated_discovery_service_server::AggregatedDiscoveryService for XdsDoor {
+impl xds::aggregated_discovery_service_server::AggregatedDiscoveryService for XdsService {
     type StreamAggregatedResourcesStream = Streamed<xds::DiscoveryResponse>;
 
     async fn stream_aggregated_resources(
         &self,
         request: Request<Streaming<xds::DiscoveryRequest>>,
     ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
-        self.open::<Whole>(request).await
+        self.open::<StateOfTheWorld>(request).await
     }
 
     type DeltaAggregatedResourcesStream = Streamed<xds::DeltaDiscoveryResponse>;

@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_mean_services_and_releases() {
+    fn names_parse_as_services_and_releases() {
         for name in ["billing", "shop/billing", "shop/billing@2.0/x@y", "billing@"] {
             assert_eq!(Part::parse(name).expect("valid name").to_string(), name);
         }

@@ -21,7 +21,7 @@ use super::names::{ALL_ROUTES, Part};
 pub const KEY_HEADER: &str = "quorate-key";
 /// Circuit breaker limit on a client's in-flight requests to a service. It is set explicitly because clients
 /// default to 1,024.
-const UNDER_WAY_MAX: u32 = 1_000_000;
+const IN_FLIGHT_MAX: u32 = 1_000_000;
 /// Failure percentage at which gRPC clients eject an endpoint. They do not support ejection by consecutive
 /// failures.
 const FAILURE_PERCENT: u32 = 50;
@@ -70,14 +70,14 @@ impl Kind {
 
     /// Returns whether a state-of-the-world response must contain all resources of this type, so that an
     /// absent resource counts as deleted.
-    pub fn is_told_whole(self) -> bool {
+    pub fn requires_full_state(self) -> bool {
         matches!(self, Kind::Cluster | Kind::Listener)
     }
 }
 
 /// The properties of a client that affect the resources built for it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Audience {
+pub struct ClientInfo {
     /// True for Envoy, false for a proxyless gRPC client.
     pub is_envoy: bool,
     /// The client's location, for locality-aware routing.
@@ -85,7 +85,7 @@ pub struct Audience {
 }
 
 /// A service, restricted to what one client may read.
-pub struct Seen<'a> {
+pub struct ServiceView<'a> {
     /// The unfiltered service.
     pub service: &'a Service,
     /// The instances that the client may read.
@@ -94,7 +94,7 @@ pub struct Seen<'a> {
     pub policy: Policy,
 }
 
-impl Seen<'_> {
+impl ServiceView<'_> {
     /// Returns the releases in the traffic split that have usable instances, with their weights. An empty
     /// result means that traffic is not split.
     pub fn releases(&self) -> Vec<(&str, u32)> {
@@ -129,7 +129,7 @@ fn seconds(milliseconds: u32) -> prost_types::Duration {
     }
 }
 
-fn on_this_stream() -> Option<xds::ConfigSource> {
+fn ads_source() -> Option<xds::ConfigSource> {
     Some(xds::ConfigSource { ads: Some(xds::Empty {}), resource_api_version: xds::ApiVersion::V3.into() })
 }
 
@@ -138,7 +138,7 @@ pub fn listener(name: &str, service: &ServiceName) -> xds::Listener {
     let router = any("envoy.extensions.filters.http.router.v3.Router", &xds::Empty {});
     let manager = xds::HttpConnectionManager {
         stat_prefix: service.to_string(),
-        rds: Some(xds::Rds { config_source: on_this_stream(), route_config_name: service.to_string() }),
+        rds: Some(xds::Rds { config_source: ads_source(), route_config_name: service.to_string() }),
         http_filters: vec![xds::HttpFilter { name: "router".into(), typed_config: Some(router) }],
     };
     let url = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
@@ -147,7 +147,7 @@ pub fn listener(name: &str, service: &ServiceName) -> xds::Listener {
 }
 
 /// Builds the route configuration for one service.
-pub fn route(seen: &Seen<'_>) -> xds::RouteConfiguration {
+pub fn route(seen: &ServiceView<'_>) -> xds::RouteConfiguration {
     xds::RouteConfiguration {
         name: seen.service.name().to_string(),
         virtual_hosts: vec![host(seen, vec!["*".into()])],
@@ -157,8 +157,8 @@ pub fn route(seen: &Seen<'_>) -> xds::RouteConfiguration {
 
 /// Builds the route configuration for all given services, matched by the request's host: `billing` or
 /// `billing.shop`.
-pub fn routes<'a>(all: impl IntoIterator<Item = Seen<'a>>) -> xds::RouteConfiguration {
-    let host = |seen: Seen<'_>| {
+pub fn routes<'a>(all: impl IntoIterator<Item = ServiceView<'a>>) -> xds::RouteConfiguration {
+    let host = |seen: ServiceView<'_>| {
         let name = seen.service.name();
         let mut domains = vec![format!("{}.{}", name.service(), name.namespace())];
         if name.to_string() == name.service() {
@@ -173,7 +173,7 @@ pub fn routes<'a>(all: impl IntoIterator<Item = Seen<'a>>) -> xds::RouteConfigur
     }
 }
 
-fn host(seen: &Seen<'_>, domains: Vec<String>) -> xds::VirtualHost {
+fn host(seen: &ServiceView<'_>, domains: Vec<String>) -> xds::VirtualHost {
     use xds::route_action::ClusterSpecifier;
     let (policy, name) = (&seen.policy, seen.service.name().to_string());
     let releases = seen.releases();
@@ -223,7 +223,7 @@ fn host(seen: &Seen<'_>, domains: Vec<String>) -> xds::VirtualHost {
 }
 
 /// Builds the cluster resource for a service, or for one of its releases.
-pub fn cluster(seen: &Seen<'_>, part: &Part, audience: &Audience) -> xds::Cluster {
+pub fn cluster(seen: &ServiceView<'_>, part: &Part, client_info: &ClientInfo) -> xds::Cluster {
     let (policy, name) = (&seen.policy, part.to_string());
     let protocol = xds::HttpProtocolOptions {
         use_downstream_protocol_config: Some(xds::DownstreamProtocol {
@@ -235,29 +235,29 @@ pub fn cluster(seen: &Seen<'_>, part: &Part, audience: &Audience) -> xds::Cluste
     let mut cluster = xds::Cluster {
         r#type: xds::DiscoveryType::Eds.into(),
         eds_cluster_config: Some(xds::EdsClusterConfig {
-            eds_config: on_this_stream(),
+            eds_config: ads_source(),
             service_name: name.clone(),
         }),
         name,
         connect_timeout: Some(seconds(5_000)),
         circuit_breakers: Some(xds::CircuitBreakers {
             thresholds: vec![xds::Thresholds {
-                max_connections: Some(UNDER_WAY_MAX),
-                max_pending_requests: Some(UNDER_WAY_MAX),
-                max_requests: Some(UNDER_WAY_MAX),
-                max_retries: Some(UNDER_WAY_MAX),
+                max_connections: Some(IN_FLIGHT_MAX),
+                max_pending_requests: Some(IN_FLIGHT_MAX),
+                max_requests: Some(IN_FLIGHT_MAX),
+                max_retries: Some(IN_FLIGHT_MAX),
             }],
         }),
-        outlier_detection: outlier_detection(policy, audience),
+        outlier_detection: outlier_detection(policy, client_info),
         // Disable the client's panic mode: the registry has already applied its own panic threshold.
         common_lb_config: Some(xds::CommonLbConfig {
             healthy_panic_threshold: Some(xds::Percent { value: 0.0 }),
         }),
         typed_extension_protocol_options: Default::default(),
-        load_balancing_policy: balancers(seen, audience),
+        load_balancing_policy: balancers(seen, client_info),
         ..xds::Cluster::default()
     };
-    if !audience.is_envoy && is_keyed(policy) {
+    if !client_info.is_envoy && is_keyed(policy) {
         // Use the legacy ring hash fields, which all gRPC clients support. The Node.js client parses the
         // sizes in `load_balancing_policy` as strings and rejects them.
         let size = seen.service.ring().ring.size();
@@ -265,14 +265,14 @@ pub fn cluster(seen: &Seen<'_>, part: &Part, audience: &Audience) -> xds::Cluste
         cluster.lb_policy = xds::LbPolicy::RingHash.into();
         cluster.ring_hash_lb_config = Some(xds::RingHashLbConfig { minimum_ring_size, maximum_ring_size });
     }
-    if audience.is_envoy {
+    if client_info.is_envoy {
         let options = &mut cluster.typed_extension_protocol_options;
         options.insert(protocol_name.into(), any(protocol_name, &protocol));
     }
     cluster
 }
 
-fn outlier_detection(policy: &Policy, audience: &Audience) -> Option<xds::OutlierDetection> {
+fn outlier_detection(policy: &Policy, client_info: &ClientInfo) -> Option<xds::OutlierDetection> {
     let outlier = &policy.outlier;
     if outlier.failures == 0 {
         return None;
@@ -283,7 +283,7 @@ fn outlier_detection(policy: &Policy, audience: &Audience) -> Option<xds::Outlie
         enforcing_success_rate: Some(0),
         ..Default::default()
     };
-    Some(match audience.is_envoy {
+    Some(match client_info.is_envoy {
         true => xds::OutlierDetection {
             consecutive_5xx: Some(outlier.failures),
             enforcing_consecutive_5xx: Some(100),
@@ -305,7 +305,7 @@ fn is_keyed(policy: &Policy) -> bool {
 
 /// Builds the list of load balancing policies, of which a client uses the first that it supports. With
 /// `None`, the client uses the cluster's `lb_policy`, which defaults to round robin.
-fn balancers(seen: &Seen<'_>, audience: &Audience) -> Option<xds::LoadBalancingPolicy> {
+fn balancers(seen: &ServiceView<'_>, client_info: &ClientInfo) -> Option<xds::LoadBalancingPolicy> {
     const BALANCERS: &str = "envoy.extensions.load_balancing_policies";
     let plain = |name: &str| (format!("{BALANCERS}.{name}"), xds::Empty {}.encode_to_vec());
     let ring = || {
@@ -318,12 +318,14 @@ fn balancers(seen: &Seen<'_>, audience: &Audience) -> Option<xds::LoadBalancingP
         };
         (format!("{BALANCERS}.ring_hash.v3.RingHash"), ring.encode_to_vec())
     };
-    if !audience.is_envoy && is_keyed(&seen.policy) {
+    if !client_info.is_envoy && is_keyed(&seen.policy) {
         return None;
     }
     let named: Vec<(String, Vec<u8>)> = match seen.policy.balancing {
         Balancing::RoundRobin | Balancing::WeightedRoundRobin => return None,
-        Balancing::Random | Balancing::WeightedRandom if audience.is_envoy => vec![plain("random.v3.Random")],
+        Balancing::Random | Balancing::WeightedRandom if client_info.is_envoy => {
+            vec![plain("random.v3.Random")]
+        }
         Balancing::Random | Balancing::WeightedRandom => return None,
         Balancing::LeastRequest | Balancing::PeakEwma | Balancing::LeastLoad => {
             vec![plain("least_request.v3.LeastRequest"), plain("round_robin.v3.RoundRobin")]
@@ -342,7 +344,7 @@ fn balancers(seen: &Seen<'_>, audience: &Audience) -> Option<xds::LoadBalancingP
             })
             .collect(),
     };
-    if audience.is_envoy {
+    if client_info.is_envoy {
         return Some(list(named));
     }
     // gRPC honours locality weights only if the policy is wrapped in `WrrLocality`.
@@ -352,13 +354,17 @@ fn balancers(seen: &Seen<'_>, audience: &Audience) -> Option<xds::LoadBalancingP
 
 /// Builds the endpoint assignment for a service or one of its releases. Also returns how many instances were
 /// omitted because they lack an IP address or the policy's port.
-pub fn assignment(seen: &Seen<'_>, part: &Part, audience: &Audience) -> (xds::ClusterLoadAssignment, usize) {
+pub fn assignment(
+    seen: &ServiceView<'_>,
+    part: &Part,
+    client_info: &ClientInfo,
+) -> (xds::ClusterLoadAssignment, usize) {
     let policy = &seen.policy;
     let of_release =
         |entry: &&Arc<Entry>| part.release.as_ref().is_none_or(|release| *release == entry.instance.version);
-    let wanted = seen.entries.iter().copied().filter(of_release);
-    let tiers = serving(seen.service, policy, &audience.locale, wanted);
-    let (mut told, mut left_out) = (BTreeSet::new(), 0);
+    let selected = seen.entries.iter().copied().filter(of_release);
+    let tiers = serving(seen.service, policy, &client_info.locale, selected);
+    let (mut addresses, mut left_out) = (BTreeSet::new(), 0);
     let mut endpoints = Vec::new();
     for tier in tiers {
         let mut localities: BTreeMap<(xds_locality::Key, u32), Vec<xds::LbEndpoint>> = BTreeMap::new();
@@ -370,7 +376,7 @@ pub fn assignment(seen: &Seen<'_>, part: &Part, audience: &Audience) -> (xds::Cl
                 continue;
             };
             // Clients reject an assignment that contains a duplicate address.
-            if !told.insert((address, port)) {
+            if !addresses.insert((address, port)) {
                 continue;
             }
             let (locality, weight) = xds_locality::of(instance, policy);
@@ -408,33 +414,33 @@ mod xds_locality {
     use quorate_proto::xds;
 
     /// A locality's region, zone and sub-zone.
-    pub type Key = Place;
+    pub type Key = LocalityKey;
 
     #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-    pub struct Place(String, String, String);
+    pub struct LocalityKey(String, String, String);
 
-    impl From<Place> for xds::Locality {
-        fn from(Place(region, zone, sub_zone): Place) -> xds::Locality {
+    impl From<LocalityKey> for xds::Locality {
+        fn from(LocalityKey(region, zone, sub_zone): LocalityKey) -> xds::Locality {
             xds::Locality { region, zone, sub_zone }
         }
     }
 
     /// Returns `((locality, share), endpoint_weight)` for an instance. `share` is what each endpoint adds to
     /// the locality's weight, and 0 gives the whole locality weight 1. An `endpoint_weight` of 0 means unset.
-    pub fn of(instance: &Instance, policy: &Policy) -> ((Place, u32), u32) {
+    pub fn of(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
         let at = &instance.locality;
-        let place = |sub_zone: String| Place(at.region.clone(), at.zone.clone(), sub_zone);
+        let locality_key = |sub_zone: String| LocalityKey(at.region.clone(), at.zone.clone(), sub_zone);
         match policy.balancing {
             // gRPC multiplies locality and endpoint weights, so put the whole ring in one locality.
             Balancing::RingHash | Balancing::Maglev => {
-                ((Place(String::new(), String::new(), "ring".into()), 0), instance.weight)
+                ((LocalityKey(String::new(), String::new(), "ring".into()), 0), instance.weight)
             }
             // gRPC ignores endpoint weights here, so group endpoints of equal weight into one locality.
             Balancing::WeightedRoundRobin | Balancing::WeightedRandom => {
                 let sub_zone = format!("{}w{}", at.sub_zone, instance.weight);
-                ((place(sub_zone), instance.weight), instance.weight)
+                ((locality_key(sub_zone), instance.weight), instance.weight)
             }
-            _ => ((place(at.sub_zone.clone()), 1), 0),
+            _ => ((locality_key(at.sub_zone.clone()), 1), 0),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Serves one ADS stream: reads the client's requests and sends the resources that it is missing.
 //!
-//! The two protocol variants differ only in their messages. With [`Whole`], each cluster or listener response
+//! The two protocol variants differ only in their messages. With [`StateOfTheWorld`], each cluster or listener response
 //! contains all resources of its type. With [`Delta`], it contains only the changes. A response is built from
 //! the current state when the client is ready to receive it.
 
@@ -17,10 +17,10 @@ use tokio::sync::broadcast;
 use tonic::{Code, Status, Streaming};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::clients::Place;
+use super::clients::ClientHandle;
 use super::names::{ALL_ROUTES, Part, target};
-use super::resources::{self, Audience, Kind, Seen};
-use super::subscriptions::{NAMES_MAX, Subscriptions, TooMany};
+use super::resources::{self, ClientInfo, Kind, ServiceView};
+use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use quorate_discovery::Discovery;
 use quorate_discovery::directory::News;
 
@@ -33,23 +33,23 @@ const MESSAGE_BYTES: usize = 32 << 10;
 
 /// A discovery request, independent of the protocol variant.
 #[derive(Debug)]
-pub struct Asked {
+pub struct XdsRequest {
     node: Option<xds::Node>,
     url: String,
     nonce: String,
-    refusal: Option<String>,
+    nack: Option<String>,
     names: Names,
 }
 
 #[derive(Debug)]
 enum Names {
-    These(Vec<String>),
-    Changed { more: Vec<String>, fewer: Vec<String>, had: BTreeMap<String, String> },
+    Full(Vec<String>),
+    Changed { subscribe: Vec<String>, unsubscribe: Vec<String>, initial_versions: BTreeMap<String, String> },
 }
 
 /// A discovery response, independent of the protocol variant.
 #[derive(Debug, Default)]
-pub struct Told {
+pub struct XdsResponse {
     url: String,
     nonce: u64,
     /// The name, version and encoded body of each resource.
@@ -59,7 +59,7 @@ pub struct Told {
 
 /// Splits resources into messages of about [`MESSAGE_BYTES`]. Always returns at least one, which may be
 /// empty.
-fn in_parts(resources: Vec<(String, u64, Any)>) -> Vec<Vec<(String, u64, Any)>> {
+fn split_into_messages(resources: Vec<(String, u64, Any)>) -> Vec<Vec<(String, u64, Any)>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for resource in resources {
         if bytes >= MESSAGE_BYTES {
@@ -83,47 +83,47 @@ pub trait Variant: 'static {
     /// Whether responses contain only changes.
     const IS_DELTA: bool;
     /// Converts a wire request to the common form.
-    fn read(request: Self::Request) -> Asked;
+    fn read(request: Self::Request) -> XdsRequest;
     /// Converts a response from the common form to the wire message.
-    fn write(told: Told) -> Self::Response;
+    fn write(sent: XdsResponse) -> Self::Response;
 }
 
 /// The state-of-the-world (SotW) protocol variant.
 #[derive(Debug)]
-pub enum Whole {}
+pub enum StateOfTheWorld {}
 
 /// The incremental (delta) protocol variant.
 #[derive(Debug)]
 pub enum Delta {}
 
-fn us() -> Option<xds::ControlPlane> {
+fn control_plane() -> Option<xds::ControlPlane> {
     Some(xds::ControlPlane { identifier: format!("quorate {}", env!("CARGO_PKG_VERSION")) })
 }
 
-impl Variant for Whole {
+impl Variant for StateOfTheWorld {
     type Request = xds::DiscoveryRequest;
     type Response = xds::DiscoveryResponse;
     const IS_DELTA: bool = false;
 
-    fn read(request: xds::DiscoveryRequest) -> Asked {
-        Asked {
+    fn read(request: xds::DiscoveryRequest) -> XdsRequest {
+        XdsRequest {
             node: request.node,
             url: request.type_url,
             nonce: request.response_nonce,
-            refusal: request.error_detail.map(|status| status.message),
-            names: Names::These(request.resource_names),
+            nack: request.error_detail.map(|status| status.message),
+            names: Names::Full(request.resource_names),
         }
     }
 
-    fn write(told: Told) -> xds::DiscoveryResponse {
+    fn write(sent: XdsResponse) -> xds::DiscoveryResponse {
         let version =
-            told.resources.iter().fold(0, |all, (name, version, _)| all ^ version ^ xxh3_64(name.as_bytes()));
+            sent.resources.iter().fold(0, |all, (name, version, _)| all ^ version ^ xxh3_64(name.as_bytes()));
         xds::DiscoveryResponse {
             version_info: format!("{version:x}"),
-            resources: told.resources.into_iter().map(|(.., resource)| resource).collect(),
-            type_url: told.url,
-            nonce: told.nonce.to_string(),
-            control_plane: us(),
+            resources: sent.resources.into_iter().map(|(.., resource)| resource).collect(),
+            type_url: sent.url,
+            nonce: sent.nonce.to_string(),
+            control_plane: control_plane(),
         }
     }
 }
@@ -133,21 +133,21 @@ impl Variant for Delta {
     type Response = xds::DeltaDiscoveryResponse;
     const IS_DELTA: bool = true;
 
-    fn read(request: xds::DeltaDiscoveryRequest) -> Asked {
-        Asked {
+    fn read(request: xds::DeltaDiscoveryRequest) -> XdsRequest {
+        XdsRequest {
             node: request.node,
             url: request.type_url,
             nonce: request.response_nonce,
-            refusal: request.error_detail.map(|status| status.message),
+            nack: request.error_detail.map(|status| status.message),
             names: Names::Changed {
-                more: request.resource_names_subscribe,
-                fewer: request.resource_names_unsubscribe,
-                had: request.initial_resource_versions.into_iter().collect(),
+                subscribe: request.resource_names_subscribe,
+                unsubscribe: request.resource_names_unsubscribe,
+                initial_versions: request.initial_resource_versions.into_iter().collect(),
             },
         }
     }
 
-    fn write(told: Told) -> xds::DeltaDiscoveryResponse {
+    fn write(sent: XdsResponse) -> xds::DeltaDiscoveryResponse {
         let resource = |(name, version, resource)| xds::Resource {
             version: format!("{version:x}"),
             resource: Some(resource),
@@ -155,11 +155,11 @@ impl Variant for Delta {
         };
         xds::DeltaDiscoveryResponse {
             system_version_info: String::new(),
-            resources: told.resources.into_iter().map(resource).collect(),
-            type_url: told.url,
-            nonce: told.nonce.to_string(),
-            removed_resources: told.removed,
-            control_plane: us(),
+            resources: sent.resources.into_iter().map(resource).collect(),
+            type_url: sent.url,
+            nonce: sent.nonce.to_string(),
+            removed_resources: sent.removed,
+            control_plane: control_plane(),
         }
     }
 }
@@ -180,18 +180,18 @@ struct Dirty {
 pub struct XdsStream<V: Variant> {
     discovery: Discovery,
     identities: Vec<Identity>,
-    place: Place,
+    client: ClientHandle,
     requests: Streaming<V::Request>,
-    news: broadcast::Receiver<News>,
+    notifications: broadcast::Receiver<News>,
     namespaces: BTreeSet<String>,
-    audience: Audience,
+    client_info: ClientInfo,
     subscriptions: [Subscriptions; Kind::ALL.len()],
     /// For each resource type, the changes that have not been checked yet.
     dirty: [Dirty; Kind::ALL.len()],
     /// Resource types that must get a response even if nothing changed.
     due: BTreeSet<Kind>,
     /// The unsent messages of a response that was split.
-    rest: VecDeque<Told>,
+    rest: VecDeque<XdsResponse>,
     /// The type URL and nonce of a request for an unsupported type, which gets an empty response.
     unknown: Option<(String, u64)>,
     nonces: u64,
@@ -202,17 +202,17 @@ impl<V: Variant> XdsStream<V> {
     pub fn new(
         discovery: Discovery,
         identities: Vec<Identity>,
-        place: Place,
+        client: ClientHandle,
         requests: Streaming<V::Request>,
     ) -> XdsStream<V> {
         XdsStream {
-            news: discovery.follow_all(),
+            notifications: discovery.follow_all(),
             discovery,
             identities,
-            place,
+            client,
             requests,
             namespaces: BTreeSet::new(),
-            audience: Audience::default(),
+            client_info: ClientInfo::default(),
             subscriptions: Default::default(),
             dirty: Default::default(),
             due: BTreeSet::new(),
@@ -228,25 +228,25 @@ impl<V: Variant> XdsStream<V> {
     /// The status with which to end the stream: a transport error, or too many subscriptions.
     pub async fn next(&mut self) -> Result<Option<V::Response>, Status> {
         loop {
-            if let Some(told) = self.rest.pop_front() {
-                return Ok(Some(V::write(told)));
+            if let Some(sent) = self.rest.pop_front() {
+                return Ok(Some(V::write(sent)));
             }
             if let Some((url, nonce)) = self.unknown.take() {
-                return Ok(Some(V::write(Told { url, nonce, ..Told::default() })));
+                return Ok(Some(V::write(XdsResponse { url, nonce, ..XdsResponse::default() })));
             }
             for kind in Kind::ALL {
-                if let Some(told) = self.look(kind) {
-                    return Ok(Some(V::write(told)));
+                if let Some(sent) = self.next_response(kind) {
+                    return Ok(Some(V::write(sent)));
                 }
             }
             tokio::select! {
                 biased;
                 request = self.requests.message() => match request? {
-                    Some(request) => self.hear(V::read(request))?,
+                    Some(request) => self.handle_request(V::read(request))?,
                     None => return Ok(None),
                 },
-                news = self.news.recv() => match news {
-                    Ok(news) => self.note(news),
+                notifications = self.notifications.recv() => match notifications {
+                    Ok(notifications) => self.mark_dirty(notifications),
                     Err(broadcast::error::RecvError::Lagged(_)) => {
                         self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true);
                     }
@@ -256,8 +256,8 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    fn note(&mut self, news: News) {
-        match news {
+    fn mark_dirty(&mut self, notifications: News) {
+        match notifications {
             News::All => self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true),
             News::Service { name, has_new_shape } => {
                 for dirty in &mut self.dirty {
@@ -271,41 +271,46 @@ impl<V: Variant> XdsStream<V> {
     }
 
     /// Handles a request: records its ACK or NACK and updates the subscriptions.
-    fn hear(&mut self, asked: Asked) -> Result<(), Status> {
-        if let Some(node) = &asked.node {
-            self.meet(node);
+    fn handle_request(&mut self, request: XdsRequest) -> Result<(), Status> {
+        if let Some(node) = &request.node {
+            self.set_node(node);
         }
-        let Some(kind) = Kind::of(&asked.url) else {
-            if asked.nonce.is_empty() {
+        let Some(kind) = Kind::of(&request.url) else {
+            if request.nonce.is_empty() {
                 self.nonces += 1;
-                self.unknown = Some((asked.url, self.nonces));
+                self.unknown = Some((request.url, self.nonces));
             }
             return Ok(());
         };
         let subscriptions = &mut self.subscriptions[kind as usize];
-        let answers = (!asked.nonce.is_empty()).then(|| asked.nonce == subscriptions.nonce.to_string());
-        match (answers, &asked.refusal) {
-            (Some(true), Some(why)) => self.place.refused(kind, why),
-            (Some(true), None) => self.place.accepted(kind),
+        let is_current_nonce =
+            (!request.nonce.is_empty()).then(|| request.nonce == subscriptions.nonce.to_string());
+        match (is_current_nonce, &request.nack) {
+            (Some(true), Some(why)) => self.client.record_nack(kind, why),
+            (Some(true), None) => self.client.record_ack(kind),
             // The nonce is stale. In the state-of-the-world protocol, ignore the request: the client will
             // send all its names again after the latest response.
             (Some(false), _) if !V::IS_DELTA => return Ok(()),
             _ => {}
         }
-        let change = match asked.names {
-            Names::These(names) => subscriptions.replace(names),
-            Names::Changed { more, fewer, had } => {
+        let change = match request.names {
+            Names::Full(names) => subscriptions.replace(names),
+            Names::Changed { subscribe, unsubscribe, initial_versions } => {
                 let version = |version: String| u64::from_str_radix(&version, 16).unwrap_or(0);
-                subscriptions.told.extend(had.into_iter().map(|(name, had)| (name, version(had))));
-                subscriptions.change(more, fewer)
+                subscriptions.sent.extend(
+                    initial_versions
+                        .into_iter()
+                        .map(|(name, initial_versions)| (name, version(initial_versions))),
+                );
+                subscriptions.change(subscribe, unsubscribe)
             }
         };
-        let change = change.map_err(|TooMany| {
+        let change = change.map_err(|TooManyNames| {
             let why =
                 format!("a client may subscribe to at most {NAMES_MAX} {} resources by name", kind.name());
             Status::new(Code::ResourceExhausted, why)
         })?;
-        self.place.subscribed(kind, subscriptions.names.len());
+        self.client.record_subscriptions(kind, subscriptions.names.len());
         if change.is_first || change.is_new {
             self.dirty[kind as usize].is_all = true;
         }
@@ -315,9 +320,9 @@ impl<V: Variant> XdsStream<V> {
         Ok(())
     }
 
-    fn meet(&mut self, node: &xds::Node) {
+    fn set_node(&mut self, node: &xds::Node) {
         let locality = node.locality.clone().unwrap_or_default();
-        self.audience = Audience {
+        self.client_info = ClientInfo {
             is_envoy: node.user_agent_name == "envoy",
             locale: Locale { zone: locality.zone, cluster: String::new() },
         };
@@ -327,16 +332,16 @@ impl<V: Variant> XdsStream<V> {
             _ => "default",
         };
         self.namespaces = named.split(',').map(|name| name.trim().to_owned()).collect();
-        self.place.name(&node.id, &format!("{} {}", node.user_agent_name, node.user_agent_version));
+        self.client.name(&node.id, &format!("{} {}", node.user_agent_name, node.user_agent_version));
     }
 
     /// Builds the next response for resource type `kind`. Returns `None` if the client is up to date.
-    fn look(&mut self, kind: Kind) -> Option<Told> {
+    fn next_response(&mut self, kind: Kind) -> Option<XdsResponse> {
         let dirty = std::mem::take(&mut self.dirty[kind as usize]);
         let is_due = self.due.remove(&kind);
-        let wanted = &self.subscriptions[kind as usize];
+        let subscribed = &self.subscriptions[kind as usize];
         let is_clean = !dirty.is_all && dirty.services.is_empty();
-        if (wanted.is_empty() || is_clean) && !is_due {
+        if (subscribed.is_empty() || is_clean) && !is_due {
             return None;
         }
         let (names, is_complete) = self.names(kind, &dirty);
@@ -350,51 +355,56 @@ impl<V: Variant> XdsStream<V> {
         }
         let subscriptions = &mut self.subscriptions[kind as usize];
         if is_complete {
-            let there: BTreeSet<&str> = found.iter().map(|(name, ..)| &**name).collect();
-            gone.extend(subscriptions.told.keys().filter(|name| !there.contains(&***name)).cloned());
+            let present: BTreeSet<&str> = found.iter().map(|(name, ..)| &**name).collect();
+            gone.extend(subscriptions.sent.keys().filter(|name| !present.contains(&***name)).cloned());
         }
-        gone.retain(|name| subscriptions.told.remove(name).is_some() || subscriptions.names.contains(name));
-        let is_new = |(name, version, _): &(String, u64, Any)| subscriptions.told.get(name) != Some(version);
+        gone.retain(|name| subscriptions.sent.remove(name).is_some() || subscriptions.names.contains(name));
+        let is_new = |(name, version, _): &(String, u64, Any)| subscriptions.sent.get(name) != Some(version);
         let changed: BTreeSet<String> =
             found.iter().filter(|found| is_new(found)).map(|(name, ..)| name.clone()).collect();
-        let gone_is_told = V::IS_DELTA || kind.is_told_whole();
-        if changed.is_empty() && (gone.is_empty() || !gone_is_told) && !is_due {
+        let reports_removals = V::IS_DELTA || kind.requires_full_state();
+        if changed.is_empty() && (gone.is_empty() || !reports_removals) && !is_due {
             return None;
         }
         for (name, version, _) in &found {
-            subscriptions.told.insert(name.clone(), *version);
+            subscriptions.sent.insert(name.clone(), *version);
         }
         if kind == Kind::Cluster {
             // Envoy finishes warming a changed cluster only after it receives the endpoints again, so resend
             // them.
             let endpoints = &mut self.subscriptions[Kind::Assignment as usize];
             for name in changed.iter().filter(|name| endpoints.names.contains(*name)) {
-                endpoints.told.remove(name);
+                endpoints.sent.remove(name);
                 if let Some(part) = Part::parse(name) {
                     self.dirty[Kind::Assignment as usize].services.insert(part.service);
                 }
             }
         }
-        let resources = match !V::IS_DELTA && kind.is_told_whole() {
+        let resources = match !V::IS_DELTA && kind.requires_full_state() {
             true if is_complete => found,
-            true => self.everything(kind),
+            true => self.all_resources(kind),
             false => found
                 .into_iter()
                 .filter(|(name, ..)| (is_due && !V::IS_DELTA) || changed.contains(name))
                 .collect(),
         };
-        let is_whole = !V::IS_DELTA && kind.is_told_whole();
-        let parts = if is_whole { vec![resources] } else { in_parts(resources) };
+        let is_whole = !V::IS_DELTA && kind.requires_full_state();
+        let parts = if is_whole { vec![resources] } else { split_into_messages(resources) };
         for resources in parts {
             self.nonces += 1;
             let removed = std::mem::take(&mut gone);
-            self.rest.push_back(Told { url: kind.url().into(), nonce: self.nonces, resources, removed });
+            self.rest.push_back(XdsResponse {
+                url: kind.url().into(),
+                nonce: self.nonces,
+                resources,
+                removed,
+            });
         }
         self.subscriptions[kind as usize].nonce = self.nonces;
         self.rest.pop_front()
     }
 
-    fn everything(&self, kind: Kind) -> Vec<(String, u64, Any)> {
+    fn all_resources(&self, kind: Kind) -> Vec<(String, u64, Any)> {
         let (names, _) = self.names(kind, &Dirty { is_all: true, ..Dirty::default() });
         let found = names.into_iter().filter_map(|name| {
             let (version, resource) = self.resource(kind, &name)?;
@@ -406,10 +416,10 @@ impl<V: Variant> XdsStream<V> {
     /// Returns the subscribed names of type `kind` that may have changed, and whether the list covers all
     /// subscribed names.
     fn names(&self, kind: Kind, dirty: &Dirty) -> (Vec<String>, bool) {
-        let wanted = &self.subscriptions[kind as usize];
+        let subscribed = &self.subscriptions[kind as usize];
         if dirty.is_all {
-            let mut names = wanted.names.clone();
-            if wanted.is_everything && kind == Kind::Cluster {
+            let mut names = subscribed.names.clone();
+            if subscribed.is_wildcard && kind == Kind::Cluster {
                 for service in self.discovery.services() {
                     names.extend(self.clusters(&service));
                 }
@@ -420,19 +430,19 @@ impl<V: Variant> XdsStream<V> {
             // A listener only points to its routes, so it never changes.
             Kind::Listener => BTreeSet::new(),
             // The all-services route depends on every service. No route depends on individual instances.
-            Kind::Route if !dirty.shapes.is_empty() && wanted.names.contains(ALL_ROUTES) => {
-                std::iter::once(ALL_ROUTES.to_owned()).chain(wanted.of_services(&dirty.shapes)).collect()
+            Kind::Route if !dirty.shapes.is_empty() && subscribed.names.contains(ALL_ROUTES) => {
+                std::iter::once(ALL_ROUTES.to_owned()).chain(subscribed.of_services(&dirty.shapes)).collect()
             }
-            Kind::Route => wanted.of_services(&dirty.shapes).collect(),
-            Kind::Assignment | Kind::Cluster => wanted.of_services(&dirty.services).collect(),
+            Kind::Route => subscribed.of_services(&dirty.shapes).collect(),
+            Kind::Assignment | Kind::Cluster => subscribed.of_services(&dirty.services).collect(),
         };
-        if wanted.is_everything && kind == Kind::Cluster {
+        if subscribed.is_wildcard && kind == Kind::Cluster {
             for name in &dirty.services {
                 hit.extend(self.clusters(&self.discovery.service(name)));
             }
             if !dirty.shapes.is_empty() {
                 // Include the names already sent, so that removed clusters are detected.
-                hit.extend(wanted.told_of_services(&dirty.shapes));
+                hit.extend(subscribed.sent_of_services(&dirty.shapes));
             }
         }
         (hit.into_iter().collect(), false)
@@ -447,18 +457,18 @@ impl<V: Variant> XdsStream<V> {
         {
             return Vec::new();
         }
-        let seen = self.see(service);
+        let seen = self.view(service);
         if seen.entries.is_empty() && !service.entries().is_empty() {
             return Vec::new();
         }
         seen.clusters().iter().map(ToString::to_string).collect()
     }
 
-    fn see<'a>(&self, service: &'a Service) -> Seen<'a> {
+    fn view<'a>(&self, service: &'a Service) -> ServiceView<'a> {
         let name = service.name();
         let may_read_policy =
             service.policy_entry().is_some() && self.discovery.may_read_policy(name, &self.identities);
-        Seen {
+        ServiceView {
             service,
             entries: self.discovery.visible(name, service.entries(), &self.identities),
             policy: if may_read_policy { service.policy() } else { Policy::default() },
@@ -475,29 +485,29 @@ impl<V: Variant> XdsStream<V> {
                 let services = self.discovery.services_open_to(&self.identities);
                 let theirs =
                     services.iter().filter(|service| self.namespaces.contains(service.name().namespace()));
-                resources::routes(theirs.map(|service| self.see(service))).encode_to_vec()
+                resources::routes(theirs.map(|service| self.view(service))).encode_to_vec()
             }
             Kind::Route => {
                 let service = self.discovery.service(&name.parse().ok()?);
-                resources::route(&self.see(&service)).encode_to_vec()
+                resources::route(&self.view(&service)).encode_to_vec()
             }
             Kind::Cluster => {
                 let part = Part::parse(name)?;
                 let service = self.discovery.service(&part.service);
-                let seen = self.see(&service);
+                let seen = self.view(&service);
                 let is_over = part.release.is_some() && !seen.clusters().contains(&part);
                 if is_over {
                     return None;
                 }
-                resources::cluster(&seen, &part, &self.audience).encode_to_vec()
+                resources::cluster(&seen, &part, &self.client_info).encode_to_vec()
             }
             Kind::Assignment => {
                 let part = Part::parse(name)?;
                 let service = self.discovery.service(&part.service);
                 let (assignment, left_out) =
-                    resources::assignment(&self.see(&service), &part, &self.audience);
+                    resources::assignment(&self.view(&service), &part, &self.client_info);
                 if left_out > 0 {
-                    self.place.left_out(name, left_out);
+                    self.client.left_out(name, left_out);
                 }
                 assignment.encode_to_vec()
             }

@@ -11,11 +11,11 @@ pub const NAMES_MAX: usize = 20_000;
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     /// Whether the client has a wildcard subscription.
-    pub is_everything: bool,
+    pub is_wildcard: bool,
     /// The resources subscribed to by name.
     pub names: BTreeSet<String>,
     /// The version of each resource that the client has, by name.
-    pub told: BTreeMap<String, u64>,
+    pub sent: BTreeMap<String, u64>,
     /// The nonce of the last response.
     pub nonce: u64,
     has_begun: bool,
@@ -33,59 +33,63 @@ pub struct Change {
 
 /// The client subscribed to more than [`NAMES_MAX`] names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TooMany;
+pub struct TooManyNames;
 
 impl Subscriptions {
     /// Replaces the subscriptions with `names` (state-of-the-world protocol). `*` is a wildcard. So is an
     /// empty list, unless the client has named resources before.
     ///
     /// # Errors
-    /// [`TooMany`] if there are more than [`NAMES_MAX`] names.
-    pub fn replace(&mut self, names: Vec<String>) -> Result<Change, TooMany> {
+    /// [`TooManyNames`] if there are more than [`NAMES_MAX`] names.
+    pub fn replace(&mut self, names: Vec<String>) -> Result<Change, TooManyNames> {
         if names.len() > NAMES_MAX {
-            return Err(TooMany);
+            return Err(TooManyNames);
         }
         let is_first = !std::mem::replace(&mut self.has_begun, true);
         self.has_named |= !names.is_empty();
         let mut names: BTreeSet<String> = names.into_iter().collect();
-        let is_everything = names.remove("*") || !self.has_named;
-        let is_new = (is_everything, &names) != (self.is_everything, &self.names);
+        let is_wildcard = names.remove("*") || !self.has_named;
+        let is_new = (is_wildcard, &names) != (self.is_wildcard, &self.names);
         for gone in self.names.difference(&names) {
-            self.told.remove(gone);
+            self.sent.remove(gone);
         }
-        (self.is_everything, self.names) = (is_everything, names);
+        (self.is_wildcard, self.names) = (is_wildcard, names);
         Ok(Change { is_first, is_new })
     }
 
-    /// Subscribes to the names in `more` and unsubscribes from those in `fewer` (delta protocol). Subscribing
+    /// Subscribes to the names in `subscribe` and unsubscribes from those in `unsubscribe` (delta protocol). Subscribing
     /// to a resource again causes it to be resent.
     ///
     /// # Errors
-    /// [`TooMany`] if the result has more than [`NAMES_MAX`] names.
-    pub fn change(&mut self, more: Vec<String>, fewer: Vec<String>) -> Result<Change, TooMany> {
+    /// [`TooManyNames`] if the result has more than [`NAMES_MAX`] names.
+    pub fn change(
+        &mut self,
+        subscribe: Vec<String>,
+        unsubscribe: Vec<String>,
+    ) -> Result<Change, TooManyNames> {
         let is_first = !std::mem::replace(&mut self.has_begun, true);
-        if is_first && more.is_empty() {
-            self.is_everything = true;
+        if is_first && subscribe.is_empty() {
+            self.is_wildcard = true;
         }
-        let is_new = !more.is_empty() || !fewer.is_empty();
-        for name in fewer {
+        let is_new = !subscribe.is_empty() || !unsubscribe.is_empty();
+        for name in unsubscribe {
             match &*name {
-                "*" => self.is_everything = false,
+                "*" => self.is_wildcard = false,
                 _ => _ = self.names.remove(&name),
             }
-            self.told.remove(&name);
+            self.sent.remove(&name);
         }
-        for name in more {
+        for name in subscribe {
             if name == "*" {
-                self.is_everything = true;
+                self.is_wildcard = true;
                 continue;
             }
             if !is_first {
-                self.told.remove(&name);
+                self.sent.remove(&name);
             }
             self.names.insert(name);
         }
-        if self.names.len() > NAMES_MAX { Err(TooMany) } else { Ok(Change { is_first, is_new }) }
+        if self.names.len() > NAMES_MAX { Err(TooManyNames) } else { Ok(Change { is_first, is_new }) }
     }
 
     /// Returns the subscribed names that refer to one of `services` or to one of their releases.
@@ -94,26 +98,26 @@ impl Subscriptions {
         services: &'a BTreeSet<ServiceName>,
     ) -> impl Iterator<Item = String> + 'a {
         services.iter().flat_map(spellings).flat_map(|name| {
-            let behind = self.names.range(format!("{name}@")..);
-            with_releases(self.names.get(&name), behind, name)
+            let following = self.names.range(format!("{name}@")..);
+            with_releases(self.names.get(&name), following, name)
         })
     }
 
     /// Returns the names already sent to the client that refer to one of `services` or to one of their
     /// releases.
-    pub fn told_of_services<'a>(
+    pub fn sent_of_services<'a>(
         &'a self,
         services: &'a BTreeSet<ServiceName>,
     ) -> impl Iterator<Item = String> + 'a {
         services.iter().flat_map(spellings).flat_map(|name| {
-            let behind = self.told.range(format!("{name}@")..).map(|(told, _)| told);
-            with_releases(self.told.get_key_value(&name).map(|(told, _)| told), behind, name)
+            let following = self.sent.range(format!("{name}@")..).map(|(sent, _)| sent);
+            with_releases(self.sent.get_key_value(&name).map(|(sent, _)| sent), following, name)
         })
     }
 
     /// Returns whether the client subscribes to nothing of this type.
     pub fn is_empty(&self) -> bool {
-        !self.is_everything && self.names.is_empty()
+        !self.is_wildcard && self.names.is_empty()
     }
 }
 
@@ -125,11 +129,11 @@ fn spellings(service: &ServiceName) -> BTreeSet<String> {
 /// Yields `exact`, if present, and then the `name@release` entries at the start of a sorted iterator.
 fn with_releases<'a>(
     exact: Option<&'a String>,
-    behind: impl Iterator<Item = &'a String> + 'a,
+    following: impl Iterator<Item = &'a String> + 'a,
     name: String,
 ) -> impl Iterator<Item = String> + 'a {
     let releases = format!("{name}@");
-    let with_release = behind.take_while(move |name| name.starts_with(&releases));
+    let with_release = following.take_while(move |name| name.starts_with(&releases));
     exact.into_iter().chain(with_release).cloned()
 }
 
@@ -142,24 +146,24 @@ mod tests {
     }
 
     #[test]
-    fn no_names_mean_everything_until_there_were_some() {
+    fn empty_list_is_a_wildcard_until_names_are_given() {
         let mut all = Subscriptions::default();
         assert_eq!(all.replace(vec![]), Ok(Change { is_first: true, is_new: true }));
-        assert!(all.is_everything);
+        assert!(all.is_wildcard);
         assert_eq!(all.replace(vec![]), Ok(Change { is_first: false, is_new: false }));
         all.replace(names(&["a"])).expect("within the limit");
-        assert!(!all.is_everything);
+        assert!(!all.is_wildcard);
         all.replace(vec![]).expect("within the limit");
         assert!(all.is_empty(), "an empty list is not a wildcard after explicit names");
         all.replace(names(&["*", "a"])).expect("within the limit");
-        assert!(all.is_everything && all.names.contains("a"));
+        assert!(all.is_wildcard && all.names.contains("a"));
     }
 
     #[test]
     fn a_service_is_found_under_all_its_names() {
         let mut some = Subscriptions::default();
-        let asked = ["bills", "default/bills", "bills@1", "bills@2", "bills-2", "shop/bills"];
-        some.change(names(&asked), vec![]).expect("within the limit");
+        let requested = ["bills", "default/bills", "bills@1", "bills@2", "bills-2", "shop/bills"];
+        some.change(names(&requested), vec![]).expect("within the limit");
         let found = |name: &str| {
             let services = BTreeSet::from([name.parse().expect("valid name")]);
             some.of_services(&services).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
@@ -169,16 +173,16 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_again_is_told_again() {
+    fn resubscribing_resends_the_resource() {
         let mut some = Subscriptions::default();
-        some.told.insert("a".into(), 1);
+        some.sent.insert("a".into(), 1);
         some.change(names(&["a"]), vec![]).expect("within the limit");
-        assert_eq!(some.told.get("a"), Some(&1), "the first request keeps the client's initial versions");
+        assert_eq!(some.sent.get("a"), Some(&1), "the first request keeps the client's initial versions");
         some.change(names(&["a"]), vec![]).expect("within the limit");
-        assert_eq!(some.told.get("a"), None);
+        assert_eq!(some.sent.get("a"), None);
         some.change(vec![], names(&["a"])).expect("within the limit");
         assert!(some.is_empty());
         let many = (0..=NAMES_MAX).map(|name| name.to_string()).collect();
-        assert_eq!(some.change(many, vec![]), Err(TooMany));
+        assert_eq!(some.change(many, vec![]), Err(TooManyNames));
     }
 }

@@ -25,13 +25,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Door;
-use super::gate::ResponseGate;
-use super::notes::{Note, Notes};
+use super::gate::ResponseBarrier;
+use super::notes::{PendingRequest, PendingRequests};
 use super::replies::{put_read, put_write};
-use super::requests::{self, Asked, MembersAsked, Shape};
+use super::requests::{self, Asked, ReconfigRequest, ResponseType};
 use super::traffic::Traffic;
 use super::{four_letter, read_only, reconfig};
-use crate::requests::Answers;
+use crate::requests::ResponseCounters;
 use quorate_coordination::connection::{Connect, Connection};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{OutboxReader, Outgoing};
@@ -41,9 +41,9 @@ use quorate_runtime::tasks::TaskGuard;
 /// Maximum frame size, equal to ZooKeeper's default `jute.maxbuffer`. A larger frame closes the connection.
 const FRAME_BYTES_MAX: usize = 0xf_ffff;
 /// Timeout for receiving the connect request or a four-letter command.
-const GREETING: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to attach a session during a leader change.
-const ATTACH_AGAIN: Duration = Duration::from_millis(50);
+const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The read buffer grows by this many bytes at a time.
 const READ_BYTES: usize = 64 << 10;
 /// Maximum size of one write to the socket.
@@ -51,27 +51,28 @@ const WRITE_BYTES: usize = 64 << 10;
 /// Maximum number of messages taken from the outbox at once.
 const TAKE_MAX: usize = 512;
 /// A write buffer that grew beyond this many bytes is freed after use.
-pub(super) const BUFFER_KEPT: usize = 256 << 10;
+pub(super) const BUFFER_BYTES_MAX: usize = 256 << 10;
 
 /// How long a client may take to read the last responses when its connection is closing.
-pub(super) const PARTING: Duration = Duration::from_secs(10);
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves one connection until it closes. `identities` are those from the client's address and TLS
 /// certificate.
-pub async fn serve<R, W>(door: Door, reader: R, writer: W, address: SocketAddr, identities: Vec<Identity>)
+pub async fn serve<R, W>(frontend: Door, reader: R, writer: W, address: SocketAddr, identities: Vec<Identity>)
 where
     R: AsyncRead + Unpin + Send + Sync + 'static,
     W: AsyncWrite + Unpin + Send,
 {
     let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096) };
-    match timeout(GREETING, frames.begin()).await {
-        Ok(Some(Beginning::Word(word))) => four_letter::answer(&door, word, &identities, writer).await,
-        Ok(Some(Beginning::Frame(frame))) => {
-            let Ok(hello) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
-            if hello.read_only == Some(true) && door.coordinator.ensure_serving().await.is_err() {
-                read_only::serve(door, frames, writer, hello, identities).await;
+    match timeout(HANDSHAKE_TIMEOUT, frames.begin()).await {
+        Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
+        Ok(Some(FirstInput::Frame(frame))) => {
+            let Ok(connect_request) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
+            if connect_request.read_only == Some(true) && frontend.coordinator.ensure_serving().await.is_err()
+            {
+                read_only::serve(frontend, frames, writer, connect_request, identities).await;
             } else {
-                open(door, frames, writer, (address, hello), identities).await;
+                open(frontend, frames, writer, (address, connect_request), identities).await;
             }
         }
         Ok(None) | Err(_) => {}
@@ -80,30 +81,30 @@ where
 
 /// Completes the handshake by opening or resuming a session, then serves the session.
 async fn open<R, W>(
-    door: Door,
+    frontend: Door,
     frames: Frames<R>,
     mut writer: W,
-    (address, hello): (SocketAddr, ConnectRequest),
+    (address, connect_request): (SocketAddr, ConnectRequest),
     identities: Vec<Identity>,
 ) where
     R: AsyncRead + Unpin + Send + Sync + 'static,
     W: AsyncWrite + Unpin + Send,
 {
-    let seen = Zxid(hello.last_zxid_seen.max(0).unsigned_abs());
-    let is_from_elsewhere = hello.resume().is_some() && is_ahead_of_all(&door, seen).await;
+    let seen = Zxid(connect_request.last_zxid_seen.max(0).unsigned_abs());
+    let is_from_elsewhere = connect_request.resume().is_some() && is_ahead_of_cluster(&frontend, seen).await;
     let connect = Connect {
         // A client that comes from another cluster must be told that its session has expired before it opens
         // a new one, so its last seen zxid is ignored.
-        resume: hello.resume(),
-        timeout_ms: u32::try_from(hello.timeout_ms).unwrap_or(0),
+        resume: connect_request.resume(),
+        timeout_ms: u32::try_from(connect_request.timeout_ms).unwrap_or(0),
         last_zxid_seen: if is_from_elsewhere { Zxid(0) } else { seen },
         // ZooKeeper's protocol never replays responses from an earlier connection.
         acknowledged: WriteNumber(u64::MAX),
         identities: identities.clone(),
     };
-    let read_only = hello.read_only.map(|_| false);
+    let read_only = connect_request.read_only.map(|_| false);
     let mut out = BytesMut::new();
-    let connection = match attach(&door, &connect).await {
+    let connection = match attach(&frontend, &connect).await {
         Ok(connection) => connection,
         Err(error) => {
             tracing::debug!(%address, %error, "rejected a ZooKeeper client");
@@ -117,13 +118,13 @@ async fn open<R, W>(
     };
     let attachment = connection.attachment;
     let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
-    let mut gate = ResponseGate::new(connection.confirmed_at.clone(), session_timeout);
-    if !gate.is_open() {
+    let mut barrier = ResponseBarrier::new(connection.confirmed_at.clone(), session_timeout);
+    if !barrier.is_open() {
         // Attaching was slow, and the connect response restarts the client's timer like any other response,
         // so touch the session first.
-        door.coordinator.touch(attachment.session, attachment.epoch);
+        frontend.coordinator.touch(attachment.session, attachment.epoch);
     }
-    if !gate.wait_open().await {
+    if !barrier.wait_open().await {
         return;
     }
     let timeout_ms = i32::try_from(attachment.timeout_ms).unwrap_or(i32::MAX);
@@ -133,54 +134,56 @@ async fn open<R, W>(
         return;
     }
     let traffic = Arc::new(Traffic::default());
-    let _listed = door.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
-    converse(door, frames, writer, (connection, gate), (identities, traffic)).await;
+    let _listed =
+        frontend.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
+    serve_session(frontend, frames, writer, (connection, barrier), (identities, traffic)).await;
 }
 
 /// Returns whether the client has seen a zxid beyond the cluster's latest. This happens when it was connected
 /// to the cluster that this one was migrated or restored from.
-async fn is_ahead_of_all(door: &Door, seen: Zxid) -> bool {
-    let is_ahead = || door.coordinator.last_zxid() < seen;
-    is_ahead() && door.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
+async fn is_ahead_of_cluster(frontend: &Door, seen: Zxid) -> bool {
+    let is_ahead = || frontend.coordinator.last_zxid() < seen;
+    is_ahead() && frontend.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
 }
 
 /// Opens or resumes the session. The client waits during an election. A stale member rejects it, so that it tries
 /// another member.
-async fn attach(door: &Door, connect: &Connect) -> Result<Connection, Error> {
+async fn attach(frontend: &Door, connect: &Connect) -> Result<Connection, Error> {
     loop {
-        match door.coordinator.connect(connect.clone()).await {
+        match frontend.coordinator.connect(connect.clone()).await {
             // The connection to the leader was lost. Attaching again is harmless.
             Err(error)
-                if error.kind == ErrorKind::Unavailable && door.coordinator.serving() == Serving::Current =>
+                if error.kind == ErrorKind::Unavailable
+                    && frontend.coordinator.serving() == Serving::Current =>
             {
-                sleep(ATTACH_AGAIN).await;
+                sleep(ATTACH_RETRY_DELAY).await;
             }
             result => return result,
         }
     }
 }
 
-async fn converse<R, W>(
-    door: Door,
+async fn serve_session<R, W>(
+    frontend: Door,
     frames: Frames<R>,
     writer: W,
-    (connection, gate): (Connection, ResponseGate),
+    (connection, barrier): (Connection, ResponseBarrier),
     (identities, traffic): (Vec<Identity>, Arc<Traffic>),
 ) where
     R: AsyncRead + Unpin + Send + Sync + 'static,
     W: AsyncWrite + Unpin + Send,
 {
-    let notes = Notes::default();
+    let pending = PendingRequests::default();
     let Connection { attachment, zxid, inbox, outbox, closer, guard, .. } = connection;
-    let counters = [door.traffic.clone(), traffic];
-    let (is_encrypted, answers) = (door.is_encrypted, door.answers.clone());
-    let coordinator = door.coordinator.clone();
-    let reading = ReadingHalf {
-        door,
+    let counters = [frontend.traffic.clone(), traffic];
+    let (is_encrypted, responses) = (frontend.is_encrypted, frontend.responses.clone());
+    let coordinator = frontend.coordinator.clone();
+    let reading = RequestReader {
+        frontend,
         counters: counters.clone(),
         frames,
         inbox,
-        notes: notes.clone(),
+        pending: pending.clone(),
         attachment,
         submitted: attachment.last_applied,
         identities,
@@ -193,14 +196,15 @@ async fn converse<R, W>(
             reason = reading.run() => Error::new(ErrorKind::Unavailable, reason),
         });
     });
-    let writing = WritingHalf { writer, is_encrypted, outbox, gate, notes, counters, answers, zxid: zxid.0 };
+    let writing =
+        ResponseWriter { writer, is_encrypted, outbox, barrier, pending, counters, responses, zxid: zxid.0 };
     writing.run().await;
     drop(reader);
     drop(guard);
 }
 
 /// The first input on a connection.
-enum Beginning {
+enum FirstInput {
     /// A length-prefixed frame, which should be a connect request.
     Frame(Bytes),
     /// A four-letter command.
@@ -214,15 +218,15 @@ pub(super) struct Frames<R> {
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
-    async fn begin(&mut self) -> Option<Beginning> {
+    async fn begin(&mut self) -> Option<FirstInput> {
         while self.buffer.len() < 4 {
             self.fill().await?;
         }
         let word = [self.buffer[0], self.buffer[1], self.buffer[2], self.buffer[3]];
         if word.iter().all(u8::is_ascii_lowercase) {
-            return Some(Beginning::Word(word));
+            return Some(FirstInput::Word(word));
         }
-        self.next().await.map(Beginning::Frame)
+        self.next().await.map(FirstInput::Frame)
     }
 
     /// Returns the next frame, or `None` at the end of the stream or on invalid framing.
@@ -251,13 +255,13 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 }
 
-struct ReadingHalf<R> {
-    door: Door,
+struct RequestReader<R> {
+    frontend: Door,
     /// Counters of all ZooKeeper clients, and of this connection.
     counters: [Arc<Traffic>; 2],
     frames: Frames<R>,
     inbox: InboxSender,
-    notes: Notes,
+    pending: PendingRequests,
     attachment: Attachment,
     submitted: WriteNumber,
     identities: Vec<Identity>,
@@ -265,7 +269,7 @@ struct ReadingHalf<R> {
     is_over: bool,
 }
 
-impl<R: AsyncRead + Unpin> ReadingHalf<R> {
+impl<R: AsyncRead + Unpin> RequestReader<R> {
     /// Reads requests until the connection or the session ends, and returns the reason.
     async fn run(mut self) -> &'static str {
         while let Some(frame) = self.frames.next().await {
@@ -274,21 +278,21 @@ impl<R: AsyncRead + Unpin> ReadingHalf<R> {
             let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else {
                 return "received a frame without a request header";
             };
-            let (asked, shape) = requests::read(code, &mut jute, self.attachment.session);
-            let is_close = matches!(&asked, Asked::Write(Operation::CloseSession { .. }));
-            if !self.take(xid, asked, shape).await {
+            let (decoded, response_type) = requests::read(code, &mut jute, self.attachment.session);
+            let is_close = matches!(&decoded, Asked::Write(Operation::CloseSession { .. }));
+            if !self.take(xid, decoded, response_type).await {
                 return "the session has ended";
             }
             if self.is_over {
                 // The writer stops after the last response. If the client disconnects without waiting for it,
                 // the reader stops after a grace period.
                 while self.frames.next().await.is_some() {}
-                sleep(PARTING).await;
+                sleep(CLOSE_TIMEOUT).await;
                 if is_close {
                     // The client's close request may never have been committed, so close the session on its
                     // behalf.
                     let Attachment { session, password, .. } = self.attachment;
-                    self.door.coordinator.abandon_session(session, password);
+                    self.frontend.coordinator.abandon_session(session, password);
                 }
                 return "the client disconnected";
             }
@@ -297,27 +301,45 @@ impl<R: AsyncRead + Unpin> ReadingHalf<R> {
     }
 
     /// Forwards one request to the session's inbox. Returns false if the inbox is closed.
-    async fn take(&mut self, xid: i32, asked: Asked, shape: Shape) -> bool {
-        match asked {
+    async fn take(&mut self, xid: i32, decoded: Asked, response_type: ResponseType) -> bool {
+        match decoded {
             Asked::Write(operation) => {
                 self.submitted = self.submitted.next();
                 let is_last = matches!(operation, Operation::CloseSession { .. });
-                self.note(Note { xid, shape, is_last, zxid: None, since: Instant::now() });
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last,
+                    zxid: None,
+                    since: Instant::now(),
+                });
                 let acknowledged = WriteNumber(self.submitted.0 - 1);
                 self.send(Incoming::Write { number: self.submitted, acknowledged, operation }).await
             }
             Asked::Read(request) => {
-                self.note(Note { xid, shape, is_last: false, zxid: None, since: Instant::now() });
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last: false,
+                    zxid: None,
+                    since: Instant::now(),
+                });
                 self.send(Incoming::Read { xid: 0, request, consistency: Consistency::Session }).await
             }
             Asked::Rearm { since, watches } => {
-                self.note(Note { xid, shape, is_last: false, zxid: None, since: Instant::now() });
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last: false,
+                    zxid: None,
+                    since: Instant::now(),
+                });
                 self.send(Incoming::Rearm { xid: 0, since, watches }).await
             }
             Asked::Reconfig(change) => {
                 let changed = self.reconfigure(&change).await;
                 let since = Instant::now();
-                self.note(Note { xid, shape, is_last: false, zxid: None, since });
+                self.push_pending(PendingRequest { xid, response_type, is_last: false, zxid: None, since });
                 match changed {
                     Ok(()) => {
                         let request = reconfig::configuration();
@@ -328,9 +350,15 @@ impl<R: AsyncRead + Unpin> ReadingHalf<R> {
             }
             Asked::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
             Asked::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
-            Asked::Refused(error, is_last) => {
+            Asked::Rejected(error, is_last) => {
                 let zxid = is_last.then_some(-1);
-                self.note(Note { xid, shape, is_last, zxid, since: Instant::now() });
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last,
+                    zxid,
+                    since: Instant::now(),
+                });
                 self.send(Incoming::Refused { xid: 0, error }).await
             }
         }
@@ -338,34 +366,40 @@ impl<R: AsyncRead + Unpin> ReadingHalf<R> {
 
     /// Runs a membership change, which can take a long time. The client's later requests and pings are not
     /// read meanwhile, so this touches the session to keep it alive.
-    async fn reconfigure(&self, asked: &MembersAsked) -> Result<(), Error> {
+    async fn reconfigure(&self, decoded: &ReconfigRequest) -> Result<(), Error> {
         let Attachment { session, epoch, timeout_ms, .. } = self.attachment;
         let mut changing = std::pin::pin!(async {
             // Wait for all earlier requests to complete. If the writer stops first, this task is cancelled.
-            self.notes.all_taken().await;
-            reconfig::change(&self.door, &self.identities, asked).await
+            self.pending.wait_empty().await;
+            reconfig::change(&self.frontend, &self.identities, decoded).await
         });
         loop {
             match timeout(Duration::from_millis(u64::from(timeout_ms) / 3), &mut changing).await {
                 Ok(changed) => return changed,
-                Err(_) => self.door.coordinator.touch(session, epoch),
+                Err(_) => self.frontend.coordinator.touch(session, epoch),
             }
         }
     }
 
     async fn authenticate(&mut self, xid: i32, scheme: &str, credential: &[u8]) -> bool {
-        let proved = self.door.prove(&mut self.identities, scheme, credential);
-        let (is_last, since) = (proved.is_err(), Instant::now());
-        self.note(Note { xid, shape: Shape::Empty, is_last, zxid: Some(0), since });
-        match proved {
+        let authenticated = self.frontend.authenticate(&mut self.identities, scheme, credential);
+        let (is_last, since) = (authenticated.is_err(), Instant::now());
+        self.push_pending(PendingRequest {
+            xid,
+            response_type: ResponseType::Empty,
+            is_last,
+            zxid: Some(0),
+            since,
+        });
+        match authenticated {
             Ok(identities) => self.send(Incoming::Identified { xid: 0, identities }).await,
             Err(error) => self.send(Incoming::Refused { xid: 0, error }).await,
         }
     }
 
-    fn note(&mut self, note: Note) {
-        self.is_over |= note.is_last;
-        self.notes.push(note);
+    fn push_pending(&mut self, request: PendingRequest) {
+        self.is_over |= request.is_last;
+        self.pending.push(request);
     }
 
     async fn send(&self, incoming: Incoming) -> bool {
@@ -373,14 +407,14 @@ impl<R: AsyncRead + Unpin> ReadingHalf<R> {
     }
 }
 
-struct WritingHalf<W> {
+struct ResponseWriter<W> {
     writer: W,
     is_encrypted: bool,
     outbox: OutboxReader,
-    gate: ResponseGate,
-    notes: Notes,
+    barrier: ResponseBarrier,
+    pending: PendingRequests,
     counters: [Arc<Traffic>; 2],
-    answers: Answers,
+    responses: ResponseCounters,
     /// The highest zxid sent in a response so far. A client must never see it decrease.
     zxid: u64,
 }
@@ -397,15 +431,15 @@ fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
     })
 }
 
-impl<W: AsyncWrite + Unpin> WritingHalf<W> {
+impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
     async fn run(mut self) {
         let mut out = BytesMut::new();
         // Bound the time after the outbox closes: a client that stops reading would otherwise block a write
         // forever.
         let signal = self.outbox.signal();
-        let mut parting = std::pin::pin!(async move {
+        let mut close_deadline = std::pin::pin!(async move {
             signal.closed().await;
-            sleep(PARTING).await;
+            sleep(CLOSE_TIMEOUT).await;
         });
         while let Ok(taken) = self.outbox.take(TAKE_MAX).await {
             if taken.is_empty() {
@@ -413,13 +447,13 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
             }
             // A client that is closing its session no longer relies on it, and the leader may never confirm
             // another heartbeat, so send the responses anyway.
-            if !self.gate.wait_open().await && !self.notes.is_closing() {
+            if !self.barrier.wait_open().await && !self.pending.is_closing() {
                 break;
             }
-            let mut goes_on = true;
+            let mut keep_open = true;
             for outgoing in taken {
-                goes_on = self.put(&mut out, outgoing);
-                if !goes_on {
+                keep_open = self.put(&mut out, outgoing);
+                if !keep_open {
                     break;
                 }
             }
@@ -436,24 +470,24 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
             let is_written = tokio::select! {
                 biased;
                 written = write => written.is_ok(),
-                () = &mut parting => false,
+                () = &mut close_deadline => false,
             };
-            if !is_written || !goes_on {
+            if !is_written || !keep_open {
                 break;
             }
-            if out.capacity() > BUFFER_KEPT {
+            if out.capacity() > BUFFER_BYTES_MAX {
                 out = BytesMut::new();
             }
             out.clear();
         }
         // The client may have disconnected already.
-        let _ = timeout(PARTING, self.writer.shutdown()).await;
+        let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;
     }
 
     /// Encodes one message into `out`. Returns false if the connection must close after it.
     fn put(&mut self, out: &mut BytesMut, outgoing: Outgoing) -> bool {
         self.counters.iter().for_each(|counter| counter.send());
-        self.answers.note(&outgoing);
+        self.responses.record(&outgoing);
         match outgoing {
             Outgoing::Event(event) => {
                 put_event(out, event.body.position.zxid.0, event.body.kind, &event.body.path);
@@ -461,34 +495,39 @@ impl<W: AsyncWrite + Unpin> WritingHalf<W> {
             }
             Outgoing::Heartbeat { zxid, .. } => {
                 let frame = begin_frame(out);
-                put_reply_header(out, XID_PING, self.told(zxid), 0);
+                put_reply_header(out, XID_PING, self.advance_zxid(zxid), 0);
                 end_frame(out, frame);
                 true
             }
             Outgoing::Write { reply, .. } => {
-                let Some(note) = self.next_note() else { return false };
-                put_write(out, (note.xid, self.told(reply.zxid)), &note.shape, &reply.result);
-                !note.is_last
+                let Some(request) = self.next_pending() else { return false };
+                put_write(
+                    out,
+                    (request.xid, self.advance_zxid(reply.zxid)),
+                    &request.response_type,
+                    &reply.result,
+                );
+                !request.is_last
             }
             Outgoing::Read { reply, .. } => {
-                let Some(note) = self.next_note() else { return false };
-                let zxid = note.zxid.map_or_else(|| self.told(reply.zxid), i64::cast_unsigned);
-                put_read(out, (note.xid, zxid), &note.shape, &reply.result);
-                !note.is_last
+                let Some(request) = self.next_pending() else { return false };
+                let zxid = request.zxid.map_or_else(|| self.advance_zxid(reply.zxid), i64::cast_unsigned);
+                put_read(out, (request.xid, zxid), &request.response_type, &reply.result);
+                !request.is_last
             }
         }
     }
 
-    fn told(&mut self, zxid: Zxid) -> u64 {
+    fn advance_zxid(&mut self, zxid: Zxid) -> u64 {
         self.zxid = self.zxid.max(zxid.0);
         self.zxid
     }
 
     /// Pops the oldest pending request and records its latency. On `None` the caller closes the connection,
     /// because later responses would be matched to the wrong requests.
-    fn next_note(&self) -> Option<Note> {
-        let note = self.notes.take()?;
-        self.counters.iter().for_each(|counter| counter.answer(note.since.elapsed()));
-        Some(note)
+    fn next_pending(&self) -> Option<PendingRequest> {
+        let request = self.pending.take()?;
+        self.counters.iter().for_each(|counter| counter.record_latency(request.since.elapsed()));
+        Some(request)
     }
 }

@@ -15,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
-use super::{Door, Listed};
+use super::{ConnectionInfo, Door};
 use quorate_coordination::serving::Serving;
 
 /// The ZooKeeper version whose protocol is implemented, followed by Quorate's version. The date uses
@@ -23,61 +23,63 @@ use quorate_coordination::serving::Serving;
 const VERSION: &str = concat!("3.9.5-quorate-", env!("CARGO_PKG_VERSION"), ", built on 11/21/2026 00:00 UTC");
 
 /// Timeout for writing the response.
-const TAKING: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Commands that require the operator role, because they reveal sessions and paths regardless of ACLs, or
 /// reset counters.
-const FOR_OPERATORS: [&str; 6] = ["cons", "dump", "wchc", "wchp", "crst", "srst"];
+const OPERATOR_COMMANDS: [&str; 6] = ["cons", "dump", "wchc", "wchp", "crst", "srst"];
 
 /// Responds to a four-letter command and closes the connection. Unknown commands get no response.
-pub async fn answer(
-    door: &Door,
+pub async fn respond(
+    frontend: &Door,
     word: [u8; 4],
     identities: &[Identity],
     mut writer: impl AsyncWrite + Unpin,
 ) {
-    let admitted = match FOR_OPERATORS.into_iter().find(|known| known.as_bytes() == word) {
-        Some(what) => door.administration.admit(&door.coordinator, what, identities, Role::Operator).await,
+    let admitted = match OPERATOR_COMMANDS.into_iter().find(|known| known.as_bytes() == word) {
+        Some(what) => {
+            frontend.administration.admit(&frontend.coordinator, what, identities, Role::Operator).await
+        }
         None => Ok(()),
     };
-    let answer = match (admitted, &word) {
-        (Err(refusal), _) => Some(format!("{}\n", refusal.detail)),
+    let response = match (admitted, &word) {
+        (Err(error), _) => Some(format!("{}\n", error.detail)),
         (Ok(()), b"isro") => {
-            Some(if door.coordinator.serving() == Serving::Current { "rw" } else { "ro" }.into())
+            Some(if frontend.coordinator.serving() == Serving::Current { "rw" } else { "ro" }.into())
         }
-        (Ok(()), word) => text(door, word),
+        (Ok(()), word) => text(frontend, word),
     };
-    let Some(text) = answer else { return };
+    let Some(text) = response else { return };
     // Ignore errors: the client may have disconnected or stopped reading.
-    let answering = async {
+    let responding = async {
         writer.write_all(text.as_bytes()).await?;
         writer.shutdown().await
     };
-    let _ = timeout(TAKING, answering).await;
+    let _ = timeout(WRITE_TIMEOUT, responding).await;
 }
 
-fn text(door: &Door, word: &[u8; 4]) -> Option<String> {
+fn text(frontend: &Door, word: &[u8; 4]) -> Option<String> {
     Some(match word {
         b"ruok" => "imok".into(),
         b"envi" => environment(),
-        b"conf" => configuration(door),
-        b"srvr" => server(door, None),
-        b"stat" => server(door, Some(door.connections.all())),
-        b"mntr" => monitor(door),
-        b"cons" => consoles(door),
-        b"dump" => dump(door),
-        b"wchs" => watch_summary(door),
-        b"wchc" => watches(door, true),
-        b"wchp" => watches(door, false),
+        b"conf" => configuration(frontend),
+        b"srvr" => server(frontend, None),
+        b"stat" => server(frontend, Some(frontend.connections.all())),
+        b"mntr" => monitor(frontend),
+        b"cons" => list_connections(frontend),
+        b"dump" => dump(frontend),
+        b"wchs" => watch_summary(frontend),
+        b"wchc" => watches(frontend, true),
+        b"wchp" => watches(frontend, false),
         b"dirs" => {
-            format!("datadir_size: 0\nlogdir_size: {}\n", door.coordinator.log_bytes())
+            format!("datadir_size: 0\nlogdir_size: {}\n", frontend.coordinator.log_bytes())
         }
         b"crst" => {
-            door.connections.all().iter().for_each(|client| client.traffic.reset());
+            frontend.connections.all().iter().for_each(|client| client.traffic.reset());
             "Connection stats reset.\n".into()
         }
         b"srst" => {
-            door.traffic.reset();
+            frontend.traffic.reset();
             "Server stats reset.\n".into()
         }
         _ => return None,
@@ -86,13 +88,13 @@ fn text(door: &Door, word: &[u8; 4]) -> Option<String> {
 
 /// Returns `leader`, `follower`, `observer` or `standalone`, or `None` if this member is stale or knows no
 /// leader.
-fn mode(door: &Door) -> Option<&'static str> {
-    let coordinator = &door.coordinator;
+fn mode(frontend: &Door) -> Option<&'static str> {
+    let coordinator = &frontend.coordinator;
     if coordinator.serving() != Serving::Current {
         return None;
     }
-    let leader = door.admin.leader()?;
-    let members = door.admin.members();
+    let leader = frontend.admin.leader()?;
+    let members = frontend.admin.members();
     let is_voter = members.iter().any(|member| member.id == coordinator.member() && member.is_voter);
     Some(match (leader == coordinator.member(), members.len(), is_voter) {
         (true, 1, _) => "standalone",
@@ -110,12 +112,12 @@ fn environment() -> String {
     )
 }
 
-fn configuration(door: &Door) -> String {
-    let limits = door.coordinator.limits();
+fn configuration(frontend: &Door) -> String {
+    let limits = frontend.coordinator.limits();
     format!(
         "serverId={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\n",
-        door.coordinator.member(),
-        door.connections.per_address_max,
+        frontend.coordinator.member(),
+        frontend.connections.per_address_max,
         limits.session_timeout_min_ms,
         limits.session_timeout_max_ms
     )
@@ -123,8 +125,8 @@ fn configuration(door: &Door) -> String {
 
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
-fn server(door: &Door, clients: Option<Vec<Listed>>) -> String {
-    let Some(mode) = mode(door) else { return NOT_SERVING.into() };
+fn server(frontend: &Door, clients: Option<Vec<ConnectionInfo>>) -> String {
+    let Some(mode) = mode(frontend) else { return NOT_SERVING.into() };
     let mut text = format!("Zookeeper version: {VERSION}\n");
     if let Some(clients) = clients {
         text.push_str("Clients:\n");
@@ -141,8 +143,8 @@ fn server(door: &Door, clients: Option<Vec<Listed>>) -> String {
         }
         text.push('\n');
     }
-    let sizes = door.coordinator.sizes();
-    let counts = door.traffic.counts();
+    let sizes = frontend.coordinator.sizes();
+    let counts = frontend.traffic.counts();
     let _ = write!(
         text,
         "Latency min/avg/max: {}/{:.1}/{}\nReceived: {}\nSent: {}\nConnections: {}\nOutstanding: {}\nZxid: {:#x}\nMode: {mode}\nNode count: {}\n",
@@ -151,30 +153,30 @@ fn server(door: &Door, clients: Option<Vec<Listed>>) -> String {
         counts.latency_max,
         counts.received,
         counts.sent,
-        door.connections.all().len(),
+        frontend.connections.all().len(),
         sizes.in_flight,
-        door.coordinator.last_zxid().0,
+        frontend.coordinator.last_zxid().0,
         sizes.state.znodes
     );
     text
 }
 
-fn monitor(door: &Door) -> String {
-    let Some(mode) = mode(door) else { return NOT_SERVING.into() };
-    let sizes = door.coordinator.sizes();
+fn monitor(frontend: &Door) -> String {
+    let Some(mode) = mode(frontend) else { return NOT_SERVING.into() };
+    let sizes = frontend.coordinator.sizes();
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         let _ = writeln!(text, "zk_{name}\t{value}");
     };
     line("version", &VERSION);
     line("server_state", &mode);
-    let counts = door.traffic.counts();
+    let counts = frontend.traffic.counts();
     line("avg_latency", &format_args!("{:.4}", counts.latency_mean));
     line("min_latency", &counts.latency_min);
     line("max_latency", &counts.latency_max);
     line("packets_received", &counts.received);
     line("packets_sent", &counts.sent);
-    line("num_alive_connections", &door.connections.all().len());
+    line("num_alive_connections", &frontend.connections.all().len());
     line("outstanding_requests", &sizes.in_flight);
     line("znode_count", &sizes.state.znodes);
     line("watch_count", &sizes.watches.watches);
@@ -184,7 +186,7 @@ fn monitor(door: &Door) -> String {
     line("open_file_descriptor_count", &std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count));
     line("max_file_descriptor_count", &getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
     if mode == "leader" {
-        let (members, following) = (door.admin.members(), door.admin.synced_members());
+        let (members, following) = (frontend.admin.members(), frontend.admin.synced_members());
         let count = |votes| {
             members.iter().filter(|member| member.is_voter == votes && following.contains(&member.id)).count()
         };
@@ -199,9 +201,9 @@ fn monitor(door: &Door) -> String {
     text
 }
 
-fn consoles(door: &Door) -> String {
+fn list_connections(frontend: &Door) -> String {
     let mut text = String::new();
-    for client in door.connections.all() {
+    for client in frontend.connections.all() {
         let counts = client.traffic.counts();
         let _ = writeln!(
             text,
@@ -221,9 +223,9 @@ fn consoles(door: &Door) -> String {
     text
 }
 
-fn dump(door: &Door) -> String {
+fn dump(frontend: &Door) -> String {
     let superuser = [Identity::superuser()];
-    let (sessions, ephemerals) = door.coordinator.with_state(|state| {
+    let (sessions, ephemerals) = frontend.coordinator.with_state(|state| {
         let sessions: Vec<SessionId> = state.sessions().map(|view| view.session).collect();
         let request = ReadRequest::Ephemerals { prefix: String::new() };
         let mut ephemerals = Vec::new();
@@ -251,21 +253,21 @@ fn dump(door: &Door) -> String {
     text
 }
 
-fn watch_summary(door: &Door) -> String {
-    let by_session = door.coordinator.watches_by_session();
+fn watch_summary(frontend: &Door) -> String {
+    let by_session = frontend.coordinator.watches_by_session();
     let paths: std::collections::BTreeSet<&Arc<str>> =
         by_session.iter().flat_map(|(_, paths)| paths).collect();
     format!(
         "{} connections watching {} paths\nTotal watches:{}\n",
         by_session.len(),
         paths.len(),
-        door.coordinator.sizes().watches.watches
+        frontend.coordinator.sizes().watches.watches
     )
 }
 
-fn watches(door: &Door, by_session: bool) -> String {
+fn watches(frontend: &Door, by_session: bool) -> String {
     let mut groups: std::collections::BTreeMap<String, Vec<String>> = Default::default();
-    for (session, paths) in door.coordinator.watches_by_session() {
+    for (session, paths) in frontend.coordinator.watches_by_session() {
         for path in paths {
             let (head, line) = (format!("{:#x}", session.0), path.to_string());
             let (head, line) = if by_session { (head, line) } else { (line, head) };

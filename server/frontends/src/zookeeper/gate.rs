@@ -12,14 +12,14 @@ use tokio::time::{Instant, timeout};
 
 /// Decides whether one connection may send responses.
 #[derive(Debug)]
-pub(super) struct ResponseGate {
+pub(super) struct ResponseBarrier {
     confirmed_at: watch::Receiver<Instant>,
     third: Duration,
 }
 
-impl ResponseGate {
-    pub(super) fn new(confirmed_at: watch::Receiver<Instant>, session_timeout: Duration) -> ResponseGate {
-        ResponseGate { confirmed_at, third: session_timeout / 3 }
+impl ResponseBarrier {
+    pub(super) fn new(confirmed_at: watch::Receiver<Instant>, session_timeout: Duration) -> ResponseBarrier {
+        ResponseBarrier { confirmed_at, third: session_timeout / 3 }
     }
 
     /// Returns whether a response may be sent now.
@@ -50,11 +50,11 @@ mod tests {
     async fn responses_wait_for_a_confirmation_that_is_itself_recent() {
         let second = Duration::from_secs(1);
         let (confirm, confirmed_at) = watch::channel(Instant::now());
-        let mut gate = ResponseGate::new(confirmed_at, 6 * second);
+        let mut barrier = ResponseBarrier::new(confirmed_at, 6 * second);
         advance(second).await;
-        assert!(gate.wait_open().await);
+        assert!(barrier.wait_open().await);
         advance(second).await;
-        assert!(!gate.is_open());
+        assert!(!barrier.is_open());
         let confirm_after_a_second = |age| {
             let confirm = &confirm;
             async move {
@@ -62,7 +62,7 @@ mod tests {
                 confirm.send_replace(Instant::now() - age);
             }
         };
-        assert!(!tokio::join!(gate.wait_open(), confirm_after_a_second(2 * second)).0);
-        assert!(tokio::join!(gate.wait_open(), confirm_after_a_second(second)).0);
+        assert!(!tokio::join!(barrier.wait_open(), confirm_after_a_second(2 * second)).0);
+        assert!(tokio::join!(barrier.wait_open(), confirm_after_a_second(second)).0);
     }
 }

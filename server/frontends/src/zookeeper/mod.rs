@@ -36,7 +36,7 @@ use tokio::time::Instant;
 
 use crate::Backend;
 use crate::administration::Administration;
-use crate::requests::Answers;
+use crate::requests::ResponseCounters;
 use crate::zookeeper::traffic::Traffic;
 use quorate_admin::ClusterAdmin;
 use quorate_coordination::Coordinator;
@@ -55,7 +55,7 @@ pub struct Door {
     connections: Connections,
     /// Statistics over all connections, including closed ones.
     traffic: Arc<Traffic>,
-    answers: Answers,
+    responses: ResponseCounters,
     may_reconfigure: bool,
     /// Whether the connection uses TLS. Each connection sets this in its own clone.
     is_encrypted: bool,
@@ -71,7 +71,7 @@ impl Door {
         may_reconfigure: bool,
     ) -> Door {
         let (coordinator, admin) = (backend.coordinator.clone(), backend.admin.clone());
-        let answers = Answers::new(coordinator.metrics(), "zookeeper");
+        let responses = ResponseCounters::new(coordinator.metrics(), "zookeeper");
         Door {
             coordinator,
             admin,
@@ -79,7 +79,7 @@ impl Door {
             administration,
             connections: Connections { per_address_max, shared: Arc::default() },
             traffic: Arc::default(),
-            answers,
+            responses,
             may_reconfigure,
             is_encrypted: false,
         }
@@ -87,7 +87,7 @@ impl Door {
 
     /// Handles an `auth` request: returns the identities that the credential establishes, and adds new ones
     /// to `known`.
-    fn prove(
+    fn authenticate(
         &self,
         known: &mut Vec<Identity>,
         scheme: &str,
@@ -97,28 +97,28 @@ impl Door {
             // The `ip` identity comes from the connection, so the credential is ignored.
             return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
         }
-        let proved = self.authenticator.prove(scheme, credential)?;
+        let authenticated = self.authenticator.prove(scheme, credential)?;
         // ZooKeeper clients expect `AuthFailed` for every failed `auth` request.
-        gather(known, &proved).map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
-        Ok(proved)
+        gather(known, &authenticated).map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
+        Ok(authenticated)
     }
 }
 
 /// Serves clients until the future is dropped, over TLS if an acceptor is given.
-pub async fn serve(door: Door, listener: TcpListener, gate: Option<Gate>) {
+pub async fn serve(frontend: Door, listener: TcpListener, acceptor: Option<Gate>) {
     let admission = Admission::of_process();
     let mut serving = JoinSet::new();
     loop {
         tokio::select! {
-            (stream, address, place) = admission.accept(&listener) => {
-                if let Some(counted) = door.connections.count(address.ip()) {
-                    let served = admit(door.clone(), stream, address, gate.clone());
+            (stream, address, permit) = admission.accept(&listener) => {
+                if let Some(counted) = frontend.connections.count(address.ip()) {
+                    let served = accept(frontend.clone(), stream, address, acceptor.clone());
                     serving.spawn(async move {
-                        let _counted = (counted, place);
+                        let _counted = (counted, permit);
                         served.await;
                     });
                 } else {
-                    tracing::warn!(%address, limit = door.connections.per_address_max, "too many connections from one address");
+                    tracing::warn!(%address, limit = frontend.connections.per_address_max, "too many connections from one address");
                 }
             }
             Some(_) = serving.join_next(), if !serving.is_empty() => {}
@@ -127,53 +127,53 @@ pub async fn serve(door: Door, listener: TcpListener, gate: Option<Gate>) {
 }
 
 /// Serves one connection, after its TLS handshake if it has one.
-async fn admit(door: Door, stream: TcpStream, address: SocketAddr, gate: Option<Gate>) {
+async fn accept(frontend: Door, stream: TcpStream, address: SocketAddr, acceptor: Option<Gate>) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, %address, "failed to set TCP_NODELAY");
         return;
     }
     let plain = Caller { address: Some(address), ..Caller::default() };
-    let Some(gate) = gate else {
-        let identities = door.authenticator.welcome(&plain);
+    let Some(acceptor) = acceptor else {
+        let identities = frontend.authenticator.welcome(&plain);
         let (reader, writer) = stream.into_split();
-        return serve_connection(door, Box::new(reader), Box::new(writer), address, identities).await;
+        return serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
     };
-    if let Some(socket) = gate.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
-        let identities = door.authenticator.welcome(socket.caller());
-        let door = Door { is_encrypted: socket.is_encrypted(), ..door };
+    if let Some(socket) = acceptor.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
+        let identities = frontend.authenticator.welcome(socket.caller());
+        let frontend = Door { is_encrypted: socket.is_encrypted(), ..frontend };
         let (reader, writer) = tokio::io::split(socket);
-        serve_connection(door, Box::new(reader), Box::new(writer), address, identities).await;
+        serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
     }
 }
 
 /// Takes boxed socket halves, so that the protocol code is not compiled separately for TLS and plaintext.
 async fn serve_connection(
-    door: Door,
+    frontend: Door,
     reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
     writer: Box<dyn AsyncWrite + Unpin + Send>,
     address: SocketAddr,
     identities: Vec<Identity>,
 ) {
-    connection::serve(door, reader, writer, address, identities).await;
+    connection::serve(frontend, reader, writer, address, identities).await;
 }
 
 /// Tracks the open ZooKeeper connections, for the per-address limit and the four-letter commands.
 #[derive(Clone, Debug)]
 pub struct Connections {
     per_address_max: usize,
-    shared: Arc<Mutex<Known>>,
+    shared: Arc<Mutex<ConnectionTable>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ConnectionTable {
     by_address: BTreeMap<IpAddr, usize>,
-    listed: BTreeMap<u64, Listed>,
+    listed: BTreeMap<u64, ConnectionInfo>,
     last: u64,
 }
 
 /// A connection with a session.
 #[derive(Clone, Debug)]
-pub struct Listed {
+pub struct ConnectionInfo {
     /// The client's address.
     pub address: SocketAddr,
     /// The attached session.
@@ -188,28 +188,28 @@ pub struct Listed {
 
 /// Counts a connection against its address's limit until dropped.
 #[derive(Debug)]
-pub struct Counted {
+pub struct CountGuard {
     connections: Connections,
     address: IpAddr,
 }
 
 /// Keeps a connection in [`Connections::all`] until dropped.
 #[derive(Debug)]
-pub struct Listing {
+pub struct ListingGuard {
     connections: Connections,
     key: u64,
 }
 
 impl Connections {
     /// Counts a new connection from `address`. Returns `None` if that address is at its limit.
-    fn count(&self, address: IpAddr) -> Option<Counted> {
+    fn count(&self, address: IpAddr) -> Option<CountGuard> {
         let mut known = self.lock();
         let count = known.by_address.entry(address).or_default();
         if *count >= self.per_address_max {
             return None;
         }
         *count += 1;
-        Some(Counted { connections: self.clone(), address })
+        Some(CountGuard { connections: self.clone(), address })
     }
 
     fn list(
@@ -218,25 +218,27 @@ impl Connections {
         session: SessionId,
         timeout_ms: u32,
         traffic: Arc<Traffic>,
-    ) -> Listing {
+    ) -> ListingGuard {
         let mut known = self.lock();
         known.last += 1;
         let key = known.last;
-        known.listed.insert(key, Listed { address, session, timeout_ms, since: Instant::now(), traffic });
-        Listing { connections: self.clone(), key }
+        known
+            .listed
+            .insert(key, ConnectionInfo { address, session, timeout_ms, since: Instant::now(), traffic });
+        ListingGuard { connections: self.clone(), key }
     }
 
     /// Returns all connections that have a session, oldest first.
-    pub fn all(&self) -> Vec<Listed> {
+    pub fn all(&self) -> Vec<ConnectionInfo> {
         self.lock().listed.values().cloned().collect()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         let mut known = self.connections.lock();
         if let Some(count) = known.by_address.get_mut(&self.address) {
@@ -248,7 +250,7 @@ impl Drop for Counted {
     }
 }
 
-impl Drop for Listing {
+impl Drop for ListingGuard {
     fn drop(&mut self) {
         self.connections.lock().listed.remove(&self.key);
     }

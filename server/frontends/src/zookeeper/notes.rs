@@ -6,13 +6,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::requests::Shape;
+use super::requests::ResponseType;
 
 /// A request that is waiting for its response.
 #[derive(Debug)]
-pub(super) struct Note {
+pub(super) struct PendingRequest {
     pub xid: i32,
-    pub shape: Shape,
+    pub response_type: ResponseType,
     /// The connection closes after this response.
     pub is_last: bool,
     /// The zxid to send instead of the real one: 0 for an authentication, −1 for an unknown operation.
@@ -23,41 +23,41 @@ pub(super) struct Note {
 
 /// The pending requests, in order. The connection's reader pushes them and its writer pops them.
 #[derive(Clone, Default)]
-pub(super) struct Notes(Arc<Shared>);
+pub(super) struct PendingRequests(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    notes: Mutex<VecDeque<Note>>,
+    pending: Mutex<VecDeque<PendingRequest>>,
     taken: Notify,
 }
 
-impl Notes {
-    pub fn push(&self, note: Note) {
-        self.lock().push_back(note);
+impl PendingRequests {
+    pub fn push(&self, request: PendingRequest) {
+        self.lock().push_back(request);
     }
 
-    pub fn take(&self) -> Option<Note> {
-        let mut notes = self.lock();
-        let note = notes.pop_front();
-        if notes.is_empty() {
+    pub fn take(&self) -> Option<PendingRequest> {
+        let mut pending = self.lock();
+        let request = pending.pop_front();
+        if pending.is_empty() {
             self.0.taken.notify_one();
         }
-        note
+        request
     }
 
     /// Returns whether the connection ends after the last pending response.
     pub fn is_closing(&self) -> bool {
-        self.lock().back().is_some_and(|note| note.is_last)
+        self.lock().back().is_some_and(|request| request.is_last)
     }
 
     /// Waits until no request is pending. Supports only one waiter at a time.
-    pub async fn all_taken(&self) {
+    pub async fn wait_empty(&self) {
         while !self.lock().is_empty() {
             self.0.taken.notified().await;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Note>> {
-        self.0.notes.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, VecDeque<PendingRequest>> {
+        self.0.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

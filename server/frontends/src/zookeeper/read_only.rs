@@ -23,12 +23,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::Door;
-use super::connection::{BUFFER_KEPT, Frames, PARTING};
+use super::connection::{BUFFER_BYTES_MAX, CLOSE_TIMEOUT, Frames};
 use super::replies::put_read;
-use super::requests::{self, Asked, Shape};
+use super::requests::{self, Asked, ResponseType};
 
 /// How long to wait for this member to reach the client's last seen zxid.
-const CATCH_UP: Duration = Duration::from_millis(500);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The lowest id of a read-only session. Replicated sessions never get ids this high.
 const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
@@ -36,85 +36,85 @@ static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
 
 /// Serves reads until the client leaves or the quorum is back.
 pub(super) async fn serve<R, W>(
-    door: Door,
+    frontend: Door,
     mut frames: Frames<R>,
     mut writer: W,
-    hello: ConnectRequest,
+    connect_request: ConnectRequest,
     identities: Vec<Identity>,
 ) where
     R: AsyncRead + Unpin,
     W: AsyncWrite + Unpin + Send,
 {
-    let seen = Zxid(hello.last_zxid_seen.max(0).unsigned_abs());
-    if door.coordinator.wait_zxid(seen, CATCH_UP).await.is_err() {
+    let seen = Zxid(connect_request.last_zxid_seen.max(0).unsigned_abs());
+    if frontend.coordinator.wait_zxid(seen, CATCH_UP_TIMEOUT).await.is_err() {
         return;
     }
-    let (session, password) = match hello.resume() {
+    let (session, password) = match connect_request.resume() {
         // An earlier read-only session ended with its connection and had no state, so start a new one.
         Some((session, _)) if session.0 >= FIRST_SESSION => new_session(),
         // If the session is unknown here, close without reporting expiry: other members may know it, and only
         // a quorum can decide that it has expired.
         Some((session, password)) => {
-            match door.coordinator.with_state(|state| state.check_password(session, &password)) {
+            match frontend.coordinator.with_state(|state| state.check_password(session, &password)) {
                 true => (session, password),
                 false => return,
             }
         }
         None => new_session(),
     };
-    let asked = u32::try_from(hello.timeout_ms).unwrap_or(0);
-    let timeout_ms = door.coordinator.limits().session_timeout_ms(asked);
+    let requested_ms = u32::try_from(connect_request.timeout_ms).unwrap_or(0);
+    let timeout_ms = frontend.coordinator.limits().session_timeout_ms(requested_ms);
     let mut out = BytesMut::new();
     let granted = i32::try_from(timeout_ms).unwrap_or(i32::MAX);
     let session_number = session.0.cast_signed();
     ConnectResponse { timeout_ms: granted, session: session_number, password, read_only: Some(true) }
         .put(&mut out);
-    let mut reading = Reading { door, identities, session };
-    let silence = Duration::from_millis(timeout_ms.into());
-    let coordinator = reading.door.coordinator.clone();
+    let mut reading = ReadOnlySession { frontend, identities, session };
+    let idle_timeout = Duration::from_millis(timeout_ms.into());
+    let coordinator = reading.frontend.coordinator.clone();
     let mut quorum_is_back = std::pin::pin!(coordinator.until_current());
     loop {
         let written =
-            timeout(silence, async { writer.write_all(&out).await.and(writer.flush().await) }).await;
+            timeout(idle_timeout, async { writer.write_all(&out).await.and(writer.flush().await) }).await;
         if !matches!(written, Ok(Ok(()))) {
             return;
         }
-        if out.capacity() > BUFFER_KEPT {
+        if out.capacity() > BUFFER_BYTES_MAX {
             out = BytesMut::new();
         }
         out.clear();
         let frame = tokio::select! {
-            frame = timeout(silence, frames.next()) => frame,
+            frame = timeout(idle_timeout, frames.next()) => frame,
             () = &mut quorum_is_back => break,
         };
         let Ok(Some(frame)) = frame else { break };
         let mut jute = Jute::new(frame);
         let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else { break };
-        if !reading.answer(&mut out, xid, code, &mut jute).await {
-            let _ = timeout(PARTING, writer.write_all(&out)).await; // the client may have disconnected
+        if !reading.respond(&mut out, xid, code, &mut jute).await {
+            let _ = timeout(CLOSE_TIMEOUT, writer.write_all(&out)).await; // the client may have disconnected
             break;
         }
     }
-    let _ = timeout(PARTING, writer.shutdown()).await; // the client may have disconnected
+    let _ = timeout(CLOSE_TIMEOUT, writer.shutdown()).await; // the client may have disconnected
 }
 
 fn new_session() -> (SessionId, [u8; 16]) {
     (SessionId(LAST_SESSION.fetch_add(1, Ordering::Relaxed)), [0; 16])
 }
 
-struct Reading {
-    door: Door,
+struct ReadOnlySession {
+    frontend: Door,
     identities: Vec<Identity>,
     session: SessionId,
 }
 
-impl Reading {
+impl ReadOnlySession {
     /// Encodes the response to a request into `out`. Returns false if the connection must close after it.
-    async fn answer(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
-        let zxid = self.door.coordinator.last_zxid().0;
-        let (asked, shape) = requests::read(code, jute, self.session);
-        let is_last = matches!(&asked, Asked::Refused(_, true)) || code == opcode::CLOSE_SESSION;
-        let result = match asked {
+    async fn respond(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
+        let zxid = self.frontend.coordinator.last_zxid().0;
+        let (decoded, response_type) = requests::read(code, jute, self.session);
+        let is_last = matches!(&decoded, Asked::Rejected(_, true)) || code == opcode::CLOSE_SESSION;
+        let result = match decoded {
             Asked::Ping => {
                 let frame = begin_frame(out);
                 put_reply_header(out, XID_PING, zxid, 0);
@@ -122,27 +122,27 @@ impl Reading {
                 return true;
             }
             Asked::Auth { scheme, credential } => {
-                let result = self.door.prove(&mut self.identities, &scheme, &credential);
+                let result = self.frontend.authenticate(&mut self.identities, &scheme, &credential);
                 let result = result.map(|_| ReadResult::Watch);
-                put_read(out, (xid, 0), &Shape::Empty, &result);
+                put_read(out, (xid, 0), &ResponseType::Empty, &result);
                 return result.is_ok();
             }
             Asked::Write(_) if code == opcode::CLOSE_SESSION => Ok(ReadResult::Watch),
-            Asked::Write(_) | Asked::Reconfig(_) => Err(not_here()),
+            Asked::Write(_) | Asked::Reconfig(_) => Err(no_quorum()),
             Asked::Read(request) => self.read(&request).await,
             Asked::Rearm { .. } => Ok(ReadResult::Watch),
-            Asked::Refused(error, _) => Err(error),
+            Asked::Rejected(error, _) => Err(error),
         };
-        put_read(out, (xid, zxid), &shape, &result);
+        put_read(out, (xid, zxid), &response_type, &result);
         !is_last
     }
 
     async fn read(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
         match request {
-            ReadRequest::Sync { .. } => Err(not_here()),
+            ReadRequest::Sync { .. } => Err(no_quorum()),
             ReadRequest::WhoAmI => Ok(ReadResult::Identities(self.identities.clone())),
             ReadRequest::Ephemerals { prefix } => {
-                let coordinator = &self.door.coordinator;
+                let coordinator = &self.frontend.coordinator;
                 coordinator.limits().check_path(prefix)?;
                 let caller = Caller { identities: &self.identities, session: Some(self.session) };
                 coordinator.with_state(|state| state.read(request, &caller))
@@ -152,12 +152,12 @@ impl Reading {
                 Err(Error::new(ErrorKind::NoWatcher, path.clone()))
             }
             request => {
-                self.door.coordinator.read(&self.identities, request, Consistency::Session).await?.result
+                self.frontend.coordinator.read(&self.identities, request, Consistency::Session).await?.result
             }
         }
     }
 }
 
-fn not_here() -> Error {
+fn no_quorum() -> Error {
     Error::new(ErrorKind::NotReadOnly, "this member has no quorum")
 }

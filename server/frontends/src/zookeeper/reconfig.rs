@@ -21,19 +21,19 @@ use quorate_core::state::{State, published_version};
 use tokio::time::timeout;
 
 use super::Door;
-use super::requests::MembersAsked;
+use super::requests::ReconfigRequest;
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::check_quorum;
 use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
 
 /// Timeout for a new voter to catch up and be promoted.
-const SYNCED: Duration = Duration::from_secs(60);
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for this member to learn of a completed membership change.
-const KNOWN: Duration = Duration::from_secs(10);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A parsed `server.N=…` line: a member to add or keep.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Joining {
+pub struct ServerSpec {
     peer: String,
     client: String,
     votes: bool,
@@ -49,35 +49,39 @@ pub struct Joining {
 /// - `BadArguments` if the request is malformed or the change is not allowed;
 /// - `NoAuth` if the caller lacks permission;
 /// - `NewConfigNoQuorum` if a new voter does not catch up, or the new voters have no reachable quorum.
-pub async fn change(door: &Door, identities: &[Identity], asked: &MembersAsked) -> Result<(), Error> {
-    if !door.may_reconfigure {
+pub async fn change(
+    frontend: &Door,
+    identities: &[Identity],
+    request: &ReconfigRequest,
+) -> Result<(), Error> {
+    if !frontend.may_reconfigure {
         return Err(Error::new(
             ErrorKind::ReconfigDisabled,
             "reconfig is disabled: enable zookeeper_reconfig",
         ));
     }
-    let published = door.coordinator.with_state(State::published_members);
+    let published = frontend.coordinator.with_state(State::published_members);
     let version = published_version(published.as_bytes()).and_then(|version| i64::try_from(version).ok());
-    if asked.version != -1 && Some(asked.version) != version {
+    if request.version != -1 && Some(request.version) != version {
         return Err(Error::new(ErrorKind::BadVersion, "the membership has changed since the given version"));
     }
-    let members = door.admin.members();
-    let (joining, leaving) = plan(asked, &members)?;
+    let members = frontend.admin.members();
+    let (joining, leaving) = plan(request, &members)?;
     let ids = joining.keys().chain(&leaving).copied().collect();
     let change = async {
-        check_right(door, identities)?;
-        carry_out(door, &members, joining, leaving).await
+        check_permission(frontend, identities)?;
+        apply_change(frontend, &members, joining, leaving).await
     };
-    door.administration.change_members(&door.coordinator, "reconfig", identities, ids, change).await
+    frontend.administration.change_members(&frontend.coordinator, "reconfig", identities, ids, change).await
 }
 
-async fn carry_out(
-    door: &Door,
+async fn apply_change(
+    frontend: &Door,
     members: &[Member],
-    joining: BTreeMap<u64, Joining>,
+    joining: BTreeMap<u64, ServerSpec>,
     leaving: BTreeSet<u64>,
 ) -> Result<(), Error> {
-    let admin = &door.admin;
+    let admin = &frontend.admin;
     // Check that new voters are reachable before adding them, because an id that was once a member cannot be
     // reused.
     for (id, server) in &joining {
@@ -104,7 +108,7 @@ async fn carry_out(
         }
         if server.votes && !known.is_some_and(|member| member.is_voter) {
             let promotion = admin.change_membership(MembershipChange::Promote { member: *id });
-            match timeout(SYNCED, promotion).await {
+            match timeout(PROMOTE_TIMEOUT, promotion).await {
                 Ok(promoted) => promoted?,
                 Err(_) => {
                     let detail = format!("server.{id} has not caught up with the leader in time");
@@ -120,7 +124,7 @@ async fn carry_out(
     }
     let is_applied =
         |ids: &BTreeSet<u64>| joining.keys().all(|id| ids.contains(id)) && leaving.is_disjoint(ids);
-    let learnt = timeout(KNOWN, admin.wait_for_members(is_applied));
+    let learnt = timeout(APPLY_TIMEOUT, admin.wait_for_members(is_applied));
     if learnt.await.is_err() {
         return Err(Error::new(
             ErrorKind::OutcomeUnknown,
@@ -135,7 +139,7 @@ async fn carry_out(
 /// Rejects a request as a whole, before its first step, if the resulting voters have no reachable quorum.
 fn check_result(
     members: &[Member],
-    joining: &BTreeMap<u64, Joining>,
+    joining: &BTreeMap<u64, ServerSpec>,
     leaving: &BTreeSet<u64>,
     unreachable: &BTreeSet<u64>,
 ) -> Result<(), Error> {
@@ -153,30 +157,33 @@ pub fn configuration() -> ReadRequest {
     ReadRequest::Get { path: PUBLISHED.into(), watch: None }
 }
 
-fn check_right(door: &Door, identities: &[Identity]) -> Result<(), Error> {
+fn check_permission(frontend: &Door, identities: &[Identity]) -> Result<(), Error> {
     let may = |state: &State| state.permits_path(PUBLISHED, Permissions::WRITE, identities);
-    match door.coordinator.with_state(may) {
+    match frontend.coordinator.with_state(may) {
         Some(true) => Ok(()),
         _ => Err(Error::new(ErrorKind::NoAuth, PUBLISHED)),
     }
 }
 
 /// Validates a request and returns the members to add or keep, and the ids to remove.
-fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joining>, BTreeSet<u64>), Error> {
+fn plan(
+    request: &ReconfigRequest,
+    members: &[Member],
+) -> Result<(BTreeMap<u64, ServerSpec>, BTreeSet<u64>), Error> {
     let known: BTreeMap<u64, &Member> = members.iter().map(|member| (member.id.0, member)).collect();
-    let list = asked.members.as_deref().or(asked.joining.as_deref()).unwrap_or_default();
+    let list = request.members.as_deref().or(request.joining.as_deref()).unwrap_or_default();
     let mut joining = BTreeMap::new();
     for line in list.split([',', '\n']).map(str::trim).filter(|line| !line.is_empty()) {
-        if asked.members.is_some() && !line.starts_with("server.") {
+        if request.members.is_some() && !line.starts_with("server.") {
             continue; // a list copied from /zookeeper/config includes a version line
         }
         let (id, server) = parse(line)?;
         joining.insert(id, server);
     }
-    let leaving: BTreeSet<u64> = match &asked.members {
+    let leaving: BTreeSet<u64> = match &request.members {
         Some(_) => known.keys().filter(|id| !joining.contains_key(id)).copied().collect(),
         None => {
-            let ids = asked.leaving.as_deref().unwrap_or_default().split(',');
+            let ids = request.leaving.as_deref().unwrap_or_default().split(',');
             let ids = ids.map(str::trim).filter(|id| !id.is_empty());
             let ids = ids.map(|id| id.parse().map_err(|_| bad(format!("{id:?} is not a valid server id"))));
             ids.collect::<Result<BTreeSet<u64>, Error>>()?
@@ -217,7 +224,7 @@ fn plan(asked: &MembersAsked, members: &[Member]) -> Result<(BTreeMap<u64, Joini
 }
 
 /// Parses `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`.
-pub fn parse(line: &str) -> Result<(u64, Joining), Error> {
+pub fn parse(line: &str) -> Result<(u64, ServerSpec), Error> {
     let wrong = || bad(format!("{line:?} is not server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"));
     let (name, value) = line.split_once('=').ok_or_else(wrong)?;
     let id =
@@ -240,7 +247,7 @@ pub fn parse(line: &str) -> Result<(u64, Joining), Error> {
         _ => return Err(wrong()),
     };
     let (peer, client) = (format!("{host}:{first}"), format!("{host}:{second}"));
-    Ok((id, Joining { peer, client, votes, clients: clients.into() }))
+    Ok((id, ServerSpec { peer, client, votes, clients: clients.into() }))
 }
 
 fn bad(reason: String) -> Error {
@@ -263,8 +270,8 @@ mod tests {
         Member { id: MemberId(id), address, is_voter }
     }
 
-    fn asked(joining: &str, leaving: &str) -> MembersAsked {
-        MembersAsked {
+    fn request(joining: &str, leaving: &str) -> ReconfigRequest {
+        ReconfigRequest {
             joining: Some(joining.into()),
             leaving: Some(leaving.into()),
             members: None,
@@ -273,15 +280,15 @@ mod tests {
     }
 
     #[test]
-    fn members_join_and_leave_in_zookeepers_words() {
+    fn reconfig_requests_add_and_remove_members() {
         let members = [member(1, true), member(2, true), member(3, false)];
         let (joining, leaving) =
-            plan(&asked("server.4=[::1]:1:2:observer;0.0.0.0:3", "3,9"), &members).expect("valid request");
+            plan(&request("server.4=[::1]:1:2:observer;0.0.0.0:3", "3,9"), &members).expect("valid request");
         let server = &joining[&4];
         assert_eq!((server.peer.as_str(), server.client.as_str()), ("[::1]:1", "[::1]:2"));
         assert_eq!((server.votes, server.clients.as_str()), (false, "0.0.0.0:3"));
         assert_eq!(leaving, BTreeSet::from([3]));
-        let whole = MembersAsked {
+        let whole = ReconfigRequest {
             joining: None,
             leaving: None,
             members: Some("server.1=h1:1:2:participant;5\nserver.5=h5:1:2;5\nversion=a".into()),
@@ -293,17 +300,17 @@ mod tests {
     }
 
     #[test]
-    fn who_leaves_and_joins_in_one_request_stays() {
+    fn member_that_leaves_and_joins_in_one_request_stays() {
         let members = [member(1, true), member(2, true)];
-        let (joining, leaving) = plan(&asked("server.2=h2:1:2;3", "2"), &members).expect("valid request");
+        let (joining, leaving) = plan(&request("server.2=h2:1:2;3", "2"), &members).expect("valid request");
         assert_eq!((joining.keys().copied().collect::<Vec<_>>(), leaving), (vec![2], BTreeSet::new()));
         // The member cannot rejoin with a different address, and no other member can take its address.
-        assert!(plan(&asked("server.2=elsewhere:1:2;3", "2"), &members).is_err());
-        assert!(plan(&asked("server.2=h2:1:2;3,server.4=h2:1:4;3", "2"), &members).is_err());
+        assert!(plan(&request("server.2=elsewhere:1:2;3", "2"), &members).is_err());
+        assert!(plan(&request("server.2=h2:1:2;3,server.4=h2:1:4;3", "2"), &members).is_err());
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_requests_are_rejected() {
         let members = [member(1, true), member(2, true)];
         for line in [
             "some thing",
@@ -318,10 +325,10 @@ mod tests {
             "server.4=h:1:2;3,server.5=h:1:3;3",
             "server.4=h:1:2;3,server.5=h:2:3;3",
         ] {
-            let error = plan(&asked(line, ""), &members).expect_err(line);
+            let error = plan(&request(line, ""), &members).expect_err(line);
             assert_eq!(error.kind, ErrorKind::BadArguments, "{line}");
         }
-        assert!(plan(&asked("", "1,2"), &members).is_err());
-        assert!(plan(&asked("", "one"), &members).is_err());
+        assert!(plan(&request("", "1,2"), &members).is_err());
+        assert!(plan(&request("", "one"), &members).is_err());
     }
 }

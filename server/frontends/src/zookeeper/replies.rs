@@ -9,27 +9,27 @@ use quorate_proto::zookeeper::records::{
     begin_frame, end_frame, opcode, put_acl, put_reply_header, put_stat,
 };
 
-use super::requests::Shape;
+use super::requests::ResponseType;
 
 /// Encodes the response to a write.
 pub fn put_write(
     out: &mut BytesMut,
     (xid, zxid): (i32, u64),
-    shape: &Shape,
+    response_type: &ResponseType,
     result: &Result<WriteResult, Error>,
 ) {
-    match (result, shape) {
-        (Err(error), Shape::Multi(codes)) if error.operation.is_some() => {
+    match (result, response_type) {
+        (Err(error), ResponseType::Multi(codes)) if error.operation.is_some() => {
             let frame = begin_frame(out);
             put_reply_header(out, xid, zxid, 0);
             put_multi_failure(out, codes.len(), error);
             end_frame(out, frame);
         }
         (Err(error), _) => put_error(out, (xid, zxid), error),
-        (Ok(result), shape) => {
+        (Ok(result), response_type) => {
             let frame = begin_frame(out);
             put_reply_header(out, xid, zxid, 0);
-            put_write_body(out, shape, result);
+            put_write_body(out, response_type, result);
             end_frame(out, frame);
         }
     }
@@ -39,7 +39,7 @@ pub fn put_write(
 pub fn put_read(
     out: &mut BytesMut,
     (xid, zxid): (i32, u64),
-    shape: &Shape,
+    response_type: &ResponseType,
     result: &Result<ReadResult, Error>,
 ) {
     match result {
@@ -47,7 +47,7 @@ pub fn put_read(
         Ok(result) => {
             let frame = begin_frame(out);
             put_reply_header(out, xid, zxid, 0);
-            put_read_body(out, shape, result);
+            put_read_body(out, response_type, result);
             end_frame(out, frame);
         }
     }
@@ -60,26 +60,26 @@ pub fn put_error(out: &mut BytesMut, (xid, zxid): (i32, u64), error: &Error) {
     end_frame(out, frame);
 }
 
-fn put_write_body(out: &mut BytesMut, shape: &Shape, result: &WriteResult) {
-    match (shape, result) {
-        (Shape::Path, WriteResult::Created { path, .. }) => put_string(out, path),
-        (Shape::PathAndStat, WriteResult::Created { path, stat }) => {
+fn put_write_body(out: &mut BytesMut, response_type: &ResponseType, result: &WriteResult) {
+    match (response_type, result) {
+        (ResponseType::Path, WriteResult::Created { path, .. }) => put_string(out, path),
+        (ResponseType::PathAndStat, WriteResult::Created { path, stat }) => {
             put_string(out, path);
             put_stat(out, stat);
         }
-        (Shape::Stat, WriteResult::DataSet(stat) | WriteResult::AclSet(stat)) => put_stat(out, stat),
-        (Shape::Multi(codes), WriteResult::Multi(results)) => {
+        (ResponseType::Stat, WriteResult::DataSet(stat) | WriteResult::AclSet(stat)) => put_stat(out, stat),
+        (ResponseType::Multi(codes), WriteResult::Multi(results)) => {
             for (code, result) in codes.iter().zip(results) {
-                let (code, shape) = match *code {
-                    opcode::CREATE => (opcode::CREATE, Shape::Path),
+                let (code, response_type) = match *code {
+                    opcode::CREATE => (opcode::CREATE, ResponseType::Path),
                     opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => {
-                        (opcode::CREATE2, Shape::PathAndStat)
+                        (opcode::CREATE2, ResponseType::PathAndStat)
                     }
-                    opcode::SET_DATA => (opcode::SET_DATA, Shape::Stat),
-                    code => (code, Shape::Empty),
+                    opcode::SET_DATA => (opcode::SET_DATA, ResponseType::Stat),
+                    code => (code, ResponseType::Empty),
                 };
                 put_multi_header(out, code, false, 0);
-                put_write_body(out, &shape, result);
+                put_write_body(out, &response_type, result);
             }
             put_multi_header(out, -1, true, -1);
         }
@@ -109,42 +109,51 @@ fn put_multi_header(out: &mut BytesMut, code: i32, is_done: bool, error: i32) {
     out.put_i32(error);
 }
 
-fn put_read_body(out: &mut BytesMut, shape: &Shape, result: &ReadResult) {
-    match (shape, result) {
-        (Shape::Data, ReadResult::Data { data, stat }) => {
+fn put_read_body(out: &mut BytesMut, response_type: &ResponseType, result: &ReadResult) {
+    match (response_type, result) {
+        (ResponseType::Data, ReadResult::Data { data, stat }) => {
             put_buffer(out, data.as_deref());
             put_stat(out, stat);
         }
-        (Shape::Stat, ReadResult::Exists(stat)) => put_stat(out, stat),
-        (Shape::Acl, ReadResult::Acl { acl, stat }) => {
+        (ResponseType::Stat, ReadResult::Exists(stat)) => put_stat(out, stat),
+        (ResponseType::Acl, ReadResult::Acl { acl, stat }) => {
             put_acl(out, acl);
             put_stat(out, stat);
         }
-        (Shape::Children | Shape::ChildrenAndStat, ReadResult::Children { children, stat, .. }) => {
+        (
+            ResponseType::Children | ResponseType::ChildrenAndStat,
+            ReadResult::Children { children, stat, .. },
+        ) => {
             put_vector(out, children, |out, child| put_string(out, &child.name));
-            if *shape == Shape::ChildrenAndStat {
+            if *response_type == ResponseType::ChildrenAndStat {
                 put_stat(out, stat);
             }
         }
-        (Shape::Paths, ReadResult::Ephemerals(paths)) => {
+        (ResponseType::Paths, ReadResult::Ephemerals(paths)) => {
             put_vector(out, paths, |out, path| put_string(out, path));
         }
-        (Shape::Count, ReadResult::Count(count)) => out.put_i32(i32::try_from(*count).unwrap_or(i32::MAX)),
-        (Shape::Synced, ReadResult::Synced(path)) => put_string(out, path),
-        (Shape::Identities, ReadResult::Identities(identities)) => {
+        (ResponseType::Count, ReadResult::Count(count)) => {
+            out.put_i32(i32::try_from(*count).unwrap_or(i32::MAX))
+        }
+        (ResponseType::Synced, ReadResult::Synced(path)) => put_string(out, path),
+        (ResponseType::Identities, ReadResult::Identities(identities)) => {
             put_vector(out, identities, |out, identity| {
                 put_string(out, &identity.scheme);
                 put_string(out, identity.user());
             });
         }
-        (Shape::Zero, _) => out.put_i32(0),
-        (Shape::MultiRead(codes), ReadResult::Multi(results)) => {
+        (ResponseType::Zero, _) => out.put_i32(0),
+        (ResponseType::MultiRead(codes), ReadResult::Multi(results)) => {
             for (code, result) in codes.iter().zip(results) {
                 match result {
                     Ok(result) => {
                         put_multi_header(out, *code, false, 0);
-                        let shape = if *code == opcode::GET_DATA { Shape::Data } else { Shape::Children };
-                        put_read_body(out, &shape, result);
+                        let response_type = if *code == opcode::GET_DATA {
+                            ResponseType::Data
+                        } else {
+                            ResponseType::Children
+                        };
+                        put_read_body(out, &response_type, result);
                     }
                     Err(error) => {
                         let code = error.kind.zookeeper_code();

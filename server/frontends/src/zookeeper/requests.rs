@@ -16,11 +16,11 @@ use quorate_proto::zookeeper::records::{opcode, read_acl};
 const WATCH: WatchId = WatchId(0);
 
 /// Stands for invalid create flags. It is a mode with an impossible TTL, which the state machine rejects.
-const NO_MODE: CreateMode = CreateMode::Ttl { ttl_ms: i64::MIN };
+const INVALID_MODE: CreateMode = CreateMode::Ttl { ttl_ms: i64::MIN };
 
 /// The body that a successful response to a request contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Shape {
+pub enum ResponseType {
     /// No body, only the header.
     Empty,
     /// The created path.
@@ -55,7 +55,7 @@ pub enum Shape {
 
 /// The fields of a ZooKeeper `reconfig` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MembersAsked {
+pub struct ReconfigRequest {
     /// Servers to add, as comma-separated `server.N=…` entries.
     pub joining: Option<String>,
     /// Ids of the servers to remove, comma-separated.
@@ -88,78 +88,83 @@ pub enum Asked {
         watches: Vec<(WatchKind, String)>,
     },
     /// A membership change.
-    Reconfig(MembersAsked),
+    Reconfig(ReconfigRequest),
     /// A heartbeat.
     Ping,
     /// An invalid or unsupported request. The flag says whether to close the connection after the response.
-    Refused(Error, bool),
+    Rejected(Error, bool),
 }
 
 /// Decodes the body of a request with opcode `code`, and returns it with the expected response type.
-pub fn read(code: i32, reader: &mut Reader, session: SessionId) -> (Asked, Shape) {
-    match understand(code, reader, session) {
-        Ok(asked) => asked,
+pub fn read(code: i32, reader: &mut Reader, session: SessionId) -> (Asked, ResponseType) {
+    match decode_body(code, reader, session) {
+        Ok(decoded) => decoded,
         Err(Malformed) => {
             let error = Error::new(ErrorKind::MarshallingError, format!("operation {code}: malformed"));
             // As in ZooKeeper, a malformed multi consumes a zxid, while other malformed requests do not.
             match code {
-                opcode::MULTI => (Asked::Write(Operation::Refused(error)), Shape::Empty),
-                _ => (Asked::Refused(error, false), Shape::Empty),
+                opcode::MULTI => (Asked::Write(Operation::Refused(error)), ResponseType::Empty),
+                _ => (Asked::Rejected(error, false), ResponseType::Empty),
             }
         }
     }
 }
 
-fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Asked, Shape), Malformed> {
-    let write = |operation, shape| Ok((Asked::Write(operation), shape));
-    let read = |request, shape| Ok((Asked::Read(request), shape));
+fn decode_body(
+    code: i32,
+    reader: &mut Reader,
+    session: SessionId,
+) -> Result<(Asked, ResponseType), Malformed> {
+    let write = |operation, response_type| Ok((Asked::Write(operation), response_type));
+    let read = |request, response_type| Ok((Asked::Read(request), response_type));
     match code {
         opcode::CREATE | opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => {
-            let shape = if code == opcode::CREATE { Shape::Path } else { Shape::PathAndStat };
+            let response_type =
+                if code == opcode::CREATE { ResponseType::Path } else { ResponseType::PathAndStat };
             let create = read_create(code, reader)?
                 .map(|create| Create { mode: mode_by_operation(code, create.mode), ..create });
             let operation = create.map_or_else(no_path, Operation::Create);
-            write(operation, shape)
+            write(operation, response_type)
         }
         opcode::DELETE => {
             let (path, version) = (reader.nullable_string()?, reader.int()?);
-            write(path.map_or_else(no_path, |path| Operation::Delete { path, version }), Shape::Empty)
+            write(path.map_or_else(no_path, |path| Operation::Delete { path, version }), ResponseType::Empty)
         }
         opcode::SET_DATA => {
             // A null path becomes an empty one, which is rejected as invalid.
             let path = reader.nullable_string()?.unwrap_or_default();
             let (data, version) = (reader.buffer()?, reader.int()?);
-            write(Operation::SetData { path, data, version }, Shape::Stat)
+            write(Operation::SetData { path, data, version }, ResponseType::Stat)
         }
         opcode::SET_ACL => {
             let path = reader.nullable_string()?.unwrap_or_default();
             let (acl, version) = (read_acl(reader)?, reader.int()?);
-            write(Operation::SetAcl { path, acl, version }, Shape::Stat)
+            write(Operation::SetAcl { path, acl, version }, ResponseType::Stat)
         }
         opcode::MULTI => read_multi(reader),
         opcode::CLOSE_SESSION => {
-            write(Operation::CloseSession { session, reason: CloseReason::ByOwner }, Shape::Empty)
+            write(Operation::CloseSession { session, reason: CloseReason::ByOwner }, ResponseType::Empty)
         }
         opcode::EXISTS => {
             let (path, watch) = read_watched(reader)?;
-            read(ReadRequest::Exists { path, watch }, Shape::Stat)
+            read(ReadRequest::Exists { path, watch }, ResponseType::Stat)
         }
         opcode::GET_DATA => {
             let (path, watch) = read_watched(reader)?;
-            read(ReadRequest::Get { path, watch }, Shape::Data)
+            read(ReadRequest::Get { path, watch }, ResponseType::Data)
         }
-        opcode::GET_CHILDREN => read(read_list(reader)?, Shape::Children),
-        opcode::GET_CHILDREN2 => read(read_list(reader)?, Shape::ChildrenAndStat),
-        opcode::GET_ACL => read(ReadRequest::GetAcl { path: reader.string()? }, Shape::Acl),
-        opcode::SYNC => read(ReadRequest::Sync { path: reader.string()? }, Shape::Synced),
+        opcode::GET_CHILDREN => read(read_list(reader)?, ResponseType::Children),
+        opcode::GET_CHILDREN2 => read(read_list(reader)?, ResponseType::ChildrenAndStat),
+        opcode::GET_ACL => read(ReadRequest::GetAcl { path: reader.string()? }, ResponseType::Acl),
+        opcode::SYNC => read(ReadRequest::Sync { path: reader.string()? }, ResponseType::Synced),
         opcode::GET_EPHEMERALS => read(
             ReadRequest::Ephemerals { prefix: reader.nullable_string()?.unwrap_or_default() },
-            Shape::Paths,
+            ResponseType::Paths,
         ),
         opcode::GET_ALL_CHILDREN_NUMBER => {
-            read(ReadRequest::CountDescendants { path: reader.string()? }, Shape::Count)
+            read(ReadRequest::CountDescendants { path: reader.string()? }, ResponseType::Count)
         }
-        opcode::WHO_AM_I => read(ReadRequest::WhoAmI, Shape::Identities),
+        opcode::WHO_AM_I => read(ReadRequest::WhoAmI, ResponseType::Identities),
         opcode::MULTI_READ => read_multi_read(reader),
         opcode::ADD_WATCH => {
             let (path, mode) = (reader.string()?, reader.int()?);
@@ -169,7 +174,7 @@ fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Ask
                 _ => return Err(Malformed),
             };
             let request = ReadRequest::AddWatch { id: WATCH, path, kind, since: None, with_value: false };
-            read(request, Shape::Zero)
+            read(request, ResponseType::Zero)
         }
         opcode::CHECK_WATCHES | opcode::REMOVE_WATCHES => {
             // A null path becomes an empty one, which matches no watch.
@@ -183,8 +188,8 @@ fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Ask
                 _ => return Err(Malformed),
             };
             match code {
-                opcode::CHECK_WATCHES => read(ReadRequest::CheckWatch { path, kind }, Shape::Empty),
-                _ => read(ReadRequest::RemoveWatch { id: None, path, kind }, Shape::Empty),
+                opcode::CHECK_WATCHES => read(ReadRequest::CheckWatch { path, kind }, ResponseType::Empty),
+                _ => read(ReadRequest::RemoveWatch { id: None, path, kind }, ResponseType::Empty),
             }
         }
         opcode::SET_WATCHES | opcode::SET_WATCHES2 => {
@@ -197,23 +202,23 @@ fn understand(code: i32, reader: &mut Reader, session: SessionId) -> Result<(Ask
             for kind in kinds {
                 watches.extend(reader.vector(4, Reader::string)?.into_iter().map(|path| (kind, path)));
             }
-            Ok((Asked::Rearm { since, watches }, Shape::Empty))
+            Ok((Asked::Rearm { since, watches }, ResponseType::Empty))
         }
         opcode::AUTH => {
             let _kind = reader.int()?;
             let scheme = reader.nullable_string()?.unwrap_or_default();
             let credential = reader.buffer()?.unwrap_or_default();
-            Ok((Asked::Auth { scheme, credential }, Shape::Empty))
+            Ok((Asked::Auth { scheme, credential }, ResponseType::Empty))
         }
-        opcode::PING => Ok((Asked::Ping, Shape::Empty)),
+        opcode::PING => Ok((Asked::Ping, ResponseType::Empty)),
         opcode::RECONFIG => {
             let (joining, leaving) = (reader.nullable_string()?, reader.nullable_string()?);
             let (members, version) = (reader.nullable_string()?, reader.long()?);
-            Ok((Asked::Reconfig(MembersAsked { joining, leaving, members, version }), Shape::Data))
+            Ok((Asked::Reconfig(ReconfigRequest { joining, leaving, members, version }), ResponseType::Data))
         }
         _ => {
             let error = Error::new(ErrorKind::Unimplemented, format!("operation {code}"));
-            Ok((Asked::Refused(error, true), Shape::Empty))
+            Ok((Asked::Rejected(error, true), ResponseType::Empty))
         }
     }
 }
@@ -232,7 +237,7 @@ fn read_list(reader: &mut Reader) -> Result<ReadRequest, Malformed> {
     Ok(ReadRequest::List { path, after: None, limit: 0, with_stat: false, with_data: false, watch })
 }
 
-/// Decodes any kind of create request, or returns `None` for a null path. Invalid flags become [`NO_MODE`],
+/// Decodes any kind of create request, or returns `None` for a null path. Invalid flags become [`INVALID_MODE`],
 /// which the state machine rejects with `BadArguments` before any other check, as ZooKeeper does.
 fn read_create(code: i32, reader: &mut Reader) -> Result<Option<Create>, Malformed> {
     let path = reader.nullable_string()?;
@@ -248,7 +253,7 @@ fn read_create(code: i32, reader: &mut Reader) -> Result<Option<Create>, Malform
         (4, None) => CreateMode::Container,
         (5, Some(ttl_ms)) => CreateMode::Ttl { ttl_ms },
         (6, Some(ttl_ms)) => CreateMode::TtlSequential { ttl_ms },
-        _ => NO_MODE,
+        _ => INVALID_MODE,
     };
     Ok(path.map(|path| Create { path, data, acl, mode }))
 }
@@ -269,13 +274,13 @@ fn read_multi_header(reader: &mut Reader) -> Result<Option<i32>, Malformed> {
     Ok((!is_done).then_some(code))
 }
 
-fn read_multi(reader: &mut Reader) -> Result<(Asked, Shape), Malformed> {
+fn read_multi(reader: &mut Reader) -> Result<(Asked, ResponseType), Malformed> {
     let (mut operations, mut codes) = (Vec::new(), Vec::new());
     while let Some(code) = read_multi_header(reader)? {
         let operation = match code {
             opcode::CREATE | opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => {
                 let create = read_create(code, reader)?.ok_or(Malformed)?;
-                if create.mode == NO_MODE && code != opcode::CREATE_TTL {
+                if create.mode == INVALID_MODE && code != opcode::CREATE_TTL {
                     return Err(Malformed);
                 }
                 MultiOperation::Create(create)
@@ -297,10 +302,10 @@ fn read_multi(reader: &mut Reader) -> Result<(Asked, Shape), Malformed> {
         codes.push(code);
         operations.push(operation);
     }
-    Ok((Asked::Write(Operation::Multi(operations)), Shape::Multi(codes)))
+    Ok((Asked::Write(Operation::Multi(operations)), ResponseType::Multi(codes)))
 }
 
-fn read_multi_read(reader: &mut Reader) -> Result<(Asked, Shape), Malformed> {
+fn read_multi_read(reader: &mut Reader) -> Result<(Asked, ResponseType), Malformed> {
     let (mut requests, mut codes) = (Vec::new(), Vec::new());
     while let Some(code) = read_multi_header(reader)? {
         requests.push(match code {
@@ -314,7 +319,7 @@ fn read_multi_read(reader: &mut Reader) -> Result<(Asked, Shape), Malformed> {
         });
         codes.push(code);
     }
-    Ok((Asked::Read(ReadRequest::Multi(requests)), Shape::MultiRead(codes)))
+    Ok((Asked::Read(ReadRequest::Multi(requests)), ResponseType::MultiRead(codes)))
 }
 
 #[cfg(test)]
@@ -348,11 +353,11 @@ mod tests {
             },
             _ => return None,
         };
-        (mode != NO_MODE).then_some(mode)
+        (mode != INVALID_MODE).then_some(mode)
     }
 
     #[test]
-    fn the_operation_says_what_is_a_container_and_in_a_multi_the_flags_do() {
+    fn opcode_selects_container_mode_except_in_a_multi() {
         for code in [opcode::CREATE, opcode::CREATE2] {
             assert_eq!(mode(code, 4, false), Some(CreateMode::Persistent));
             assert_eq!(mode(code, 4, true), Some(CreateMode::Container));

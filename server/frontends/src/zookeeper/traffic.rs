@@ -9,7 +9,7 @@ use std::time::Duration;
 pub struct Traffic {
     received: AtomicU64,
     sent: AtomicU64,
-    answered: AtomicU64,
+    completed: AtomicU64,
     micros: AtomicU64,
     micros_min: AtomicU64,
     micros_max: AtomicU64,
@@ -35,7 +35,7 @@ impl Default for Traffic {
         Traffic {
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
-            answered: AtomicU64::new(0),
+            completed: AtomicU64::new(0),
             micros: AtomicU64::new(0),
             micros_min: AtomicU64::new(u64::MAX),
             micros_max: AtomicU64::new(0),
@@ -55,9 +55,9 @@ impl Traffic {
     }
 
     /// Records the latency of a completed request.
-    pub fn answer(&self, after: Duration) {
+    pub fn record_latency(&self, after: Duration) {
         let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.answered.fetch_add(1, Ordering::Relaxed);
+        self.completed.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(micros, Ordering::Relaxed);
         self.micros_min.fetch_min(micros, Ordering::Relaxed);
         self.micros_max.fetch_max(micros, Ordering::Relaxed);
@@ -65,7 +65,7 @@ impl Traffic {
 
     /// Resets the counters.
     pub fn reset(&self) {
-        for counter in [&self.received, &self.sent, &self.answered, &self.micros, &self.micros_max] {
+        for counter in [&self.received, &self.sent, &self.completed, &self.micros, &self.micros_max] {
             counter.store(0, Ordering::Relaxed);
         }
         self.micros_min.store(u64::MAX, Ordering::Relaxed);
@@ -74,12 +74,12 @@ impl Traffic {
     /// Returns the current values of the counters.
     pub fn counts(&self) -> Counts {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let answered = load(&self.answered);
-        let mean = if answered == 0 { 0.0 } else { load(&self.micros) as f64 / answered as f64 / 1_000.0 };
+        let completed = load(&self.completed);
+        let mean = if completed == 0 { 0.0 } else { load(&self.micros) as f64 / completed as f64 / 1_000.0 };
         Counts {
             received: load(&self.received),
             sent: load(&self.sent),
-            latency_min: if answered == 0 { 0 } else { load(&self.micros_min) / 1_000 },
+            latency_min: if completed == 0 { 0 } else { load(&self.micros_min) / 1_000 },
             latency_mean: mean,
             latency_max: load(&self.micros_max) / 1_000,
         }
@@ -91,14 +91,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_start_anew_when_reset() {
+    fn reset_clears_all_counters() {
         let traffic = Traffic::default();
         let fresh = traffic.counts();
         assert_eq!((fresh.latency_min, fresh.latency_max), (0, 0));
         traffic.receive();
         traffic.send();
-        traffic.answer(Duration::from_millis(2));
-        traffic.answer(Duration::from_millis(5));
+        traffic.record_latency(Duration::from_millis(2));
+        traffic.record_latency(Duration::from_millis(5));
         let counts = traffic.counts();
         assert_eq!((counts.received, counts.sent), (1, 1));
         assert_eq!((counts.latency_min, counts.latency_mean, counts.latency_max), (2, 3.5, 5));

@@ -12,36 +12,36 @@ use tokio::time::timeout;
 use quorate_transport::connection_limit::Admission;
 
 /// Timeout for reading a client's first four bytes and responding.
-const WORD: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Responds to `ruok` with `imok` and rejects all other requests, until the future is dropped.
 pub async fn refuse(listener: TcpListener) {
     let admission = Admission::of_process();
-    let mut answering = JoinSet::new();
+    let mut responding = JoinSet::new();
     loop {
         tokio::select! {
-            (stream, _, place) = admission.accept(&listener) => {
-                answering.spawn(async move {
-                    let _place = place;
+            (stream, _, permit) = admission.accept(&listener) => {
+                responding.spawn(async move {
+                    let _permit = permit;
                     // Ignore clients that time out or disconnect.
-                    let _ = timeout(WORD, answer(stream)).await;
+                    let _ = timeout(COMMAND_TIMEOUT, respond(stream)).await;
                 });
             }
-            Some(_) = answering.join_next(), if !answering.is_empty() => {}
+            Some(_) = responding.join_next(), if !responding.is_empty() => {}
         }
     }
 }
 
-async fn answer(mut stream: TcpStream) -> io::Result<()> {
+async fn respond(mut stream: TcpStream) -> io::Result<()> {
     let mut word = [0; 4];
     stream.read_exact(&mut word).await?;
-    let answer = match &word {
+    let response = match &word {
         b"ruok" => "imok",
         word if word.iter().all(u8::is_ascii_lowercase) => {
             "This ZooKeeper instance is not currently serving requests\n"
         }
         _ => return Ok(()),
     };
-    stream.write_all(answer.as_bytes()).await?;
+    stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await
 }
