@@ -14,23 +14,23 @@
 //!
 //! The services only translate requests. The [`Backend`] executes them.
 
-pub mod apart;
 pub mod caller;
 pub mod cluster;
-pub mod counting;
 pub mod elections;
-mod follower;
 mod large_requests;
+pub mod large_responses;
 pub mod leases;
 pub mod links;
 pub mod locks;
 pub mod observe;
 pub mod prober;
-pub mod refusing;
 pub mod registry;
+pub mod reject;
+pub mod request_metrics;
 pub mod ring;
+mod service_watch;
 pub mod session;
-mod streams;
+mod stale_streams;
 pub mod waiting;
 pub mod znodes;
 
@@ -55,9 +55,9 @@ use tonic_health::server::HealthReporter;
 use tower::util::{MapRequestLayer, MapResponseLayer};
 
 use self::caller::ServiceContext;
-use self::counting::RequestMetricsLayer;
-use self::refusing::reject_plaintext;
-use self::streams::EndStaleStreams;
+use self::reject::reject_plaintext;
+use self::request_metrics::RequestMetricsLayer;
+use self::stale_streams::EndStaleStreams;
 use crate::Backend;
 use crate::administration::Administration;
 use crate::linkerd::LinkerdService;
@@ -158,7 +158,7 @@ pub async fn serve(
         .layer(counting)
         .layer(EndStaleStreams::new(coordinator.clone()))
         .layer(MapRequestLayer::new(large_requests::enable_bypass))
-        .layer(MapResponseLayer::new(apart::enable_bypass));
+        .layer(MapResponseLayer::new(large_responses::enable_bypass));
     // A client behind a load balancer, or one that keeps the first address that connects, retries on the same
     // connection forever. So a stale member sends GOAWAY. tonic does that only when a server shuts down, hence
     // successive servers share the listener. The calls in flight on the previous ones still complete.

@@ -16,10 +16,10 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use super::apart::{Streamed, streaming};
 use super::caller::{ServiceContext, to_status};
-use super::follower::ServiceWatch;
+use super::large_responses::{Streamed, streaming};
 use super::leases;
+use super::service_watch::ServiceWatch;
 use quorate_discovery::Discovery;
 use quorate_discovery::registrar::{Lifetime, Registered};
 use quorate_discovery::reports::Report;

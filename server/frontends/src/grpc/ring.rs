@@ -14,8 +14,8 @@ use quorate_proto::convert::ring::ring;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::apart::{Streamed, streaming};
 use super::caller::{ServiceContext, to_status};
+use super::large_responses::{Streamed, streaming};
 
 /// Maximum number of replicas in one lookup.
 const REPLICAS_MAX: u32 = 100;

@@ -19,9 +19,9 @@ use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_wr
 use quorate_proto::v1;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::apart::streaming;
 use super::caller::{ServiceContext, caller_of, header_credentials, to_status};
 use super::large_requests::Requests;
+use super::large_responses::streaming;
 use crate::administration::Administration;
 use crate::requests::ResponseCounters;
 use quorate_coordination::auth::gather;

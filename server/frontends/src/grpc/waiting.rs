@@ -11,7 +11,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 
-use super::refusing::{reject_plaintext, reject_unrouted};
+use super::reject::{reject_plaintext, reject_unrouted};
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::Socket;
 

@@ -16,8 +16,8 @@ use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use tonic::{Request, Response, Status};
 
-use super::apart::{Streamed, streaming};
 use super::caller::{ServiceContext, to_status};
+use super::large_responses::{Streamed, streaming};
 use quorate_coordination::outbox::Outgoing;
 use quorate_coordination::watcher::Watcher;
 

@@ -27,8 +27,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::clients::Clients;
 use self::stream::{Delta, StateOfTheWorld, Variant, XdsStream};
-use crate::grpc::apart::{Streamed, streaming};
 use crate::grpc::caller::{ServiceContext, caller_of, header_credentials, to_status};
+use crate::grpc::large_responses::{Streamed, streaming};
 
 /// The Aggregated Discovery Service (ADS). Cheap to clone.
 #[derive(Clone, Debug)]

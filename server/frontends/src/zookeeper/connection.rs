@@ -25,8 +25,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Door;
-use super::gate::ResponseBarrier;
-use super::notes::{PendingRequest, PendingRequests};
+use super::barrier::ResponseBarrier;
+use super::pending::{PendingRequest, PendingRequests};
 use super::replies::{put_read, put_write};
 use super::requests::{self, Asked, ReconfigRequest, ResponseType};
 use super::traffic::Traffic;

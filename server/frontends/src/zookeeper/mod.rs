@@ -11,10 +11,10 @@
 //! The data model is in `quorate_core` and sessions are in [`quorate_coordination`], so gRPC clients see the
 //! same nodes.
 
+mod barrier;
 pub mod connection;
 pub mod four_letter;
-mod gate;
-mod notes;
+mod pending;
 pub mod read_only;
 pub mod reconfig;
 pub mod replies;

@@ -18,7 +18,7 @@ use tonic::body::Body;
 use tower::{Layer, Service};
 
 use super::caller::to_status;
-use super::counting::methods;
+use super::request_metrics::methods;
 use quorate_coordination::Coordinator;
 use quorate_coordination::serving::StaleReason;
 
