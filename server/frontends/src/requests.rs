@@ -31,12 +31,12 @@ impl ResponseCounters {
     /// Counts `outgoing` if it is a response to a read or write. Events and heartbeats are ignored.
     pub fn record(&self, outgoing: &Outgoing) {
         let [read, write] = &self.succeeded;
-        let (succeeded, method, refusal) = match outgoing {
+        let (succeeded, method, failure) = match outgoing {
             Outgoing::Read { reply, .. } => (read, "read", reply.result.as_ref().err()),
             Outgoing::Write { reply, .. } => (write, "write", reply.result.as_ref().err()),
             Outgoing::Event(_) | Outgoing::Heartbeat { .. } => return,
         };
-        match refusal {
+        match failure {
             None => succeeded.inc(),
             Some(Error { kind, .. }) => {
                 self.all.with_label_values(&[self.frontend, method, name_of(code(*kind))]).inc();

@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::{Request, Status, Streaming};
 
 use super::MESSAGE_BYTES_MAX;
-use super::bypassed::{BypassSlot, LARGE_MESSAGE_BYTES, PREFIX_BYTES};
+use super::large_responses::{BypassSlot, LARGE_MESSAGE_BYTES, PREFIX_BYTES};
 
 /// The only method whose handler reads through [`Requests`].
 const SESSION: &str = "/quorate.v1.Session/Open";

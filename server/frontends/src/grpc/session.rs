@@ -92,7 +92,7 @@ impl v1::session_server::Session for SessionService {
                 return Ok(Response::new(Box::pin(futures_util::stream::once(async move { Ok(frame) }))));
             }
         };
-        let greeting = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
+        let accepted = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
         let reader = Reader {
             context: self.context.clone(),
             administration: self.administration.clone(),
@@ -104,7 +104,7 @@ impl v1::session_server::Session for SessionService {
             closer: connection.closer,
         };
         let writer = Writer {
-            greeting: Some(v1::server_frame::Greeting::Connected(greeting)),
+            greeting: Some(v1::server_frame::Greeting::Connected(accepted)),
             outbox: connection.outbox,
             delivery: self.context.coordinator.metrics().delivery.clone(),
             responses: self.responses.clone(),

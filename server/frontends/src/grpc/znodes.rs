@@ -270,18 +270,19 @@ impl v1::znodes_server::Znodes for ZnodesService {
         };
         let zxid = watch_state.watcher.add(&add).map_err(to_status)?;
         watch_state.started = Some(since.unwrap_or(Position::after(zxid)));
-        let news = futures_util::stream::unfold(Some((watch_state, Vec::new())), |state| async move {
-            let (mut watch_state, mut waiting) = state?;
-            match watch_state.next(&mut waiting).await {
-                Ok(news) => {
-                    let is_last = watch_state.is_one_shot && matches!(news, News::Event(_));
-                    let rest = (!is_last).then_some((watch_state, waiting));
-                    Some((Ok(v1::WatchResponse { news: Some(news) }), rest))
+        let notification =
+            futures_util::stream::unfold(Some((watch_state, Vec::new())), |state| async move {
+                let (mut watch_state, mut waiting) = state?;
+                match watch_state.next(&mut waiting).await {
+                    Ok(notification) => {
+                        let is_last = watch_state.is_one_shot && matches!(notification, News::Event(_));
+                        let rest = (!is_last).then_some((watch_state, waiting));
+                        Some((Ok(v1::WatchResponse { news: Some(notification) }), rest))
+                    }
+                    Err(reason) => Some((Err(to_status(reason)), None)),
                 }
-                Err(reason) => Some((Err(to_status(reason)), None)),
-            }
-        });
-        Ok(streaming(news))
+            });
+        Ok(streaming(notification))
     }
 }
 

@@ -17,7 +17,7 @@ pub struct Clients {
     table: Arc<Mutex<ClientTable>>,
     environment: Environment,
     connected: IntGauge,
-    refusals: IntCounter,
+    nacks: IntCounter,
 }
 
 #[derive(Debug, Default)]
@@ -37,13 +37,13 @@ impl Clients {
     /// Creates an empty client table and registers its metrics.
     pub fn new(metrics: &Metrics, environment: Environment) -> Clients {
         let connected = IntGauge::new("quorate_xds_clients", "Number of connected xDS clients.");
-        let refusals =
+        let nacks =
             IntCounter::new("quorate_xds_refusals_total", "Responses that xDS clients rejected (NACKs).");
         Clients {
             table: Arc::default(),
             environment,
             connected: metrics.add(connected),
-            refusals: metrics.add(refusals),
+            nacks: metrics.add(nacks),
         }
     }
 
@@ -103,7 +103,7 @@ impl ClientHandle {
 
     /// Records and logs a NACK, with the client's error message.
     pub fn record_nack(&self, kind: Kind, why: &str) {
-        self.clients.refusals.inc();
+        self.clients.nacks.inc();
         let why: String = why.chars().take(1000).collect();
         self.update(|client| {
             tracing::warn!(

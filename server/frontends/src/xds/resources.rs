@@ -98,12 +98,13 @@ impl ServiceView<'_> {
     /// Returns the releases in the traffic split that have usable instances, with their weights. An empty
     /// result means that traffic is not split.
     pub fn releases(&self) -> Vec<(&str, u32)> {
-        let lives = |version: &str| {
+        let has_usable_instance = |version: &str| {
             self.entries
                 .iter()
                 .any(|entry| entry.instance.version == version && entry.instance.status().is_usable())
         };
-        let parts = self.policy.split.iter().filter(|part| part.weight > 0 && lives(&part.version));
+        let parts =
+            self.policy.split.iter().filter(|part| part.weight > 0 && has_usable_instance(&part.version));
         parts.map(|part| (&*part.version, part.weight)).collect()
     }
 

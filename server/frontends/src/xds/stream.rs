@@ -245,8 +245,8 @@ impl<V: Variant> XdsStream<V> {
                     Some(request) => self.handle_request(V::read(request))?,
                     None => return Ok(None),
                 },
-                notifications = self.notifications.recv() => match notifications {
-                    Ok(notifications) => self.mark_dirty(notifications),
+                received = self.notifications.recv() => match received {
+                    Ok(change) => self.mark_dirty(change),
                     Err(broadcast::error::RecvError::Lagged(_)) => {
                         self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true);
                     }
@@ -256,8 +256,8 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    fn mark_dirty(&mut self, notifications: News) {
-        match notifications {
+    fn mark_dirty(&mut self, change: News) {
+        match change {
             News::All => self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true),
             News::Service { name, has_new_shape } => {
                 for dirty in &mut self.dirty {
