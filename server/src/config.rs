@@ -1,9 +1,9 @@
-//! A member's configuration: a TOML file, environment variables and flags. Flags win over variables, and
-//! variables over the file.
+//! Builds a member's configuration from a TOML file, environment variables and flags. Flags override
+//! environment variables, which override the file.
 //!
 //! Every key exists in all three forms: `client_listen` in the file is `QUORATE_CLIENT_LISTEN` in the
-//! environment and `--client-listen` on the command line. `quorated config --print-default` prints the file
-//! with comments.
+//! environment and `--client-listen` on the command line. `quorated config --print-default` prints a
+//! commented file.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,159 +31,159 @@ use quorate_transport::security::files::TlsFiles;
 use quorate_transport::security::member_names::MemberNames;
 use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 
-/// A configuration that cannot be used; says which key and what to do.
+/// An invalid or unreadable configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
+    /// The configuration file cannot be read.
     #[error("{path}: {source}")]
     Unreadable {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The file is no TOML of ours.
+    /// The configuration file has a syntax error or an unknown key.
     #[error("{path}: {reason}")]
     Malformed {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// Where and why.
+        /// The location and cause of the error.
         reason: String,
     },
-    /// A key's value makes no sense.
+    /// A key has an invalid value.
     #[error("{key}: {reason}")]
     Invalid {
-        /// The key.
+        /// The name of the key.
         key: &'static str,
-        /// Why, and what would do.
+        /// Why the value is invalid, and how to fix it.
         reason: String,
     },
 }
 
-/// Settings as a file, the environment or flags give them: each may be absent.
+/// Unvalidated settings from a file, the environment or flags. Every setting is optional.
 #[derive(Args, Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Settings {
-    /// This member's id: 1 or more, never reused.
+    /// ID of this member: 1 or greater, never reused.
     #[arg(long, env = "QUORATE_MEMBER_ID")]
     pub member_id: Option<u64>,
-    /// The directory for this member's data.
+    /// Directory for this member's data.
     #[arg(long, env = "QUORATE_DATA_DIR")]
     pub data_dir: Option<PathBuf>,
-    /// The members of a new cluster: `ID=PEER_HOST:PORT/CLIENT_HOST:PORT`, comma-separated. The same list on
-    /// every member.
+    /// Initial members of a new cluster, as comma-separated `ID=PEER_HOST:PORT/CLIENT_HOST:PORT`. Use the
+    /// same list on every member.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER")]
     pub initial_cluster: Option<String>,
     /// Join a running cluster with an empty data directory, after `cluster add` or `cluster replace`.
     #[arg(long, env = "QUORATE_JOIN", num_args = 0..=1, default_missing_value = "true")]
     pub join: Option<bool>,
-    /// The cluster's name. Members refuse those of a cluster with another name.
+    /// Name of the cluster. Members reject peers that have a different cluster name.
     #[arg(long, env = "QUORATE_CLUSTER_NAME")]
     pub cluster_name: Option<String>,
-    /// The address for gRPC clients.
+    /// Address to listen on for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_LISTEN")]
     pub client_listen: Option<String>,
-    /// The address for other members.
+    /// Address to listen on for other members.
     #[arg(long, env = "QUORATE_PEER_LISTEN")]
     pub peer_listen: Option<String>,
-    /// The address for metrics and health.
+    /// Address to listen on for metrics and health probes.
     #[arg(long, env = "QUORATE_HTTP_LISTEN")]
     pub http_listen: Option<String>,
-    /// Names by which metrics and health may be asked for, comma-separated; * for any. IP addresses and names without a dot
-    /// always may. By default all, or on a loopback address none: a web page can point a name of its own there.
+    /// Comma-separated Host headers that http_listen accepts, or * for any; guards against DNS rebinding. IP
+    /// addresses and names without a dot are always accepted. Default: *, or empty on a loopback address.
     #[arg(long, env = "QUORATE_HTTP_HOSTS")]
     pub http_hosts: Option<String>,
-    /// The address for the web console. Without it, there is none.
+    /// Address to listen on for the web console. Default: disabled.
     #[arg(long, env = "QUORATE_CONSOLE_LISTEN")]
     pub console_listen: Option<String>,
-    /// Names by which the console may be asked for, comma-separated; * for any. Always: IP addresses, names without a dot, and the
-    /// name in console_listen.
+    /// Comma-separated Host headers that the console accepts, or * for any. IP addresses, names without a dot
+    /// and the host in console_listen are always accepted.
     #[arg(long, env = "QUORATE_CONSOLE_HOSTS")]
     pub console_hosts: Option<String>,
-    /// Let people change things in the console, as far as ACLs and roles let them. Without it, the console only reads.
+    /// Allow changes through the console, subject to ACLs and roles. Default: read-only.
     #[arg(long, env = "QUORATE_CONSOLE_WRITES", num_args = 0..=1, default_missing_value = "true")]
     pub console_writes: Option<bool>,
-    /// The address for DNS, over UDP and TCP. Without it, services have no names there.
+    /// Address to listen on for DNS queries, over UDP and TCP. Default: disabled.
     #[arg(long, env = "QUORATE_DNS_LISTEN")]
     pub dns_listen: Option<String>,
-    /// The domain of services' names: `billing.default.svc.DOMAIN`.
+    /// DNS domain of service names, as in `billing.default.svc.DOMAIN`.
     #[arg(long, env = "QUORATE_DNS_DOMAIN")]
     pub dns_domain: Option<String>,
-    /// How long DNS answers may be kept, in seconds.
+    /// TTL of DNS records, in seconds.
     #[arg(long, env = "QUORATE_DNS_TTL_S")]
     pub dns_ttl_s: Option<u32>,
     /// A stale member responds to DNS queries with SERVFAIL once its data is this many seconds old. Default: never.
     #[arg(long, env = "QUORATE_DNS_MAX_STALE_S")]
     pub dns_max_stale_s: Option<u32>,
-    /// Zones of those who ask, by network, comma-separated: `10.1.0.0/16=a,10.2.0.0/16=b`.
+    /// Comma-separated map from client networks to availability zones, such as `10.1.0.0/16=a,10.2.0.0/16=b`.
     #[arg(long, env = "QUORATE_DNS_ZONES")]
     pub dns_zones: Option<String>,
-    /// The address for ZooKeeper clients. Without it, none can connect.
+    /// Address to listen on for ZooKeeper clients. Default: disabled.
     #[arg(long, env = "QUORATE_ZOOKEEPER_LISTEN")]
     pub zookeeper_listen: Option<String>,
-    /// The address for ZooKeeper clients with TLS. Needs `tls_certificate` and `tls_key`.
+    /// Address to listen on for ZooKeeper clients that use TLS. Requires `tls_certificate` and `tls_key`.
     #[arg(long, env = "QUORATE_ZOOKEEPER_TLS_LISTEN")]
     pub zookeeper_tls_listen: Option<String>,
-    /// Most connections of ZooKeeper clients from one address.
+    /// Maximum number of ZooKeeper connections per client IP address.
     #[arg(long, env = "QUORATE_ZOOKEEPER_CONNECTIONS")]
     pub zookeeper_connections: Option<usize>,
-    /// Allow ZooKeeper clients to change the members by reconfig.
+    /// Allow ZooKeeper clients to change the membership with reconfig.
     #[arg(long, env = "QUORATE_ZOOKEEPER_RECONFIG", num_args = 0..=1, default_missing_value = "true")]
     pub zookeeper_reconfig: Option<bool>,
-    /// Whether gRPC clients connect with TLS.
+    /// TLS mode for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_TLS", value_enum)]
     pub client_tls: Option<TlsMode>,
-    /// Whether members connect to each other with TLS. Each then proves that it is one.
+    /// TLS mode between members. With TLS, members authenticate each other by certificate.
     #[arg(long, env = "QUORATE_PEER_TLS", value_enum)]
     pub peer_tls: Option<TlsMode>,
-    /// Whether metrics and health are served with TLS.
+    /// TLS mode for metrics and health probes.
     #[arg(long, env = "QUORATE_HTTP_TLS", value_enum)]
     pub http_tls: Option<TlsMode>,
-    /// This member's certificate, then those between it and its authority, as PEM.
+    /// PEM file with this member's certificate, followed by any intermediate certificates.
     #[arg(long, env = "QUORATE_TLS_CERTIFICATE")]
     pub tls_certificate: Option<PathBuf>,
-    /// The private key of this certificate, as PEM.
+    /// PEM file with the private key of tls_certificate.
     #[arg(long, env = "QUORATE_TLS_KEY")]
     pub tls_key: Option<PathBuf>,
-    /// The authorities that sign the certificates of clients and members, as PEM.
+    /// PEM file with the CAs that sign client and member certificates.
     #[arg(long, env = "QUORATE_TLS_CLIENT_CA")]
     pub tls_client_ca: Option<PathBuf>,
-    /// Whether TLS clients must show a certificate (need), may (want), or are not asked (none).
+    /// Whether a TLS client certificate is required (need), optional (want) or not requested (none).
     #[arg(long, env = "QUORATE_TLS_CLIENT_AUTH", value_enum)]
     pub tls_client_auth: Option<ClientAuth>,
-    /// Names in members' certificates, comma-separated, such as `*.quorate.svc`. Default:
+    /// Comma-separated names that identify a member's certificate, such as `*.quorate.svc`. Default:
     /// `spiffe://*/quorate/CLUSTER_NAME/member/*`.
     #[arg(long, env = "QUORATE_TLS_PEER_NAMES")]
     pub tls_peer_names: Option<String>,
-    /// The address at which other members reach this one, if it is not peer_listen.
+    /// Address to advertise to other members, if it differs from peer_listen.
     #[arg(long, env = "QUORATE_PEER_ADVERTISE")]
     pub peer_advertise: Option<String>,
-    /// The address at which clients reach this one, if it is not client_listen.
+    /// Address to advertise to clients, if it differs from client_listen.
     #[arg(long, env = "QUORATE_CLIENT_ADVERTISE")]
     pub client_advertise: Option<String>,
-    /// Milliseconds between a leader's heartbeats.
+    /// Interval between the leader's heartbeats, in milliseconds.
     #[arg(long, env = "QUORATE_HEARTBEAT_MS")]
     pub heartbeat_ms: Option<u64>,
-    /// Shortest random time, in milliseconds, that a follower waits before an election. It starts when the
-    /// leader has been silent for election_max_ms.
+    /// Minimum of the randomized election timeout, in milliseconds. The timeout starts when the leader lease
+    /// (election_max_ms) expires.
     #[arg(long, env = "QUORATE_ELECTION_MIN_MS")]
     pub election_min_ms: Option<u64>,
-    /// Longest random time, in milliseconds. Also the time for which followers respect a silent leader.
+    /// Maximum of the randomized election timeout, in milliseconds. Also the duration of the leader lease.
     #[arg(long, env = "QUORATE_ELECTION_MAX_MS")]
     pub election_max_ms: Option<u64>,
-    /// Shortest session timeout granted, in milliseconds.
+    /// Minimum session timeout, in milliseconds.
     #[arg(long, env = "QUORATE_SESSION_TIMEOUT_MIN_MS")]
     pub session_timeout_min_ms: Option<u32>,
-    /// Longest session timeout granted, in milliseconds.
+    /// Maximum session timeout, in milliseconds.
     #[arg(long, env = "QUORATE_SESSION_TIMEOUT_MAX_MS")]
     pub session_timeout_max_ms: Option<u32>,
-    /// Most bytes of a znode's data.
+    /// Maximum size of a znode's data, in bytes.
     #[arg(long, env = "QUORATE_ZNODE_BYTES")]
     pub znode_bytes: Option<usize>,
-    /// Most bytes of a request or transaction.
+    /// Maximum size of a request or transaction, in bytes.
     #[arg(long, env = "QUORATE_REQUEST_BYTES")]
     pub request_bytes: Option<usize>,
-    /// Most operations of a transaction.
+    /// Maximum number of operations in a transaction.
     #[arg(long, env = "QUORATE_TRANSACTION_OPERATIONS")]
     pub transaction_operations: Option<usize>,
     /// Networks that health checks may connect to, comma-separated, such as `10.0.0.0/8,fd00::/8`. Empty
@@ -191,106 +191,106 @@ pub struct Settings {
     /// loopback too if this member serves clients on loopback only.
     #[arg(long, env = "QUORATE_CHECK_TARGETS")]
     pub check_targets: Option<String>,
-    /// Megabytes of log after which a checkpoint is written.
+    /// Write a checkpoint after this many MiB of log.
     #[arg(long, env = "QUORATE_CHECKPOINT_LOG_MB")]
     pub checkpoint_log_mb: Option<u64>,
-    /// Seconds after which a checkpoint is written if anything changed.
+    /// Write a checkpoint after this many seconds, if the state has changed.
     #[arg(long, env = "QUORATE_CHECKPOINT_SECONDS")]
     pub checkpoint_seconds: Option<u64>,
-    /// Megabytes of free disk. Below this, writes that make the tree larger are refused, and a leader hands
-    /// over.
+    /// Disk space to keep free, in MiB. With less, writes that grow the tree are rejected and a leader
+    /// transfers leadership.
     #[arg(long, env = "QUORATE_DISK_RESERVE_MB")]
     pub disk_reserve_mb: Option<u64>,
-    /// `user:base64(sha1(user:password))` of the superuser, who passes all ACLs.
+    /// Password digest of the superuser, who bypasses all ACLs: `user:base64(sha1(user:password))`.
     #[arg(long, env = "QUORATE_SUPER_DIGEST", hide_env_values = true)]
     pub super_digest: Option<String>,
-    /// Identities of the superuser, comma-separated, such as `x509:CN=ann`.
+    /// Comma-separated identities that have superuser access, such as `x509:CN=ann`.
     #[arg(long, env = "QUORATE_SUPER_IDENTITIES")]
     pub super_identities: Option<String>,
-    /// Who may look after the cluster: anyone who reaches the client port, or only who has a role.
+    /// Who may administer the cluster: any client (anyone), or only clients with a role (roles).
     #[arg(long, env = "QUORATE_ADMIN_ACCESS", value_enum)]
     pub admin_access: Option<AdminAccess>,
-    /// A file that notes who did what, as JSON lines. Without it, nothing is noted.
+    /// Write an audit log to this file, as JSON lines. Default: disabled.
     #[arg(long, env = "QUORATE_AUDIT_LOG")]
     pub audit_log: Option<PathBuf>,
-    /// Megabytes of this file and the ones before it. The oldest is deleted.
+    /// Maximum total size of the audit log and its rotated files, in MiB. The oldest file is deleted first.
     #[arg(long, env = "QUORATE_AUDIT_LOG_MB")]
     pub audit_log_mb: Option<u64>,
-    /// Note reads in the audit log, too.
+    /// Also record reads in the audit log.
     #[arg(long, env = "QUORATE_AUDIT_READS", num_args = 0..=1, default_missing_value = "true")]
     pub audit_reads: Option<bool>,
-    /// Send traces of calls to this OpenTelemetry collector (OTLP over gRPC), for example http://127.0.0.1:4317.
+    /// Export request traces to this OpenTelemetry collector (OTLP over gRPC), such as http://127.0.0.1:4317.
     #[arg(long, env = "QUORATE_OTLP_ENDPOINT")]
     pub otlp_endpoint: Option<String>,
-    /// Log as JSON lines.
+    /// Write logs as JSON lines.
     #[arg(long, env = "QUORATE_LOG_JSON", num_args = 0..=1, default_missing_value = "true")]
     pub log_json: Option<bool>,
 }
 
-/// Where people find the console, and what it lets them do.
+/// The configuration of the web console.
 #[derive(Clone, Debug)]
 pub struct Console {
-    /// HOST:PORT.
+    /// The listen address, as `HOST:PORT`.
     pub listen: String,
-    /// Names that it answers to.
+    /// The `Host` headers that the console accepts.
     pub hosts: Hosts,
-    /// Whether things can be changed there.
+    /// Whether the console allows changes.
     pub may_write: bool,
 }
 
-/// A member's configuration, complete and checked.
+/// A member's validated configuration, with all defaults applied.
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Identity, initial membership and timing.
     pub replica: ReplicaConfig,
-    /// Where clients connect.
+    /// The listen address for gRPC clients.
     pub client_listen: String,
-    /// Where members connect.
+    /// The listen address for peers.
     pub peer_listen: String,
-    /// Where metrics and health are served.
+    /// The listen address for metrics and health probes.
     pub http_listen: String,
-    /// By which names they may be asked for.
+    /// The `Host` headers accepted on `http_listen`.
     pub http_hosts: Hosts,
-    /// The console, if there is one.
+    /// The web console's configuration, if the console is enabled.
     pub console: Option<Console>,
-    /// How DNS is served, if it is.
+    /// The DNS frontend's configuration, if DNS is enabled.
     pub dns: Option<DnsSettings>,
-    /// Where ZooKeeper clients connect, if they do.
+    /// The listen address for plaintext ZooKeeper clients, if enabled.
     pub zookeeper_listen: Option<String>,
-    /// Where they connect with TLS.
+    /// The listen address for ZooKeeper clients that use TLS, if enabled.
     pub zookeeper_tls_listen: Option<String>,
-    /// Which ports speak TLS, and with which certificate.
+    /// The TLS mode of each port, and the certificate files.
     pub tls: Tls,
-    /// Their connections from one address, at most.
+    /// The maximum number of ZooKeeper connections per client IP address.
     pub zookeeper_connections: usize,
-    /// Whether they may change the members.
+    /// Whether ZooKeeper clients may change the membership with `reconfig`.
     pub zookeeper_reconfig: bool,
     /// Admission limits.
     pub limits: Limits,
-    /// Free bytes of disk to keep.
+    /// The disk space to keep free, in bytes.
     pub disk_reserve_bytes: u64,
-    /// Who is the superuser.
+    /// Authenticates clients and recognizes the superuser.
     pub authenticator: Authenticator,
-    /// Who may look after the cluster.
+    /// Which clients may administer the cluster.
     pub admin_access: AdminAccess,
-    /// Where it is noted who did what, and in how many bytes.
+    /// The path of the audit log and its maximum total size in bytes, if auditing is enabled.
     pub audit_log: Option<(PathBuf, u64)>,
-    /// Whether it has reads, too.
+    /// Whether the audit log also records reads.
     pub audit_reads: bool,
 }
 
-/// TLS on all ports. There are files if any port speaks it.
+/// The TLS configuration of all ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tls {
-    /// Certificate, key and authorities.
+    /// The certificate, key and CA files. Set if any port uses TLS.
     pub files: Option<TlsFiles>,
-    /// For gRPC clients.
+    /// The TLS mode for gRPC clients.
     pub clients: TlsMode,
-    /// Between members.
+    /// The TLS mode between members.
     pub members: TlsMode,
-    /// For metrics and health.
+    /// The TLS mode for metrics and health probes.
     pub http: TlsMode,
-    /// Whose certificates are members'.
+    /// The certificate names that identify a peer as a member of this cluster.
     pub member_names: MemberNames,
 }
 
@@ -304,7 +304,7 @@ impl Settings {
         toml::from_str(&text).map_err(|error| malformed(error.to_string()))
     }
 
-    /// Returns these settings, with those of `base` where they are absent.
+    /// Merges two sets of settings, taking each value from `base` if it is unset in `self`.
     pub fn or(self, base: Settings) -> Settings {
         Settings {
             member_id: self.member_id.or(base.member_id),
@@ -361,7 +361,7 @@ impl Settings {
         }
     }
 
-    /// How DNS is served.
+    /// Validates the DNS settings. Returns `None` if DNS is disabled.
     fn dns(&self) -> Result<Option<DnsSettings>, ConfigError> {
         let Some(listen) = self.dns_listen.clone() else { return Ok(None) };
         let domain =
@@ -372,11 +372,11 @@ impl Settings {
                 && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
         };
         if !domain.iter().all(is_label) || domain.iter().map(String::len).sum::<usize>() > 120 {
-            return Err(invalid("dns_domain", "is no DNS name, or longer than 120 letters"));
+            return Err(invalid("dns_domain", "must be a valid DNS name of at most 120 characters"));
         }
         let ttl = self.dns_ttl_s.unwrap_or(2);
         if ttl > 3600 {
-            return Err(invalid("dns_ttl_s", "is more than an hour"));
+            return Err(invalid("dns_ttl_s", "must be at most 3600 seconds"));
         }
         let zones = self.dns_zones.as_deref().unwrap_or_default().split(',').map(str::trim);
         let zone = |pair: &str| {
@@ -392,7 +392,7 @@ impl Settings {
         Ok(Some(DnsSettings { listen, domain, ttl, max_stale, zones: zones.collect::<Result<_, _>>()? }))
     }
 
-    /// Which ports speak TLS. `tls_certificate` and its like are for them alone.
+    /// Validates the TLS settings. Certificate files must be set if, and only if, some port uses TLS.
     fn tls(&self, cluster_name: &str) -> Result<Tls, ConfigError> {
         let member_names = match &self.tls_peer_names {
             Some(text) => MemberNames::parse(text).map_err(|reason| invalid("tls_peer_names", reason))?,
@@ -421,7 +421,9 @@ impl Settings {
                     client_auth: self.tls_client_auth.unwrap_or_default(),
                 });
             }
-            (Some((port, _)), ..) => return Err(invalid(port, "needs tls_certificate and tls_key, as PEM")),
+            (Some((port, _)), ..) => {
+                return Err(invalid(port, "requires tls_certificate and tls_key (PEM files)"));
+            }
             (None, certificate, key) => {
                 let files = [
                     ("tls_certificate", certificate),
@@ -431,7 +433,7 @@ impl Settings {
                 if let Some((key, _)) = files.into_iter().find(|(_, file)| file.is_some()) {
                     return Err(invalid(
                         key,
-                        "no port speaks TLS; set client_tls, peer_tls, http_tls or zookeeper_tls_listen",
+                        "no port uses TLS; set client_tls, peer_tls, http_tls or zookeeper_tls_listen",
                     ));
                 }
             }
@@ -439,15 +441,17 @@ impl Settings {
         Ok(tls)
     }
 
-    /// Checks the settings and adds defaults.
+    /// Validates the settings and applies defaults.
     ///
     /// # Errors
-    /// Names the key and what would do.
+    /// Returns [`ConfigError::Invalid`] for the first key that is missing or invalid.
     pub fn into_config(self) -> Result<Config, ConfigError> {
         let member = match self.member_id {
-            Some(0) => return Err(invalid("member_id", "0 is reserved; take 1 or more")),
+            Some(0) => return Err(invalid("member_id", "0 is reserved; use 1 or greater")),
             Some(id) => MemberId(id),
-            None => return Err(invalid("member_id", "missing; give each member its own number from 1")),
+            None => {
+                return Err(invalid("member_id", "is required; give each member a unique id, 1 or greater"));
+            }
         };
         let cluster_name = self.cluster_name.clone().unwrap_or_else(|| "quorate".into());
         let dns = self.dns()?;
@@ -455,7 +459,9 @@ impl Settings {
             return Err(invalid("super_digest", MAKE_DIGEST));
         }
         let tls = self.tls(&cluster_name)?;
-        let data_dir = self.data_dir.ok_or_else(|| invalid("data_dir", "missing; name a directory"))?;
+        let data_dir = self.data_dir.ok_or_else(|| {
+            invalid("data_dir", "is required; set it to the directory for this member's data")
+        })?;
         let client_listen = self.client_listen.unwrap_or_else(|| "127.0.0.1:7400".into());
         let peer_listen = self.peer_listen.unwrap_or_else(|| "127.0.0.1:7401".into());
         let http_listen = self.http_listen.unwrap_or_else(|| "127.0.0.1:7480".into());
@@ -490,7 +496,7 @@ impl Settings {
         if !join && !founders.contains_key(&member.0) {
             return Err(invalid(
                 "initial_cluster",
-                format!("does not name member {member}; add it, or set join = true for a new member"),
+                format!("does not include member {member}; add it, or set join = true for a new member"),
             ));
         }
         let defaults = Timing::default();
@@ -503,7 +509,7 @@ impl Settings {
             return Err(invalid(
                 "election_min_ms",
                 format!(
-                    "needs 2 × heartbeat_ms < election_min_ms < election_max_ms; got {}, {}, {}",
+                    "must satisfy 2 × heartbeat_ms < election_min_ms < election_max_ms; got {}, {}, {}",
                     timing.heartbeat.as_millis(),
                     timing.election_min.as_millis(),
                     timing.election_max.as_millis()
@@ -529,10 +535,10 @@ impl Settings {
             ..Limits::default()
         };
         if limits.session_timeout_min_ms > limits.session_timeout_max_ms {
-            return Err(invalid("session_timeout_min_ms", "is above session_timeout_max_ms"));
+            return Err(invalid("session_timeout_min_ms", "must not exceed session_timeout_max_ms"));
         }
         if limits.request_bytes > 64 << 20 || limits.znode_bytes > limits.request_bytes {
-            return Err(invalid("request_bytes", "needs znode_bytes <= request_bytes <= 64 MiB"));
+            return Err(invalid("request_bytes", "must satisfy znode_bytes <= request_bytes <= 64 MiB"));
         }
         let supers = self.super_identities.as_deref().unwrap_or_default().split(',').map(str::trim);
         let supers = supers.filter(|text| !text.is_empty()).map(roles::parse).collect::<Result<Vec<_>, _>>();
@@ -583,23 +589,24 @@ impl Settings {
     }
 }
 
-/// What to do about a password where a digest belongs. It does not show the password.
-const MAKE_DIGEST: &str = "must be USER:DIGEST, and this is no digest; for the user super, make it so: \
+/// The error text for a malformed `super_digest`. It omits the value, which may be a plaintext password.
+const MAKE_DIGEST: &str = "must be USER:DIGEST, not a password; to generate it for the user super, run: \
      echo \"super:$(printf %s 'super:PASSWORD' | openssl dgst -sha1 -binary | base64)\"";
 
-/// Whether a text is `user:base64(sha1(…))`.
+/// Returns whether `text` has the form `user:base64(sha1(…))`.
 fn is_digest(text: &str) -> bool {
     let digest = text.split_once(':').filter(|(user, _)| !user.is_empty()).map(|(_, digest)| digest);
     digest.and_then(|digest| BASE64_STANDARD.decode(digest).ok()).is_some_and(|digest| digest.len() == 20)
 }
 
-/// Whether `host:port` means all interfaces: an address to listen on, and nobody's to call.
+/// Returns whether `host:port` is a wildcard address, which can be listened on but not connected to.
 fn is_everywhere(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     matches!(host, "" | "*" | "0.0.0.0" | "[::]" | "::")
 }
 
-/// An address to listen on, as ZooKeeper tells its clients of it: they put the server's host for 0.0.0.0.
+/// Formats a listen address as ZooKeeper advertises it: a wildcard becomes 0.0.0.0, which clients replace
+/// with the server's host.
 fn in_zookeepers_words(address: &str) -> String {
     match address.rsplit_once(':') {
         Some((_, port)) if is_everywhere(address) => format!("0.0.0.0:{port}"),
@@ -607,7 +614,8 @@ fn in_zookeepers_words(address: &str) -> String {
     }
 }
 
-/// What others call to reach `host:port` here: the machine's name, if it means all interfaces.
+/// Returns the address to advertise for a listen address, replacing a wildcard host with the machine's host
+/// name.
 fn reachable(address: &str) -> String {
     match address.rsplit_once(':') {
         Some((_, port)) if is_everywhere(address) => {
@@ -617,14 +625,14 @@ fn reachable(address: &str) -> String {
     }
 }
 
-/// Whether only this machine's own processes can connect to `host:port`.
+/// Returns whether `host:port` is a loopback address.
 fn is_loopback(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
     host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
 }
 
-/// Parses `1=peer/client,2=peer/client`.
+/// Parses the value of `initial_cluster`, such as `1=peer/client,2=peer/client`.
 fn parse_founders(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigError> {
     let mut founders = BTreeMap::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
@@ -641,7 +649,7 @@ fn parse_founders(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigErro
         };
         let address = MemberAddress { name: format!("member-{id}"), peer, client, http: String::new() };
         if founders.insert(id, address).is_some() {
-            return Err(invalid("initial_cluster", format!("names member {id} twice")));
+            return Err(invalid("initial_cluster", format!("lists member {id} twice")));
         }
     }
     Ok(founders)
@@ -651,7 +659,7 @@ fn invalid(key: &'static str, reason: impl Into<String>) -> ConfigError {
     ConfigError::Invalid { key, reason: reason.into() }
 }
 
-/// Fills in what is missing. An address that means "all interfaces" is nobody's.
+/// Sets the empty fields of `addresses` to `peer` and `client`, unless those are wildcard addresses.
 fn complete(addresses: &mut PresentAddress, peer: &str, client: &str) {
     for (present, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
         if present.is_empty() && !is_everywhere(address) {
@@ -660,7 +668,7 @@ fn complete(addresses: &mut PresentAddress, peer: &str, client: &str) {
     }
 }
 
-/// The commented default file.
+/// The default configuration file, with comments.
 pub const DEFAULT_FILE: &str = include_str!("../quorate.default.toml");
 
 #[cfg(test)]
@@ -675,7 +683,7 @@ mod tests {
         };
         assert!(config("super:D/InIHSb7yEEbrWz8b9l71RjZJU=").is_ok());
         for wrong in ["super:secret", "super", ":D/InIHSb7yEEbrWz8b9l71RjZJU=", "super:c2VjcmV0"] {
-            let refused = config(wrong).expect_err("no digest").to_string();
+            let refused = config(wrong).expect_err("not a digest").to_string();
             assert!(refused.contains("super_digest") && refused.contains("openssl"), "{refused}");
             assert!(!refused.contains("secret"), "{refused}");
         }
@@ -684,7 +692,7 @@ mod tests {
     #[test]
     fn the_default_file_is_valid_and_says_the_defaults() {
         let settings: Settings = toml::from_str(DEFAULT_FILE).expect("the default file parses");
-        let config = settings.into_config().expect("and is complete");
+        let config = settings.into_config().expect("the default file is valid");
         assert_eq!(config.client_listen, "127.0.0.1:7400");
         assert_eq!(config.limits, Limits { needs_roles: true, ..Limits::default() });
         assert_eq!(config.replica.timing.election_max, Timing::default().election_max);
@@ -708,7 +716,7 @@ mod tests {
         let named = targets(|settings| settings.check_targets = Some("127.0.0.0/8".into()));
         assert_eq!(named.expect("valid"), CheckTargets::parse("127.0.0.0/8").expect("valid"));
         let error = targets(|settings| settings.check_targets = Some("10.0.0.0/40".into()));
-        assert!(error.expect_err("no network").to_string().starts_with("check_targets: "));
+        assert!(error.expect_err("the prefix length is invalid").to_string().starts_with("check_targets: "));
     }
 
     #[test]
@@ -716,7 +724,7 @@ mod tests {
         for key in ["tls_certificate", "tls_key", "tls_client_ca"] {
             let file = format!("{key} = \"own.pem\"\n{DEFAULT_FILE}");
             let settings: Settings = toml::from_str(&file).expect("parses");
-            let error = settings.into_config().map(|_| ()).expect_err("refused").to_string();
+            let error = settings.into_config().map(|_| ()).expect_err("no port uses TLS").to_string();
             assert!(error.starts_with(&format!("{key}: ")), "{error}");
             assert!(error.contains("zookeeper_tls_listen") && error.contains("client_tls"), "{error}");
         }
@@ -731,7 +739,7 @@ mod tests {
             peer_listen: Some("0.0.0.0:7401".into()),
             ..Settings::default()
         };
-        let config = settings.into_config().expect("complete");
+        let config = settings.into_config().expect("valid settings");
         let own = &config.replica.founders[&1];
         assert!(own.peer.ends_with(":7401") && !is_everywhere(&own.peer), "{own}");
         assert!(own.client.ends_with(":7400") && !is_everywhere(&own.client), "{own}");
@@ -742,7 +750,7 @@ mod tests {
 
     #[test]
     fn an_unknown_key_is_refused_by_name() {
-        let error = toml::from_str::<Settings>("data_dri = \"x\"").expect_err("a typo is no key");
+        let error = toml::from_str::<Settings>("data_dri = \"x\"").expect_err("the key is misspelled");
         assert!(error.to_string().contains("data_dri"), "{error}");
     }
 
@@ -754,7 +762,7 @@ mod tests {
             initial_cluster: Some("1=a:1/b:1,2=a:2/b:2".into()),
             ..Settings::default()
         };
-        let error = settings.into_config().expect_err("member 4 is not named");
-        assert!(error.to_string().contains("does not name member 4"), "{error}");
+        let error = settings.into_config().expect_err("member 4 is not listed");
+        assert!(error.to_string().contains("does not include member 4"), "{error}");
     }
 }

@@ -1,7 +1,7 @@
-//! `quorated dev`: a whole cluster in one process, on loopback, with nothing to configure.
+//! `quorated dev`: runs a whole cluster in one process, on loopback, without any configuration.
 //!
-//! Each member has its own thread and runtime, ports, directory and fsyncs, as under `serve`. They share only
-//! the process.
+//! Each member has its own thread, runtime, ports and data directory, and syncs to disk as it does under
+//! `serve`. The members share only the process.
 
 use std::path::PathBuf;
 use std::thread;
@@ -19,41 +19,43 @@ use crate::{process, server};
 use quorate_transport::security::development::Development;
 use quorate_transport::security::{AdminAccess, TlsMode};
 
-/// The name of such a cluster.
+/// The `cluster_name` of a development cluster.
 const CLUSTER: &str = "dev";
-/// From the first member's port for clients to the console's.
+/// The offset of the console's port from the first member's client port.
 const CONSOLE: u16 = 85;
 
-/// Ports of one member: clients, peers, HTTP.
+/// Returns the client, peer and HTTP ports of member `index`, counted from 1.
 fn ports(base: u16, index: u64) -> Result<(u16, u16, u16), ServerError> {
     let first = u64::from(base) + 10 * (index - 1);
     let port = |offset: u64| u16::try_from(first + offset).map_err(|_| ServerError::DevPorts { base });
     Ok((port(0)?, port(1)?, port(80)?))
 }
 
-/// Where the first member shows the console: a port that no other of the cluster has.
+/// Returns the port on which the first member serves the console. It collides with no other port of the
+/// cluster.
 fn console_port(base: u16) -> Result<u16, ServerError> {
     base.checked_add(CONSOLE).ok_or(ServerError::DevPorts { base })
 }
 
-/// A port of one member, where they follow each other; none if nobody is served there.
+/// Returns member `index`'s port in the consecutive range that starts at `base`, or `None` if `base` is 0
+/// (disabled).
 fn port_in_row(base: u16, index: u64) -> Result<Option<u16>, ServerError> {
     let port = u16::try_from(u64::from(base) + index - 1).map_err(|_| ServerError::DevPorts { base })?;
     Ok((base > 0).then_some(port))
 }
 
-/// The first member's ports for clients.
+/// The first member's client-facing ports. The other members' ports are derived from these.
 #[derive(Clone, Copy, Debug)]
 pub struct Ports {
-    /// For gRPC clients.
+    /// The gRPC port.
     pub base: u16,
-    /// For ZooKeeper clients; with 0 they are not served.
+    /// The ZooKeeper port; 0 disables ZooKeeper.
     pub zookeeper_base: u16,
-    /// For DNS; with 0 it is not served.
+    /// The DNS port; 0 disables DNS.
     pub dns_base: u16,
 }
 
-/// Runs `members` members until SIGINT or SIGTERM, with TLS on all ports if asked.
+/// Runs a cluster of `members` members until SIGINT or SIGTERM. If `tls` is set, the members require TLS.
 pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) -> Result<(), ServerError> {
     let Ports { base, zookeeper_base, dns_base } = ports_of;
     logging::install(false, &format!("warn,{}", quorate_consensus::LOG_FILTER));
@@ -112,7 +114,7 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
                     .map_err(ServerError::Runtime)?;
                 runtime.block_on(async {
                     let shutdown = async move {
-                        // An error means the main thread has gone: stop as well.
+                        // An error means that the main thread has exited, so stop as well.
                         let _ = stopped.wait_for(|stop| *stop).await;
                     };
                     server::serve(config, Environment::system(), shutdown, ready).await
@@ -126,10 +128,10 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
     runtime.block_on(async {
         let mut stop = std::pin::pin!(process::stop_signal());
-        // Wait for all at once, because a member that cannot start keeps the others from being ready.
+        // Wait for all members concurrently: one that fails to start can keep the others from becoming ready.
         tokio::select! {
             all = try_join_all(readies) => if all.is_ok() {
-                let note = if data_dir.is_none() { "  (removed at the end; --data-dir DIR keeps it)" } else { "" };
+                let note = if data_dir.is_none() { "  (deleted on exit; use --data-dir DIR to keep data)" } else { "" };
                 let data = format!("{}{note}", directory.display());
                 say(&greeting(members, ports_of, &data, &quorate_command(), certificates.as_ref()));
                 stop.await;
@@ -149,7 +151,7 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
     outcome
 }
 
-/// The same member with TLS on every port.
+/// Returns `settings` changed to require TLS and roles, using member `id`'s development certificate.
 fn encrypted(settings: Settings, certificates: &Development, id: u64) -> Settings {
     let (certificate, key) = certificates.member(id);
     Settings {
@@ -167,7 +169,7 @@ fn encrypted(settings: Settings, certificates: &Development, id: u64) -> Setting
     }
 }
 
-/// Returns what runs, where each door is, and what to type next.
+/// Returns the startup banner: the members' addresses and some example commands.
 fn greeting(
     members: u64,
     Ports { base, zookeeper_base, dns_base }: Ports,
@@ -181,7 +183,7 @@ fn greeting(
     };
     let first = u64::from(base);
     let zookeeper = match zookeeper_base {
-        0 => "  ZooKeeper off; --zookeeper-port PORT opens it\n".to_owned(),
+        0 => "  ZooKeeper off; enable it with --zookeeper-port PORT\n".to_owned(),
         base => row("ZooKeeper", base.into(), 1),
     };
     let dns = if dns_base == 0 { String::new() } else { row("DNS", dns_base.into(), 1) };
@@ -202,7 +204,7 @@ fn greeting(
     };
     let browser = match certificates {
         None => "open it in a browser",
-        Some(_) => "a browser needs a certificate: docs/console.md",
+        Some(_) => "requires a client certificate; see docs/console.md",
     };
     let endpoints = if base == 7400 { String::new() } else { format!(" --endpoints 127.0.0.1:{base}") };
     let quorate = format!("{quorate}{endpoints}");
@@ -220,13 +222,13 @@ Try in another terminal:
   {quorate} get /a
   {quorate} cluster status
 
-Ctrl-C stops it.
+Press Ctrl-C to stop the cluster.
 "
     )
 }
 
-/// The command `quorate` as it can be typed where this program was started: by its path if this was named by
-/// one, such as `target/release/quorated`.
+/// Returns the command that runs the CLI: the path of the sibling `quorate` binary if this program was
+/// started by a path such as `target/release/quorated`, otherwise just `quorate`.
 fn quorate_command() -> String {
     let started_as = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
     let beside = started_as.with_file_name("quorate");
@@ -254,7 +256,7 @@ impl Scratch {
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
-            tracing::warn!(%error, path = %self.path.display(), "the temporary directory stays");
+            tracing::warn!(%error, path = %self.path.display(), "cannot remove the temporary directory");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The errors that end `quorated`.
+//! The fatal errors of `quorated`.
 
 use std::path::PathBuf;
 
@@ -9,58 +9,58 @@ use quorate_transport::security::files::TlsError;
 
 use crate::config::ConfigError;
 
-/// Why a member does not start, or stopped by itself.
+/// The reason that a member failed to start, or stopped unexpectedly.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The configuration cannot be used.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// An address cannot be listened on.
-    #[error("{key} = {address:?}: {source}")]
+    /// A listen address cannot be bound.
+    #[error("cannot listen on {key} = {address:?}: {source}")]
     Listen {
-        /// The configuration's key.
+        /// The configuration key that sets the address.
         key: &'static str,
-        /// The address.
+        /// The address that could not be bound.
         address: String,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// A certificate cannot be used.
+    /// The TLS certificate, key or CA file is unreadable or invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The data directory cannot be used.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The member may not take part.
+    /// The member cannot bootstrap or join the cluster.
     #[error(transparent)]
     Founding(#[from] bootstrap::FoundingError),
-    /// Raft stopped: a disk failed, or the log contradicts itself.
+    /// Raft stopped because of a disk failure or an inconsistent log.
     #[error("the member has stopped: {0}")]
     Stopped(String),
-    /// The async runtime cannot be made.
-    #[error("runtime: {0}")]
+    /// The async runtime, a thread or a socket handle cannot be created.
+    #[error("cannot set up the async runtime: {0}")]
     Runtime(std::io::Error),
-    /// The temporary directory of `dev` cannot be made.
-    #[error("temporary directory: {0}; name one with --data-dir")]
+    /// The temporary data directory for `quorated dev` cannot be created.
+    #[error("cannot create a temporary directory: {0}; specify a directory with --data-dir")]
     Scratch(std::io::Error),
     /// The audit log cannot be opened.
-    #[error("audit_log = {path:?}: {source}")]
+    #[error("cannot open audit_log = {path:?}: {source}")]
     Audit {
-        /// The file.
+        /// The path of the audit log.
         path: PathBuf,
-        /// Why.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// Traces cannot be sent.
+    /// The trace exporter cannot be started.
     #[error("otlp_endpoint: {0}")]
     Traces(String),
-    /// `dev --tls` has no certificates.
+    /// `quorated dev --tls` cannot create its certificates.
     #[error(transparent)]
     Development(#[from] DevelopmentError),
-    /// Not enough ports above the base.
-    #[error("--port {base}: the members' ports would pass 65535; choose a lower one")]
+    /// The ports derived from the base port would exceed 65535.
+    #[error("--port {base}: the members' ports would exceed 65535; choose a lower port")]
     DevPorts {
-        /// The base.
+        /// The base port.
         base: u16,
     },
 }

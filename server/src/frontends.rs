@@ -1,7 +1,8 @@
 //! Starts a member's frontends, in two phases.
 //!
-//! The ports open before bootstrap, which can take until the other members have started. Meanwhile peers and probes
-//! are served, and clients get an error that says what the member waits for. [`Frontends::serve_clients`] ends that.
+//! The ports open before bootstrap, which can last until the other members have started. In this first phase,
+//! peers and health probes are served, and clients get an error that says what the member is waiting for.
+//! [`Frontends::serve_clients`] starts the second phase.
 
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
@@ -33,15 +34,15 @@ pub struct Frontends {
     zookeeper: Vec<(TcpListener, Option<Gate>)>,
     dns: Option<dns::Sockets>,
     console: console::Door,
-    /// Is set once the member runs, for the HTTP frontend.
+    /// Gives the HTTP frontend access to the backend. Set once the member has started.
     backend: Arc<OnceLock<Backend>>,
-    /// Dropping these stops the rejection of new clients.
+    /// The handles of the tasks that reject clients during bootstrap. Dropping them stops those tasks.
     rejecting: (oneshot::Sender<()>, Vec<TaskGuard>),
     tasks: Vec<TaskGuard>,
 }
 
 impl Frontends {
-    /// Starts to serve peers and probes. `/readyz` fails once `stopping` is true.
+    /// Starts serving peers and health probes. `/readyz` fails once `stopping` is true.
     pub fn open(
         config: &Config,
         listeners: Listeners,
@@ -92,7 +93,7 @@ impl Frontends {
         Ok(Frontends { clients, zookeeper, dns, console, backend, rejecting: (started, rejecting), tasks })
     }
 
-    /// Starts to serve clients. Returns the tasks of all frontends.
+    /// Starts serving clients, and returns the tasks of all frontends.
     pub fn serve_clients(
         self,
         config: &Config,

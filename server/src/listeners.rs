@@ -22,7 +22,7 @@ pub struct Listeners {
     pub peers: Arrivals,
     pub http: Arrivals,
     pub console: Option<Arrivals>,
-    /// The plain and the TLS port, as far as they are configured.
+    /// The plaintext and TLS listeners for ZooKeeper clients, whichever are configured.
     pub zookeeper: Vec<(TcpListener, Option<Gate>)>,
     pub dns: Option<dns::Sockets>,
 }
@@ -55,7 +55,7 @@ impl Listeners {
             listeners.dns = Some(dns::listen(&settings.listen).await.map_err(failed)?);
         }
         if let Some(console) = &config.console {
-            // The console shows what clients may read, so it has the client port's TLS mode.
+            // The console exposes the same data as the client port, so it uses that port's TLS mode.
             let listener = listen("console_listen", &console.listen).await?;
             listeners.console = Some(Arrivals::of_clients(listener, gates.at(Port::Console, tls.clients)));
         }
@@ -63,7 +63,7 @@ impl Listeners {
     }
 }
 
-/// The gates of all ports, which share the member's certificates.
+/// Creates the TLS acceptor of each port. All acceptors share the member's certificates.
 pub struct Gates {
     pub certificates: Option<Certificates>,
     refusals: Refusals,
@@ -81,7 +81,7 @@ impl Gates {
         let certificates = tls.files.clone().map(load).transpose()?;
         if tls.clients == TlsMode::Required && config.zookeeper_listen.is_some() {
             tracing::warn!(
-                "zookeeper_listen takes plain text beside client_tls = \"required\": zookeeper_tls_listen does not"
+                "zookeeper_listen accepts plaintext although client_tls = \"required\"; use zookeeper_tls_listen instead"
             );
         }
         Ok(Gates { certificates, refusals: Refusals::new(metrics) })
@@ -95,7 +95,7 @@ impl Gates {
         Dialer::new(mode, self.certificates.clone())
     }
 
-    /// Takes up what changes in the certificates' files.
+    /// Spawns the task that reloads the certificates when their files change. Returns `None` without TLS.
     pub fn renewal(&self) -> Option<TaskGuard> {
         let certificates = self.certificates.clone()?;
         Some(TaskGuard::spawn("certificates", certificates.run_renewal()))
@@ -104,7 +104,7 @@ impl Gates {
 
 async fn listen(key: &'static str, address: &str) -> Result<TcpListener, ServerError> {
     let bound = match TcpListener::bind(address).await {
-        // A machine without IPv6 has all its addresses in IPv4.
+        // Fall back to the IPv4 wildcard address on a machine without IPv6.
         Err(_) if address.starts_with("[::]:") => TcpListener::bind(address.replace("[::]", "0.0.0.0")).await,
         bound => bound,
     };

@@ -1,4 +1,4 @@
-//! `quorated`: reads the command line and runs a member.
+//! The `quorated` binary: parses the command line and runs a subcommand.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -12,14 +12,15 @@ use quorate_storage::checkpoint;
 #[global_allocator]
 static ALLOCATOR: quorate_allocator::Allocator = quorate_allocator::Allocator;
 
-/// Where `dev` begins, unless told otherwise.
+/// The default base port of `quorated dev`.
 const DEV_PORT: u16 = 7400;
-/// A ninth member's client port would be the first one's for HTTP.
+/// The maximum size of a `dev` cluster. A ninth member's client port would collide with the first member's
+/// HTTP port.
 const MEMBERS_MAX: u64 = 8;
-/// ZooKeeper's own.
+/// ZooKeeper's standard client port.
 const ZOOKEEPER_PORT: u16 = 2181;
 
-/// A member of a Quorate cluster.
+/// Run a member of a Quorate cluster.
 #[derive(Parser)]
 #[command(name = "quorated", version, about, max_term_width = 100)]
 struct Arguments {
@@ -29,36 +30,35 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a whole cluster in this process, on loopback, with nothing to configure.
+    /// Run a local development cluster in one process, without any configuration.
     Dev {
-        /// How many members.
+        /// Number of members.
         #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=MEMBERS_MAX))]
         members: u64,
-        /// Keep the data in this directory. By default a temporary directory is used and removed at the
-        /// end.
+        /// Keep the data in this directory. Default: a temporary directory that is deleted on exit.
         #[arg(long)]
         data_dir: Option<PathBuf>,
-        /// The first member's port for clients. Its port for members is 1 higher and its HTTP port 80
-        /// higher. The next member's ports are 10 higher. The console's port is 85 higher.
+        /// gRPC client port of the first member. The peer port is PORT+1, the HTTP port PORT+80 and the
+        /// console port PORT+85. Each further member's ports are 10 higher.
         #[arg(long, default_value_t = DEV_PORT)]
         port: u16,
-        /// The first member's port for ZooKeeper clients; the next member's is 1 higher. 0 is none.
-        /// Default: 2181 with the default --port, otherwise none.
+        /// ZooKeeper port of the first member; further members use consecutive ports. 0 disables ZooKeeper.
+        /// Default: 2181 with the default --port, otherwise 0.
         #[arg(long)]
         zookeeper_port: Option<u16>,
-        /// The first member's port for DNS; the others' follow it. 0 turns DNS off.
+        /// DNS port of the first member; further members use consecutive ports. 0 disables DNS.
         #[arg(long, default_value_t = 0)]
         dns_port: u16,
-        /// Encrypt all connections, with certificates made for this cluster.
+        /// Require TLS, using certificates generated for this cluster.
         #[arg(long)]
         tls: bool,
     },
     /// Run one member.
     Serve {
-        /// A settings file. Flags and environment variables override it.
+        /// Read settings from this TOML file. Flags and environment variables override it.
         #[arg(long, env = "QUORATE_CONFIG")]
         config: Option<PathBuf>,
-        /// Use a ZooKeeper server's zoo.cfg instead, with the myid in its dataDir.
+        /// Read settings from a ZooKeeper zoo.cfg and the myid file in its dataDir, instead of --config.
         #[arg(long, conflicts_with = "config")]
         zoo_cfg: Option<PathBuf>,
         #[command(flatten)]
@@ -66,38 +66,39 @@ enum Command {
     },
     /// Create the data directory of a new cluster's first member from a snapshot file.
     Restore {
-        /// The file that `quorate snapshot save` wrote.
+        /// Snapshot file written by `quorate snapshot save`.
         #[arg(long)]
         snapshot: PathBuf,
-        /// Say what was done as JSON.
+        /// Print the result as JSON.
         #[arg(long)]
         json: bool,
-        /// A settings file. Flags and environment variables override it.
+        /// Read settings from this TOML file. Flags and environment variables override it.
         #[arg(long, env = "QUORATE_CONFIG")]
         config: Option<PathBuf>,
         #[command(flatten)]
         settings: Box<Settings>,
     },
-    /// Create a new cluster's first member from one that is left of a cluster whose majority is lost for good.
+    /// Create a new cluster's first member from a surviving member's data, after quorum is permanently lost.
     ///
-    /// The old data directory stays as it is. Run it with --dry-run where members are left, and take the one that reaches furthest.
+    /// The old data directory is not modified. Run with --dry-run on each surviving member, then recover from
+    /// the one with the highest term and log index.
     Recover {
-        /// The data directory that is left; its member must not run.
+        /// Data directory of the surviving member, which must be stopped.
         #[arg(long, value_name = "DATA_DIR")]
         from: PathBuf,
-        /// Only say how far it reaches.
+        /// Only print the last term, log index and transaction in the data directory.
         #[arg(long)]
         dry_run: bool,
-        /// Say what was done as JSON.
+        /// Print the result as JSON.
         #[arg(long)]
         json: bool,
-        /// A settings file. Flags and environment variables override it.
+        /// Read settings from this TOML file. Flags and environment variables override it.
         #[arg(long, env = "QUORATE_CONFIG")]
         config: Option<PathBuf>,
         #[command(flatten)]
         settings: Box<Settings>,
     },
-    /// Show configuration.
+    /// Print the default configuration.
     Config {
         /// Print a commented file with every key and its default.
         #[arg(long, required = true)]

@@ -1,6 +1,6 @@
 //! Builds a member without its frontends: storage, consensus, coordination and their tasks.
 //!
-//! The simulator starts members here too, on its own [`Platform`].
+//! The simulator also starts its members through this module, with a simulated [`Platform`].
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use quorate_transport::peer::{PeerSwitch, PeerTransport};
 use crate::config::Config;
 use crate::error::ServerError;
 
-/// A member's access to the outside: the real machine, or the simulator.
+/// A member's clock, network and disk, either real or simulated.
 pub struct Platform {
     /// The wall clock and randomness.
     pub environment: Environment,
@@ -31,7 +31,7 @@ pub struct Platform {
     pub switch: PeerSwitch,
     /// Durable storage.
     pub disk: Disk,
-    /// Is notified of every applied entry.
+    /// An optional observer that is notified of every applied entry.
     pub observer: Option<Arc<dyn ApplyObserver>>,
 }
 
@@ -43,11 +43,12 @@ pub struct Member {
     pub replica: Replica,
     /// This member's copy of the state.
     pub local: Arc<LocalState>,
-    /// The background tasks, which end when dropped.
+    /// The background tasks, which are aborted when dropped.
     pub tasks: Vec<TaskGuard>,
 }
 
-/// Waits until this member may take part: it has data, has bootstrapped the cluster with the others, or may join.
+/// Waits until this member may participate in Raft: it has existing data, has bootstrapped the cluster with
+/// the other initial members, or has been allowed to join.
 pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Founded, ServerError> {
     let Platform { environment, transport, switch, disk, .. } = platform;
     let files = disk.files.as_ref();

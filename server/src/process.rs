@@ -1,4 +1,4 @@
-//! `quorated serve`: the process around one member, with its runtime, logs, signals and resource limits.
+//! `quorated serve`: sets up the runtime, logging, signal handling and resource limits, then runs one member.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -30,7 +30,7 @@ pub fn run(
     };
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
-    // What sends traces runs on it.
+    // Enter the runtime first, because the trace exporter spawns a task on it.
     let entered = runtime.enter();
     let traces =
         settings.otlp_endpoint.as_deref().map(Traces::start).transpose().map_err(ServerError::Traces)?;
@@ -43,7 +43,7 @@ pub fn run(
     let config = settings.into_config()?;
     if config.admin_access == AdminAccess::Anyone {
         tracing::warn!(
-            "every client may change the members and read all data: admin_access = \"roles\" ends that"
+            "any client can change the membership and read all data; set admin_access = \"roles\" to restrict this"
         );
     }
     drop(entered);
@@ -59,10 +59,11 @@ pub fn run(
     outcome
 }
 
-/// Resolves at SIGTERM or SIGINT, counted from the call: one that comes while a member loads is not lost.
+/// Returns a future that resolves on SIGTERM or SIGINT. The handlers are installed immediately, so a signal
+/// that arrives while the member is starting is not lost.
 ///
 /// # Panics
-/// Outside a runtime.
+/// Panics if called outside a tokio runtime.
 pub fn stop_signal() -> impl Future<Output = ()> {
     use tokio::signal::unix::{SignalKind, signal};
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
@@ -75,19 +76,20 @@ pub fn stop_signal() -> impl Future<Output = ()> {
                 }
             }
             (Err(error), _) | (_, Err(error)) => {
-                tracing::error!(%error, "signals cannot be heard; kill -9 is the only way to stop this member");
+                tracing::error!(%error, "cannot install signal handlers; this member cannot shut down gracefully");
                 std::future::pending::<()>().await;
             }
         }
     }
 }
 
-/// Allows this process as many open files as the system lets it have: each client is one.
+/// Raises the soft limit on open files to the hard limit, because each client connection uses a file
+/// descriptor.
 pub fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::debug!(%error, "the limit of open files stays");
+        tracing::debug!(%error, "cannot raise the limit on open files");
     }
 }

@@ -1,4 +1,5 @@
-//! `quorated recover`: goes on with what one member has left, when the majority is lost for good.
+//! `quorated recover`: creates a new cluster from one surviving member's data after quorum is permanently
+//! lost.
 
 use std::path::{Path, PathBuf};
 
@@ -12,10 +13,12 @@ use quorate_consensus::restore;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
-/// Says how far a member's data reaches, and makes a new cluster's first member of it unless this is a dry run.
+/// Prints the last log position in the data directory `from`. Unless this is a dry run, also creates the data
+/// directory of a new cluster's first member from it.
 ///
 /// # Errors
-/// The old directory is in use, damaged or no member's, or the new one is not empty. Then nothing is written.
+/// Fails without writing anything if the old directory is in use, corrupt or not a member's data directory,
+/// or if the new directory is not empty.
 pub fn run(
     from: &Path,
     is_dry_run: bool,
@@ -69,23 +72,23 @@ fn in_words(reach: &Reach, made: Option<(&Config, u64)>) -> String {
     let Reach { member, cluster, term, index, unconfirmed, zxid, time } = reach;
     let time = time.in_utc();
     let mut text = format!(
-        "Member {member} of cluster {cluster:032x} reaches to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"
+        "Member {member} of cluster {cluster:032x} has data up to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"
     );
     if *unconfirmed > 0 {
         text += &format!(
-            "Of its last {unconfirmed} log entries nobody can say whether a client was told that they are done.\n"
+            "Its last {unconfirmed} log entries may or may not have been acknowledged to clients.\n"
         );
     }
     let Some((config, znodes)) = made else {
         return text
-            + "Of several members, the highest term counts, then the highest log entry: recover from that one.\n";
+            + "If several members survive, recover from the one with the highest term, then the highest log entry.\n";
     };
     let (MemberId(id), data_dir) = (config.replica.member, config.replica.data_dir.display());
     text += &format!(
-        "Recovered {znodes} znodes into {data_dir} for member {id} of a new cluster. What only the lost members had is gone: look at \
+        "Recovered {znodes} znodes into {data_dir} for member {id} of a new cluster. Writes that only the lost members had are gone: check \
          what was written just before {time}.\n\
-         Start it: quorated serve --member-id {id} --data-dir {data_dir} …\n\
-         Add others, with empty directories: quorate cluster add ID --peer H:P --client H:P, then promote.\n"
+         Start the member: quorated serve --member-id {id} --data-dir {data_dir} …\n\
+         Add members with empty data directories: quorate cluster add ID --peer H:P --client H:P, then promote them.\n"
     );
     text
 }

@@ -9,7 +9,7 @@ use crate::config::Settings;
 use crate::error::ServerError;
 use crate::stdout::say;
 
-/// Makes a data directory out of a snapshot file, and says so: to people, or as JSON.
+/// Creates a data directory from a snapshot file, and prints the result as text or JSON.
 pub fn run(
     snapshot: &Path,
     json: bool,
@@ -32,9 +32,9 @@ pub fn run(
         return Ok(());
     }
     say(&format!(
-        "Restored {} znodes into {data_dir} for member {member}; transactions go on from {}.\n\
-         Start it: quorated serve --member-id {member} --data-dir {data_dir} …\n\
-         It is a new cluster of one member. Add others: quorate cluster add ID --peer H:P --client H:P, then promote.\n",
+        "Restored {} znodes into {data_dir} for member {member}; transaction ids continue from {}.\n\
+         Start the member: quorated serve --member-id {member} --data-dir {data_dir} …\n\
+         This is a new single-member cluster. To add members: quorate cluster add ID --peer H:P --client H:P, then promote them.\n",
         restored.znodes, restored.zxid,
     ));
     Ok(())

@@ -141,14 +141,14 @@ fn log_start(config: &Config, member: &Member) {
         release = env!("CARGO_PKG_VERSION"),
         rules = %member.local.with_state(|state| state.rules()),
         rules_known = %rules::NEWEST,
-        "member runs"
+        "member started"
     );
 }
 
 /// Disconnects the clients, then stops the tasks and Raft.
 async fn stop(Member { replica, local, tasks, .. }: Member) {
     replica.stop_serving();
-    local.end_everything(&Error::new(ErrorKind::Unavailable, "this member is stopping; try another"));
+    local.end_everything(&Error::new(ErrorKind::Unavailable, "this member is stopping; try another member"));
     tokio::time::sleep(DRAIN).await;
     drop(tasks);
     replica.shut_down().await;

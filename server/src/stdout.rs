@@ -1,8 +1,9 @@
-//! The standard output of a server: whether somebody reads it changes nothing.
+//! Writes to standard output without panicking if it is closed.
 
 use std::io::Write;
 
-/// Prints a text. If nobody reads it any more, what was done stays done.
+/// Prints `text` and ignores write errors, so that a closed pipe does not fail a command that has already
+/// succeeded.
 pub fn say(text: &str) {
     let mut stdout = std::io::stdout().lock();
     let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());

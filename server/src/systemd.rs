@@ -1,4 +1,4 @@
-//! Tells systemd how the member does: for `Type=notify`, and for the status line of `systemctl status`.
+//! Reports the member's state to systemd, for `Type=notify` and the status line of `systemctl status`.
 //!
 //! The member is "ready" as soon as its ports are open. If readiness waited for a quorum, systemd would kill and restart the
 //! first members of a cluster while the others are still down.
@@ -10,10 +10,11 @@ use tokio::time::sleep;
 
 use quorate_frontends::http::Door;
 
-/// How often the status line is brought up to date.
+/// How often the status line is refreshed.
 const LOOK: Duration = Duration::from_secs(2);
 
-/// Reports until the future is dropped. Returns at once if systemd did not start this process.
+/// Reports readiness, then keeps the status line current until the future is dropped. Returns immediately if
+/// systemd did not start this process.
 pub async fn report(door: Door) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
@@ -22,7 +23,7 @@ pub async fn report(door: Door) {
     send(&[NotifyState::Ready]);
     loop {
         let status = match door.readiness() {
-            Ok(()) => "serves clients".to_owned(),
+            Ok(()) => "serving clients".to_owned(),
             Err(reason) => reason,
         };
         if status != told {
@@ -33,13 +34,13 @@ pub async fn report(door: Door) {
     }
 }
 
-/// Tells systemd that the member is stopping.
+/// Notifies systemd that the member is stopping.
 pub fn stopping() {
     send(&[NotifyState::Stopping]);
 }
 
 fn send(state: &[NotifyState<'_>]) {
     if let Err(error) = notify(state) {
-        tracing::debug!(%error, "systemd cannot be told of this member's state");
+        tracing::debug!(%error, "cannot notify systemd of this member's state");
     }
 }

@@ -27,7 +27,7 @@ fn files_below(folder: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let Ok(entries) = fs::read_dir(folder) else { return found };
     for entry in entries {
-        let path = entry.expect("a readable folder").path();
+        let path = entry.expect("a readable directory").path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
         if path.is_dir() && name != "target" && !name.starts_with('.') {
             found.extend(files_below(&path, ending));
@@ -43,7 +43,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).expect("a readable text file")
 }
 
-/// The code of a file: comment lines can name anything.
+/// Returns a file's text without its comment lines, which may mention anything.
 fn code(path: &Path) -> String {
     read(path).lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
@@ -111,7 +111,7 @@ fn the_core_is_pure() {
     for path in files_below(&root().join("core/src"), ".rs") {
         let text = code(&path);
         for word in forbidden {
-            assert!(!text.contains(word), "{} names {word}", path.display());
+            assert!(!text.contains(word), "{} uses {word}", path.display());
         }
     }
 }
@@ -133,7 +133,7 @@ fn links_in_documents_resolve() {
     let mut broken = Vec::new();
     for path in files_below(&root(), ".md") {
         let text = read(&path);
-        let folder = path.parent().expect("a file has a folder");
+        let folder = path.parent().expect("a file has a parent directory");
         for piece in text.split("](").skip(1) {
             let target = piece.split(')').next().unwrap_or_default();
             if target.starts_with("http") || target.starts_with('#') || target.is_empty() {

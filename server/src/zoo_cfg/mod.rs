@@ -1,9 +1,9 @@
 //! Reads ZooKeeper's `zoo.cfg` and `myid` as Quorate's settings, so that a member can replace a ZooKeeper
 //! server.
 //!
-//! `server.N=HOST:A:B` has two ports for the servers among themselves. Quorate uses the first for members and
-//! the second for gRPC clients, so no new port has to be opened. [`properties`] reads the format. Keys without a
-//! meaning here never cause an error: [`ignored_keys`] says what follows from them.
+//! `server.N=HOST:A:B` names ZooKeeper's quorum and election ports. Quorate uses the first for peers and the
+//! second for gRPC clients, so no new port has to be opened. The `properties` module parses the file format.
+//! Unsupported keys are never an error: `ignored_keys` has a warning for each.
 
 mod ignored_keys;
 mod properties;
@@ -17,26 +17,29 @@ use quorate_core::text::decode_latin1;
 use crate::config::{ConfigError, Settings};
 use quorate_transport::security::ClientAuth;
 
-/// ZooKeeper's own default.
+/// ZooKeeper's default `tickTime`, in milliseconds.
 const TICK_MS: u32 = 3_000;
-/// Stands for ZooKeeper's id 0, which is none here: one above the highest that ZooKeeper allows.
+/// The member id that replaces ZooKeeper's server id 0, which Quorate reserves. It is one above ZooKeeper's
+/// highest id.
 const ID_OF_ZERO: u64 = 256;
-/// The cluster's name: such files have none.
+/// The cluster name to use, because `zoo.cfg` has no such key.
 const CLUSTER: &str = "zookeeper";
-/// The folder for the data, inside `dataDir`, beside ZooKeeper's own files.
+/// The subdirectory of `dataDir` that holds Quorate's data, next to ZooKeeper's own files.
 const DATA: &str = "quorate";
-/// All addresses of this machine, IPv6 among them.
+/// The wildcard address that covers both IPv4 and IPv6.
 const ANYWHERE: &str = "[::]";
-/// Names the file to which ZooKeeper moves the `server.N` lines once they may change.
+/// The key that names the file to which ZooKeeper moves the `server.N` lines when dynamic reconfiguration is
+/// used.
 const DYNAMIC: &str = "dynamicConfigFile";
 
 const KEY_STORE: &str = "ssl.keyStore.location";
 const TRUST_STORE: &str = "ssl.trustStore.location";
 
-/// Returns these settings, completed with those of the file, and a line for each key that has no meaning here.
+/// Reads the `zoo.cfg` at `path`. Returns `settings` with unset values taken from the file, and a warning for
+/// each ignored key.
 ///
 /// # Errors
-/// Names the file and the key.
+/// Fails if the file is unreadable or invalid. The error names the file and the key.
 pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), ConfigError> {
     let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
     let (base, ignored) =
@@ -49,8 +52,8 @@ fn open(path: &Path) -> io::Result<String> {
     decode_latin1(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// `settings` with `base` where they are silent. If neither has a secure port the stores are left aside
-/// like all that has no meaning here: ZooKeeper takes such a file, too.
+/// Takes the unset values of `settings` from `base`. If neither has a secure port, the key store and trust
+/// store are added to the ignored keys, because ZooKeeper also accepts such a file.
 fn complete(settings: Settings, base: Settings, mut ignored: Vec<String>) -> (Settings, Vec<String>) {
     if settings.zookeeper_tls_listen.is_some() || base.zookeeper_tls_listen.is_some() {
         return (settings.or(base), ignored);
@@ -62,10 +65,11 @@ fn complete(settings: Settings, base: Settings, mut ignored: Vec<String>) -> (Se
     (settings.or(base), ignored)
 }
 
-/// The settings in a file's text, and the ignored keys. `open` gives the text of the files that this one leads to.
+/// Parses the text of a `zoo.cfg`, and returns its settings and the ignored keys. `open` reads the files that
+/// it refers to.
 ///
 /// # Errors
-/// Names the key.
+/// Returns a message that names the missing or invalid key.
 pub fn parse(
     text: &str,
     open: impl Fn(&Path) -> io::Result<String>,
@@ -80,13 +84,13 @@ pub fn parse(
     let servers = file.servers()?;
     let my_id = data_dir.join("myid");
     let member = match (open(&my_id), servers.is_empty()) {
-        // Container images give a single server the id 1.
+        // ZooKeeper's container images give a standalone server the id 1.
         (Ok(text), true) if text.trim() == "1" => Some(1),
-        // Servers of one ensemble, each of them alone, would found as many clusters.
+        // Without `server.N` lines, each server of the ensemble would bootstrap a separate cluster.
         (Ok(text), true) => {
             return Err(format!(
-                "{} says {:?}, but no server.N names the members of its ensemble; add those lines (or \
-                 {DYNAMIC}, if they are in a file of their own), or remove myid from a server that stands alone",
+                "{} contains {:?}, but there are no server.N lines for its ensemble; add those lines (or \
+                 {DYNAMIC}, if they are in a separate file), or remove myid if this is a standalone server",
                 my_id.display(),
                 text.trim()
             ));
@@ -103,14 +107,14 @@ pub fn parse(
     };
     let own = member.and_then(|member| servers.get(&member).cloned());
     if own.is_none() && !servers.is_empty() {
-        return Err(format!("no server.{} for the id in myid", member.unwrap_or(0)));
+        return Err(format!("there is no server.{} line for the id in myid", member.unwrap_or(0)));
     }
     let own_door = own.as_ref().and_then(|own| own.door.clone());
     let (own_address, own_port) = own_door.map_or((None, None), |(address, port)| (address, Some(port)));
     let port = file.take("clientPort").or(own_port);
     let address = file.take("clientPortAddress").or(own_address).map_or_else(|| ANYWHERE.into(), bracketed);
     let admin: Option<u16> = file.number("admin.serverPort")?;
-    // A member always has an HTTP port, so a random one is used.
+    // The HTTP port cannot be disabled, so use an ephemeral port if the admin server is off.
     let is_admin_off =
         file.take("admin.enableServer").is_some_and(|value| value.eq_ignore_ascii_case("false"));
     let admin = if is_admin_off { Some(0) } else { admin };
@@ -144,7 +148,7 @@ pub fn parse(
         tls_client_ca: file.take(TRUST_STORE).map(PathBuf::from),
         tls_client_auth: client_auth,
         zookeeper_reconfig: reconfig,
-        // 0 is no limit.
+        // In ZooKeeper, 0 means unlimited.
         zookeeper_connections: connections.map(|count| if count == 0 { usize::MAX } else { count }),
         session_timeout_min_ms: Some(file.number("minSessionTimeout")?.unwrap_or(2 * tick)),
         session_timeout_max_ms: Some(file.number("maxSessionTimeout")?.unwrap_or(20 * tick)),
@@ -154,7 +158,7 @@ pub fn parse(
     Ok((settings, file.keys.into_keys().collect()))
 }
 
-/// An IPv6 address stands in brackets before its port.
+/// Encloses an IPv6 address in brackets, so that a port can be appended.
 fn bracketed(address: String) -> String {
     match address.contains(':') && !address.starts_with('[') {
         true => format!("[{address}]"),
@@ -174,7 +178,7 @@ struct File {
 struct Server {
     peer: String,
     client: String,
-    /// For ZooKeeper clients: address, if there is one, and port.
+    /// The optional address and the port for ZooKeeper clients.
     door: Option<(Option<String>, String)>,
 }
 
@@ -185,20 +189,21 @@ impl File {
 
     fn number<N: std::str::FromStr>(&mut self, key: &str) -> Result<Option<N>, String> {
         let Some(text) = self.take(key) else { return Ok(None) };
-        text.parse().map(Some).map_err(|_| format!("{key} = {text:?} is not a number that fits"))
+        text.parse().map(Some).map_err(|_| format!("{key} = {text:?} is not a number or is out of range"))
     }
 
-    /// The lines of the file that holds the members. Its path is taken as it is, like ZooKeeper does.
+    /// Adds the keys of the dynamic configuration file. As in ZooKeeper, a relative path starts at the
+    /// working directory.
     fn add_dynamic(&mut self, path: &str, open: &impl Fn(&Path) -> io::Result<String>) -> Result<(), String> {
         if let Some(key) = self.keys.keys().find(|key| key.starts_with("server.")) {
             return Err(format!(
-                "{key} and {DYNAMIC} are both set; only {DYNAMIC} may name servers, so remove one of them"
+                "{key} and {DYNAMIC} are both set; only {DYNAMIC} may list servers, so remove one of them"
             ));
         }
         let at = |reason: String| format!("{DYNAMIC} = {path:?}: {reason}");
         let text = open(Path::new(path)).map_err(|error| at(error.to_string()))?;
         let mut dynamic = properties::parse(&text);
-        // Of ZooKeeper's configuration; ours has its own.
+        // Drop ZooKeeper's configuration version: Quorate versions its membership separately.
         dynamic.remove("version");
         self.keys.extend(dynamic);
         Ok(())
@@ -252,7 +257,7 @@ impl File {
 mod tests {
     use super::*;
 
-    /// A folder with these files.
+    /// Returns an `open` function that serves the given `(path, content)` pairs.
     fn files<'a>(files: &'a [(&str, &str)]) -> impl Fn(&Path) -> io::Result<String> + 'a {
         move |path| match files.iter().find(|(name, _)| Path::new(name) == path) {
             Some((_, text)) => Ok((*text).into()),
@@ -278,7 +283,7 @@ mod tests {
             (Some(2000), Some(20000))
         );
         assert_eq!(ignored, ["autopurge.purgeInterval", "initLimit", "server.3", "syncLimit"]);
-        settings.into_config().expect("and is complete");
+        settings.into_config().expect("valid settings");
     }
 
     #[test]
@@ -287,7 +292,7 @@ mod tests {
                     ssl.keyStore.location=/tls/member.pem\nssl.trustStore.location=/tls/ca.pem\nssl.clientAuth=want\n";
         let (settings, ignored) = parse(text, files(&[])).expect("parses");
         assert!(ignored.is_empty());
-        let config = settings.into_config().expect("and is complete");
+        let config = settings.into_config().expect("valid settings");
         let (address, files) = config.zookeeper_tls_listen.zip(config.tls.files).expect("a secure port");
         assert_eq!(address, "[::]:2281");
         assert_eq!((files.certificate, files.key), ("/tls/member.pem".into(), "/tls/member.pem".into()));
@@ -302,12 +307,12 @@ mod tests {
         let with = |settings: Settings| {
             let (base, ignored) = parse(text, files(&[])).expect("parses");
             let (settings, ignored) = complete(settings, base, ignored);
-            (settings.into_config().expect("and is complete"), ignored)
+            (settings.into_config().expect("valid settings"), ignored)
         };
         let (config, ignored) = with(Settings::default());
         assert_eq!(config.zookeeper_tls_listen, None);
         assert_eq!(ignored, [KEY_STORE, TRUST_STORE]);
-        // A flag may name the port.
+        // The secure port can also come from a flag.
         let flags = Settings { zookeeper_tls_listen: Some("0.0.0.0:2281".into()), ..Settings::default() };
         let (config, ignored) = with(flags);
         assert_eq!(config.tls.files.expect("a secure port").certificate, PathBuf::from("/tls/own.pem"));
@@ -319,13 +324,13 @@ mod tests {
         let (settings, ignored) = parse("dataDir=/d\nclientPort=2181\n", files(&[])).expect("parses");
         assert_eq!((settings.member_id, settings.initial_cluster.clone()), (Some(1), None));
         assert!(ignored.is_empty());
-        settings.into_config().expect("and is complete");
+        settings.into_config().expect("valid settings");
     }
 
     #[test]
     fn an_ensemble_whose_members_are_in_a_file_of_their_own_is_one_cluster() {
-        // As ZooKeeper leaves both behind once reconfig has been used; the version is in a file that
-        // an operator copied out of /zookeeper/config.
+        // ZooKeeper leaves these two files after a reconfig. The `version` line appears if an operator copied
+        // the file from /zookeeper/config.
         let text = "dataDir=/d\nreconfigEnabled=true\ndynamicConfigFile=conf/zoo.cfg.dynamic.100000000\n";
         let dynamic = "server.1=a:2888:3888:participant;0.0.0.0:2181\nserver.2=b:2888:3888:participant;10.0.0.2:2182\n\
                        server.3=c:2888:3888:observer;2181\nversion=100000000\n";
@@ -335,20 +340,20 @@ mod tests {
         assert_eq!(settings.initial_cluster.as_deref(), Some("1=a:2888/a:3888,2=b:2888/b:3888"));
         assert_eq!(settings.zookeeper_listen.as_deref(), Some("10.0.0.2:2182"));
         assert_eq!(ignored, ["server.3"]);
-        settings.into_config().expect("and is complete");
-        let missing = parse(text, files(&open[..1])).expect_err("refused");
+        settings.into_config().expect("valid settings");
+        let missing = parse(text, files(&open[..1])).expect_err("the file is invalid");
         assert!(missing.contains("conf/zoo.cfg.dynamic.100000000"), "{missing}");
     }
 
     #[test]
     fn a_member_of_an_ensemble_that_nothing_names_founds_none_of_its_own() {
         let text = "dataDir=/d\nclientPort=2181\n";
-        let refused = parse(text, files(&[("/d/myid", "3\n")])).expect_err("refused");
+        let refused = parse(text, files(&[("/d/myid", "3\n")])).expect_err("the file is invalid");
         assert!(refused.contains("/d/myid") && refused.contains("dynamicConfigFile"), "{refused}");
-        let (alone, _) = parse(text, files(&[("/d/myid", "1\n")])).expect("it stands alone");
+        let (alone, _) = parse(text, files(&[("/d/myid", "1\n")])).expect("a standalone server");
         assert_eq!(alone.member_id, Some(1));
         let unreadable = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
-        assert!(parse(text, unreadable).expect_err("refused").contains("/d/myid"));
+        assert!(parse(text, unreadable).expect_err("the file is invalid").contains("/d/myid"));
     }
 
     #[test]
@@ -369,12 +374,12 @@ mod tests {
         let (settings, _) = parse(text, files(&[("/d/myid", "0")])).expect("parses");
         assert_eq!(settings.member_id, Some(256));
         assert_eq!(settings.initial_cluster.as_deref(), Some("1=b:1/b:2,256=a:1/a:2"));
-        settings.into_config().expect("and is complete");
+        settings.into_config().expect("valid settings");
     }
 
     #[test]
     fn what_is_wrong_is_named() {
-        let refused = |text: &str| parse(text, files(&[])).expect_err("refused");
+        let refused = |text: &str| parse(text, files(&[])).expect_err("the file is invalid");
         assert!(refused("clientPort=2181").contains("dataDir"));
         assert!(refused("dataDir=/d\ntickTime=soon").contains("tickTime"));
         assert!(refused("dataDir=/d\nserver.1=a:x:y").contains("server.1"));

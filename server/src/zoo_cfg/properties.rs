@@ -1,12 +1,12 @@
-//! Java's properties format, in which ZooKeeper's files are: `java.util.Properties.load`.
+//! Parses Java's properties format (`java.util.Properties.load`), which ZooKeeper's configuration files use.
 //!
-//! Written here because the crates for it bring a regex engine and all encodings of the web into every build.
+//! The existing crates for this format would add a regex engine and all web encodings to every build.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::str::Chars;
 
-/// The keys of a file whose lines end with `\n`. Of a key that is there twice, the last value counts.
+/// Parses text with `\n` line endings into keys and values. If a key occurs twice, the last value wins.
 pub fn parse(text: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut lines = text.split('\n').map(without_blanks);
@@ -33,12 +33,13 @@ fn without_blanks(line: &str) -> &str {
     line.trim_start_matches(is_blank)
 }
 
-/// A line goes on in the next one if its last backslash is not itself behind one.
+/// Returns whether the line continues on the next one, which is the case if it ends with an unescaped
+/// backslash.
 fn is_continued(line: &str) -> bool {
     line.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1
 }
 
-/// The key ends at the first `=`, `:` or blank without a backslash. ZooKeeper trims the values.
+/// Splits a line at the first unescaped `=`, `:` or whitespace. The value is trimmed, as ZooKeeper does.
 fn split(line: &str) -> (String, String) {
     let mut rest = line.chars().peekable();
     let mut key = String::new();
@@ -54,7 +55,7 @@ fn split(line: &str) -> (String, String) {
     (key, value.trim().to_owned())
 }
 
-/// What a character stands for, with those behind it if it is a backslash.
+/// Returns `c`, or, if `c` is a backslash, decodes the escape sequence that follows in `rest`.
 fn unescaped(c: char, rest: &mut Peekable<Chars<'_>>) -> Option<char> {
     if c != '\\' {
         return Some(c);

@@ -1,8 +1,9 @@
-//! What a member takes while nobody asks it for anything.
+//! Tests the memory use of an idle member.
 
 use crate::support::Member;
 
-/// Exceeded if the histograms of sled or openraft take memory, or the empty part of sled's page table.
+/// The limit on an idle member's anonymous memory, in MiB. It is exceeded if the histograms of sled or
+/// openraft, or the unused part of sled's page table, become resident.
 const OWN_MIB_MAX: usize = 9;
 
 #[test]

@@ -1,5 +1,5 @@
-//! The web console as a browser meets it: by which names it answers, that it only reads by default, what its answers allow a page to do,
-//! and that ACLs and roles judge what somebody without a certificate sees.
+//! Tests the web console over HTTP: accepted `Host` headers, the read-only default, security headers, and how
+//! ACLs and roles restrict an unauthenticated client.
 
 use std::io;
 use std::sync::Arc;
@@ -30,12 +30,12 @@ use tokio_rustls::TlsConnector;
 
 use crate::ports::free_port;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What a page must never take for more than text.
+/// An XSS payload, which the console must treat as plain text.
 const HOSTILE: &str = "<img src=x onerror=alert(1)>";
 
-/// A member alone, with a console.
+/// A single-member cluster with the console enabled.
 pub struct Member {
     clients: u16,
     pub console: u16,
@@ -50,7 +50,7 @@ impl Drop for Member {
 }
 
 pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (clients, console) = (free_port(), free_port());
     let mut settings = Settings {
         member_id: Some(1),
@@ -62,17 +62,17 @@ pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {
         ..Settings::default()
     };
     change(&mut settings);
-    let config = settings.into_config().expect("complete");
+    let config = settings.into_config().expect("valid settings");
     let (ready, is_ready) = oneshot::channel();
     let running = tokio::spawn(async move {
         let outcome = serve(config, Environment::system(), std::future::pending(), ready).await;
-        panic!("it ends: {outcome:?}");
+        panic!("the member exited: {outcome:?}");
     });
-    timeout(PATIENCE, is_ready).await.expect("in time").expect("it is ready");
+    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
     Member { clients, console, running, _folder: folder }
 }
 
-/// An answer: status, head in small letters, and body.
+/// An HTTP response. `head` holds the status line and headers in lower case.
 pub struct Answer {
     pub status: u16,
     pub head: String,
@@ -86,29 +86,29 @@ impl Answer {
     }
 }
 
-/// Sends a request as it stands, and reads until the member hangs up.
+/// Sends a raw HTTP request and reads the response until the member closes the connection.
 async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> io::Result<Answer> {
     let asking = async {
         stream.write_all(request.as_bytes()).await?;
         let mut answer = Vec::new();
         match stream.read_to_end(&mut answer).await {
             Err(error) if answer.is_empty() => Err(error),
-            // A member that refuses a connection does not read the request, so the connection is reset behind the answer.
+            // A member that rejects a connection does not read the request, so a reset follows the response.
             _ => Ok(answer),
         }
     };
-    let answer = timeout(PATIENCE, asking).await.expect("in time")?;
+    let answer = timeout(PATIENCE, asking).await.expect("no timeout")?;
     let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+    let (head, body) = answer.split_once("\r\n\r\n").expect("a header section");
     let status = head.split(' ').nth(1).expect("a status").parse().expect("a number");
     Ok(Answer { status, head: head.to_ascii_lowercase(), body: body.into() })
 }
 
 impl Member {
-    /// Sends a request without a body, as it stands.
+    /// Sends a raw HTTP request to the console and returns the response.
     pub async fn send(&self, request: &str) -> Answer {
-        let stream = TcpStream::connect(("127.0.0.1", self.console)).await.expect("it listens");
-        exchange(stream, request).await.expect("an answer")
+        let stream = TcpStream::connect(("127.0.0.1", self.console)).await.expect("the port is open");
+        exchange(stream, request).await.expect("a response")
     }
 
     async fn request(&self, method: &str, host: &str, path: &str) -> Answer {
@@ -124,7 +124,7 @@ impl Member {
     }
 
     pub async fn create(&self, path: &str, data: &str, acl: Option<Acl>, mode: CreateMode) {
-        let mut client = ZnodesClient::connect(self.address()).await.expect("it listens");
+        let mut client = ZnodesClient::connect(self.address()).await.expect("the port is open");
         let request = CreateRequest {
             path: path.into(),
             data: Some(data.to_owned().into()),
@@ -136,7 +136,7 @@ impl Member {
     }
 }
 
-/// Letters as an address has them.
+/// Percent-encodes every byte of `text`.
 fn escaped(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02x}")).collect()
 }
@@ -258,12 +258,12 @@ async fn children_come_in_pages() {
 
 #[tokio::test]
 async fn a_member_that_waits_for_the_others_says_so() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let console = free_port();
     let settings = Settings {
         member_id: Some(1),
         data_dir: Some(folder.path().join("data")),
-        // Nobody listens at the other's.
+        // Nothing listens at member 2's address, so bootstrap never finishes.
         initial_cluster: Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2".into()),
         client_listen: Some("127.0.0.1:0".into()),
         peer_listen: Some("127.0.0.1:0".into()),
@@ -271,7 +271,7 @@ async fn a_member_that_waits_for_the_others_says_so() {
         console_listen: Some(format!("127.0.0.1:{console}")),
         ..Settings::default()
     };
-    let config = settings.into_config().expect("complete");
+    let config = settings.into_config().expect("valid settings");
     let (ready, _) = oneshot::channel();
     let asking = async {
         let started = Instant::now();
@@ -283,7 +283,7 @@ async fn a_member_that_waits_for_the_others_says_so() {
             sleep(Duration::from_millis(10)).await;
         };
         let request = "GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        let answer = exchange(stream, request).await.expect("an answer");
+        let answer = exchange(stream, request).await.expect("a response");
         assert!(
             answer.status == 503 && answer.body.contains("not part of its cluster yet"),
             "{}",
@@ -296,16 +296,16 @@ async fn a_member_that_waits_for_the_others_says_so() {
     }
 }
 
-/// Whoever may create nodes may make a lock's node as large as that.
+/// Any client that may create nodes can give a lock's node this many children.
 #[tokio::test]
 async fn a_lock_with_very_many_children_keeps_no_other_from_being_shown() {
     let member = start(|_| {}).await;
-    let mut locks = LocksClient::connect(member.address()).await.expect("it listens");
+    let mut locks = LocksClient::connect(member.address()).await.expect("the port is open");
     for path in ["/a", "/b"] {
         let acquire = AcquireRequest { path: path.into(), ttl_ms: 30_000, ..AcquireRequest::default() };
-        locks.acquire(acquire).await.expect("free");
+        locks.acquire(acquire).await.expect("the lock is free");
     }
-    let mut client = ZnodesClient::connect(member.address()).await.expect("it listens");
+    let mut client = ZnodesClient::connect(member.address()).await.expect("the port is open");
     for first in [0, 5000] {
         let create = |index: i32| {
             let mode = CreateMode::Persistent.into();
@@ -320,7 +320,7 @@ async fn a_lock_with_very_many_children_keeps_no_other_from_being_shown() {
     assert!(shown["locks"][1]["path"] == "/b" && shown["locks"][1]["waiting"] == 0, "{shown}");
 }
 
-/// As a gRPC client sees it that has proved nothing.
+/// The console shows no more than an unauthenticated gRPC client could read.
 #[tokio::test]
 async fn acls_and_roles_judge_what_is_shown() {
     let member = start(|settings| settings.admin_access = Some(AdminAccess::Roles)).await;
@@ -333,7 +333,7 @@ async fn acls_and_roles_judge_what_is_shown() {
     }
     let root = member.get("/api/children?path=/").await.json();
     let closed = root["children"].as_array().expect("a list").iter().find(|child| child["name"] == "closed");
-    assert_eq!(closed.expect("its name is its parent's")["stat"], Value::Null);
+    assert_eq!(closed.expect("the parent is readable, so the name is listed")["stat"], Value::Null);
     for (path, role) in [("/api/cluster", "reader"), ("/api/sessions", "operator")] {
         let answer = member.get(path).await;
         assert!(
@@ -352,7 +352,7 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     let cluster = member.get("/api/cluster").await.json();
     assert!(cluster["leader"] == 1 && cluster["members"][0]["is_up"] == true, "{cluster}");
 
-    let mut registry = RegistryClient::connect(member.address()).await.expect("it listens");
+    let mut registry = RegistryClient::connect(member.address()).await.expect("the port is open");
     let metadata = [("team".to_owned(), HOSTILE.to_owned())].into();
     let instance = Instance {
         id: "a-1".into(),
@@ -371,14 +371,15 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     let shown = &billing["instances"][0];
     assert!(shown["weight"] == 3 && shown["metadata"]["team"] == HOSTILE, "{billing}");
 
-    let mut locks = LocksClient::connect(member.address()).await.expect("it listens");
+    let mut locks = LocksClient::connect(member.address()).await.expect("the port is open");
     let acquire = |data: &str| AcquireRequest {
         path: "/locks/nightly".into(),
         ttl_ms: 30_000,
         data: Some(data.to_owned().into()),
         ..AcquireRequest::default()
     };
-    let lease = locks.acquire(acquire("ann")).await.expect("free").into_inner().lease.expect("a lease");
+    let lease =
+        locks.acquire(acquire("ann")).await.expect("the lock is free").into_inner().lease.expect("a lease");
     let mut second = locks.clone();
     let request = acquire("bob");
     let waiting = tokio::spawn(async move { second.acquire(request).await });
@@ -388,7 +389,7 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
         if now["waiting"] == 1 {
             break now;
         }
-        assert!(started.elapsed() < PATIENCE, "nobody waits: {now}");
+        assert!(started.elapsed() < PATIENCE, "the lock has no waiter: {now}");
         sleep(Duration::from_millis(20)).await;
     };
     waiting.abort();
@@ -398,18 +399,20 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     assert_eq!(lock["queue"][1]["told"], "bob");
 }
 
-/// A browser that believes the authority, with a certificate or none.
+/// Returns a TLS connector that trusts the CA `believed` and presents the client certificate `own`, if given.
 fn connector(believed: &Pair, own: Option<&Pair>) -> TlsConnector {
     let certificate = |pair: &Pair| CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("PEM");
     let mut roots = RootCertStore::empty();
-    roots.add(certificate(believed)).expect("an authority");
+    roots.add(certificate(believed)).expect("a CA");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.expect("versions").with_root_certificates(roots);
+    let config = config.expect("supported TLS versions").with_root_certificates(roots);
     let config = match own {
         Some(own) => {
             let key = PrivateKeyDer::from_pem_slice(own.key.as_bytes()).expect("PEM");
-            config.with_client_auth_cert(vec![certificate(own)], key).expect("they belong together")
+            config
+                .with_client_auth_cert(vec![certificate(own)], key)
+                .expect("the key matches the certificate")
         }
         None => config.with_no_client_auth(),
     };
@@ -418,8 +421,8 @@ fn connector(believed: &Pair, own: Option<&Pair>) -> TlsConnector {
 
 #[tokio::test]
 async fn where_clients_need_certificates_so_do_people_and_these_say_who_they_are() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (authority, believed) = Authority::create("tests", 1).expect("an authority");
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let (authority, believed) = Authority::create("tests", 1).expect("a CA");
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {
@@ -439,13 +442,13 @@ async fn where_clients_need_certificates_so_do_people_and_these_say_who_they_are
     let plain = member.get("/").await;
     assert!(plain.status == 400 && plain.body.contains("requires TLS"), "{}", plain.body);
     let cluster = async |own: Option<&Pair>| {
-        let stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("it listens");
+        let stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("the port is open");
         let name = ServerName::try_from("127.0.0.1").expect("an address");
         let stream = connector(&believed, own).connect(name, stream).await?;
         exchange(stream, "GET /api/cluster HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n").await
     };
     let certify = |name: &str| authority.issue(&Owner::Client(name.into()), 1).expect("issued");
-    assert_eq!(cluster(Some(&certify("ann"))).await.expect("let in").status, 200);
-    assert_eq!(cluster(Some(&certify("bob"))).await.expect("let in").status, 403);
-    assert!(cluster(None).await.is_err(), "nobody gets in without a certificate");
+    assert_eq!(cluster(Some(&certify("ann"))).await.expect("the client is accepted").status, 200);
+    assert_eq!(cluster(Some(&certify("bob"))).await.expect("the client is accepted").status, 403);
+    assert!(cluster(None).await.is_err(), "a client without a certificate was accepted");
 }

@@ -1,5 +1,5 @@
-//! What people change in the web console, and what they look up there: each change needs the page's own request, the right, and
-//! the version that they have seen.
+//! Tests changes and queries in the web console. Every change requires a same-origin request, the permission,
+//! and the current version of the object.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 use crate::console::{Answer, Member, start};
 
 const PATIENCE: Duration = Duration::from_secs(30);
-/// What a browser says of a request that the console's own script makes.
+/// The headers that a browser sends with requests from the console's own script.
 const OWN: &str = "Sec-Fetch-Site: same-origin\r\nX-Quorate-Console: 1\r\n";
 
 impl Member {
@@ -160,8 +160,8 @@ async fn a_subtree_comes_back_from_its_file_whole() {
     member.change("DELETE", "/api/node?path=/a/b&version=0&whole=true", "").await.json();
     let expected = json!({"created": 2, "changed": 1, "same": 0});
     assert_eq!(member.change("POST", "/api/subtree?path=/a&look=true", &file).await.json(), expected);
-    assert_eq!(member.get("/api/node?path=/a/b").await.status, 404, "it was a look");
-    // As an editor on Windows saves it.
+    assert_eq!(member.get("/api/node?path=/a/b").await.status, 404, "a dry run must not create nodes");
+    // Prepend a byte order mark, as some Windows editors do.
     assert_eq!(
         member.change("POST", "/api/subtree?path=/a", &format!("\u{feff}{file}")).await.json(),
         expected
@@ -202,7 +202,7 @@ async fn a_setting_goes_back_to_an_earlier_revision() {
 #[tokio::test]
 async fn instances_drain_and_keys_are_found() {
     let member = open().await;
-    let mut registry = RegistryClient::connect(member.address()).await.expect("it listens");
+    let mut registry = RegistryClient::connect(member.address()).await.expect("the port is open");
     for id in ["a", "b", "c"] {
         let ports = [("main".to_owned(), 80)].into();
         let instance = Instance {
@@ -258,18 +258,18 @@ async fn instances_drain_and_keys_are_found() {
 #[tokio::test]
 async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
     let member = open().await;
-    let mut locks = LocksClient::connect(member.address()).await.expect("it listens");
+    let mut locks = LocksClient::connect(member.address()).await.expect("the port is open");
     let acquire =
         AcquireRequest { path: "/locks/nightly".into(), ttl_ms: 30_000, ..AcquireRequest::default() };
-    locks.acquire(acquire).await.expect("free");
-    // The leader looks at its sessions every now and then.
+    locks.acquire(acquire).await.expect("the lock is free");
+    // The leader scans its sessions periodically, so poll until the idle time is known.
     let began = Instant::now();
     let sessions = loop {
         let sessions = member.get("/api/sessions").await.json();
         if sessions["sessions"][0]["silent_ms"].is_u64() {
             break sessions;
         }
-        assert!(began.elapsed() < PATIENCE, "it leads: {sessions}");
+        assert!(began.elapsed() < PATIENCE, "the leader reports no idle time: {sessions}");
         sleep(Duration::from_millis(20)).await;
     };
     assert_eq!(sessions["sessions"][0]["locks"], 1, "{sessions}");
@@ -281,12 +281,12 @@ async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
     assert_eq!(member.change("DELETE", "/api/session?id=12", "").await.status, 400);
 }
 
-/// As a browser's `EventSource` does.
+/// Requests server-sent events, as a browser's `EventSource` does.
 #[tokio::test]
 async fn an_answer_that_is_followed_comes_again_when_it_differs() {
     let member = open().await;
     let follow = async |path: &str| {
-        let mut stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("it listens");
+        let mut stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("the port is open");
         let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nAccept: text/event-stream\r\n\r\n");
         stream.write_all(request.as_bytes()).await.expect("sent");
         stream
@@ -295,8 +295,8 @@ async fn an_answer_that_is_followed_comes_again_when_it_differs() {
         let mut heard = String::new();
         while !heard.contains(wanted) {
             let mut part = [0; 4096];
-            let length = timeout(PATIENCE, stream.read(&mut part)).await.expect("in time").expect("open");
-            assert!(length > 0, "it ended: {heard}");
+            let length = timeout(PATIENCE, stream.read(&mut part)).await.expect("no timeout").expect("open");
+            assert!(length > 0, "the stream ended: {heard}");
             heard += &String::from_utf8_lossy(&part[..length]);
         }
         heard

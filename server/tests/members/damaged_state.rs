@@ -1,4 +1,5 @@
-//! A member whose state is not the majority's stops by itself, and says why; the others go on.
+//! Tests that a member whose state differs from the majority's stops and reports why, while the others keep
+//! serving.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,7 @@ use quorate_transport::security::metrics::Refusals;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn create(path: &str) -> Operation {
@@ -34,7 +35,7 @@ fn create(path: &str) -> Operation {
     })
 }
 
-/// Three members without doors for clients.
+/// Starts three members without client frontends. Also returns the tasks that serve their peer ports.
 async fn cluster(folder: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
     let mut listeners = Vec::new();
     for _ in 0..3 {
@@ -54,8 +55,8 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
             peer_listen: Some(format!("127.0.0.1:{port}")),
             ..Settings::default()
         };
-        let config = settings.into_config().expect("complete");
-        std::fs::create_dir_all(&config.replica.data_dir).expect("a folder");
+        let config = settings.into_config().expect("valid settings");
+        std::fs::create_dir_all(&config.replica.data_dir).expect("a temporary directory");
         let platform = Platform {
             environment: Environment::system(),
             transport: Arc::new(FrameTransport::default()),
@@ -68,26 +69,31 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
         let peers = Arrivals::of_anybody(listener, gate);
         doors.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
         starting.push(async move {
-            let founded = bootstrap(&config, &platform).await.expect("a founder");
-            Member::start(&config, &platform, founded, Metrics::new()).await.expect("it opens")
+            let founded = bootstrap(&config, &platform).await.expect("bootstrap succeeds");
+            Member::start(&config, &platform, founded, Metrics::new()).await.expect("the member starts")
         });
     }
-    let members = timeout(PATIENCE, futures_util::future::join_all(starting)).await.expect("founded");
+    let members = timeout(PATIENCE, futures_util::future::join_all(starting))
+        .await
+        .expect("the cluster bootstraps in time");
     (members, doors)
 }
 
 #[tokio::test]
 async fn a_member_with_another_state_than_the_majority_stops_and_says_why() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (members, _doors) = cluster(&folder).await;
     members[0].replica.read_barrier().await.expect("a quorum");
     let leading = members[0].replica.leadership().borrow().leader.expect("a quorum has a leader");
     let leads = |rooms: &&Member| std::ptr::eq(*rooms, &members[leading.0 as usize - 1]);
     let leader = &members[leading.0 as usize - 1];
-    let damaged = members.iter().find(|rooms| !leads(rooms)).expect("two follow");
+    let damaged = members.iter().find(|rooms| !leads(rooms)).expect("there are two followers");
 
-    leader.coordinator.stop_damaged().await.expect("compared");
-    assert!(timeout(Duration::from_millis(200), damaged.replica.failed()).await.is_err(), "all are equal");
+    leader.coordinator.stop_damaged().await.expect("the digests are compared");
+    assert!(
+        timeout(Duration::from_millis(200), damaged.replica.failed()).await.is_err(),
+        "a member stopped although all states are equal"
+    );
 
     damaged.local.with_state_mut(|state| {
         let command = Command { origin: Origin::House, identities: Vec::new(), operation: create("/damage") };
@@ -95,14 +101,14 @@ async fn a_member_with_another_state_than_the_majority_stops_and_says_why() {
     });
     let reason = async {
         loop {
-            leader.coordinator.stop_damaged().await.expect("compared");
+            leader.coordinator.stop_damaged().await.expect("the digests are compared");
             tokio::select! {
                 reason = damaged.replica.failed() => return reason,
                 () = sleep(Duration::from_millis(100)) => {}
             }
         }
     };
-    let reason = timeout(PATIENCE, reason).await.expect("it stops");
+    let reason = timeout(PATIENCE, reason).await.expect("the damaged member stops");
     assert!(reason.contains("digest"), "{reason}");
     let shown = leader.coordinator.metrics().show();
     assert!(shown.contains("quorate_digest_comparisons_total{outcome=\"different\"}"), "{shown}");
@@ -110,5 +116,5 @@ async fn a_member_with_another_state_than_the_majority_stops_and_says_why() {
         assert!(timeout(Duration::from_millis(200), other.replica.failed()).await.is_err());
     }
     let written = leader.coordinator.write(Vec::new(), create("/after"), None).await;
-    assert!(written.expect("a quorum").result.is_ok(), "two of three go on");
+    assert!(written.expect("a quorum").result.is_ok(), "two of three members still accept writes");
 }

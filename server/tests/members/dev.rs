@@ -1,4 +1,4 @@
-//! `quorated dev` as its own process: if a member cannot start, the command says why at once.
+//! Tests that the `quorated dev` process exits promptly with an error if a member cannot start.
 
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::ports::free_ports;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A process that is killed when dropped.
@@ -19,19 +19,19 @@ impl Drop for Dev {
     }
 }
 
-/// Runs it until it ends by itself: whether with success, and what it said on stderr.
+/// Runs `quorated dev` until it exits. Returns whether it succeeded, and its stderr.
 fn run(arguments: &[&str]) -> (bool, String) {
     let said = tempfile::NamedTempFile::new().expect("a file");
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorated"));
     command.arg("dev").args(arguments).stdin(Stdio::null()).stdout(Stdio::null());
     command.stderr(said.reopen().expect("the same file"));
-    let mut dev = Dev(command.spawn().expect("starts"));
+    let mut dev = Dev(command.spawn().expect("the process starts"));
     let started = Instant::now();
     loop {
         if let Some(status) = dev.0.try_wait().expect("our child") {
             return (status.success(), std::fs::read_to_string(said.path()).expect("text"));
         }
-        assert!(started.elapsed() < PATIENCE, "not in {PATIENCE:?}: it ends");
+        assert!(started.elapsed() < PATIENCE, "the process did not exit within {PATIENCE:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

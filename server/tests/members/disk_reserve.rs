@@ -1,5 +1,6 @@
-//! A disk below its reserve: writes that make the tree larger are refused with a typed error, and everything
-//! else continues. Where the disk stays full, the reserve is set above the free space, so none has to be filled.
+//! Tests a member whose free disk space is below the reserve: writes that grow the tree are rejected with a
+//! typed error, and everything else keeps working. Most tests set the reserve above the free space instead of
+//! filling a disk.
 
 use quorate_proto::v1::AcquireRequest;
 use quorate_proto::v1::locks_client::LocksClient;
@@ -10,7 +11,7 @@ use crate::support::{Member, create, is_isolated, read, run};
 const CREATE: i32 = 1;
 const DELETE: i32 = 2;
 const EXISTS: i32 = 3;
-/// How a ZooKeeper client is told to come back later.
+/// ZooKeeper's `ThrottledOp` error code, which asks the client to retry later.
 const THROTTLED: i32 = -127;
 const NO_NODE: i32 = -101;
 
@@ -21,20 +22,24 @@ fn free_mb() -> u64 {
 
 #[test]
 fn below_the_reserve_growth_is_refused_and_reads_and_deletes_go_on() {
-    // Low: below the reserve, above a quarter of it, even if others use the disk meanwhile.
+    // Keep the free space below the reserve but above a quarter of it, even if other processes use the disk.
     let reserve = (free_mb() * 2).to_string();
     let member = Member::start(&[("--disk-reserve-mb", &reserve)]);
 
     let (mut wire, _) = member.session();
     wire.ask(1, CREATE, &create("/more", b"data", 0));
-    assert_eq!(wire.receive().expect("an answer").error, THROTTLED);
+    assert_eq!(wire.receive().expect("a response").error, THROTTLED);
     let mut delete = (5_i32.to_be_bytes()).to_vec();
     delete.extend_from_slice(b"/more");
     delete.extend_from_slice(&(-1_i32).to_be_bytes());
     wire.ask(2, DELETE, &delete);
-    assert_eq!(wire.receive().expect("an answer").error, NO_NODE, "the delete was judged, not refused");
+    assert_eq!(
+        wire.receive().expect("a response").error,
+        NO_NODE,
+        "the delete must be applied, not throttled"
+    );
     wire.ask(3, EXISTS, &read("/zookeeper", false));
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 #[test]
@@ -46,12 +51,12 @@ fn below_a_quarter_of_the_reserve_readiness_says_so_for_as_long_as_that_leader_l
         [1, 2].into_iter().find(|leader| page.contains(&format!("free space on the leader, {leader},")))
     };
     for member in &members {
-        member.wait_until("it says what is wrong", |member| blamed(member).is_some());
+        member.wait_until("/readyz reports the leader's full disk", |member| blamed(member).is_some());
     }
     let [first, second] = members;
     let (leader, other) = if blamed(&first) == Some(1) { (first, second) } else { (second, first) };
     drop(leader);
-    other.wait_until("it does not blame a leader that has gone", |other| {
+    other.wait_until("/readyz no longer names the former leader", |other| {
         other.page("/readyz").contains("not ready") && blamed(other).is_none()
     });
 }
@@ -61,19 +66,20 @@ async fn a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some() {
     if !is_isolated("disk_reserve::a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some") {
         return;
     }
-    // A disk of 100 MB, on which a file leaves less than the reserve, and more than a quarter of it.
+    // Mount a 100 MB disk. The ballast file will leave less than the reserve free, but more than a quarter of
+    // it.
     run("ip", &["link", "set", "lo", "up"]);
     let disk = std::env::temp_dir();
-    run("mount", &["-t", "tmpfs", "-o", "size=100m", "tmpfs", disk.to_str().expect("plain")]);
+    run("mount", &["-t", "tmpfs", "-o", "size=100m", "tmpfs", disk.to_str().expect("a UTF-8 path")]);
     let member = Member::start(&[("--disk-reserve-mb", "50")]);
     let (mut wire, _) = member.session();
     wire.ask(1, CREATE, &create("/lock", b"", 0));
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
     let ballast = disk.join("ballast");
     std::fs::write(&ballast, vec![0; 60 << 20]).expect("written");
     for xid in 2.. {
         wire.ask(xid, CREATE, &create(&format!("/{xid}"), b"", 0));
-        if wire.receive().expect("an answer").error == THROTTLED {
+        if wire.receive().expect("a response").error == THROTTLED {
             break;
         }
     }
@@ -81,9 +87,9 @@ async fn a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some() {
     let locks = LocksClient::new(connect(&member).await);
     let request_id = request_id();
     let call = AcquireRequest { path: "/lock".into(), ttl_ms: 40_000, request_id, ..Default::default() };
-    let refused = locks.clone().acquire(call.clone()).await.expect_err("there is no room");
+    let refused = locks.clone().acquire(call.clone()).await.expect_err("the disk is below its reserve");
     assert!(refused.message().contains("disk_reserve_mb"), "{refused}");
 
     std::fs::remove_file(&ballast).expect("removed");
-    until("the retry is done", || async { locks.clone().acquire(call.clone()).await.is_ok() }).await;
+    until("the retry succeeds", || async { locks.clone().acquire(call.clone()).await.is_ok() }).await;
 }

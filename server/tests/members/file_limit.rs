@@ -1,4 +1,5 @@
-//! A member with few file descriptors turns further clients away, and goes on: also with its checkpoints.
+//! Tests that a member at its file descriptor limit rejects new clients, but keeps serving and writing
+//! checkpoints.
 
 use std::io::Read;
 use std::net::TcpStream;
@@ -17,22 +18,23 @@ fn a_member_at_its_file_limit_refuses_politely_and_goes_on() {
     let mut turned_away = 0;
     for port in [member.door, member.client_door()] {
         for _ in 0..FILES {
-            let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the kernel takes it");
+            let mut stream =
+                TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts the connection");
             stream.set_read_timeout(Some(Duration::from_millis(5))).expect("a live socket");
-            // Nothing comes from a connection that stands; one that is turned away ends.
+            // A read times out on an accepted connection, and returns EOF on a rejected one.
             match stream.read(&mut [0; 64]) {
                 Ok(0) => turned_away += 1,
                 _ => idle.push(stream),
             }
         }
     }
-    assert!(turned_away > FILES && idle.len() > FILES / 2, "{turned_away} turned away, {} stand", idle.len());
+    assert!(turned_away > FILES && idle.len() > FILES / 2, "{turned_away} rejected, {} accepted", idle.len());
 
-    // Several checkpoints' worth.
+    // Write enough data to trigger several checkpoints.
     let value = vec![b'x'; 500_000];
     for number in 0..12 {
         wire.ask(number + 1, CREATE, &create(&format!("/n{number}"), &value, 0));
-        assert_eq!(wire.receive().expect("an answer").error, 0);
+        assert_eq!(wire.receive().expect("a response").error, 0);
     }
     drop(idle);
     member.session();

@@ -1,4 +1,5 @@
-//! A member that lost its disk is refused, again and again, and its directory can be used for another id.
+//! Tests that a member that lost its disk is rejected on every start, and that its directory can be reused
+//! with a new id.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -19,17 +20,17 @@ use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, Strea
 
 const NAME: &str = "founding";
 
-/// Everybody else: all say the same, or nothing.
+/// A fake transport on which every peer sends the same `Hello`, or is unreachable if it is `None`.
 #[derive(Debug)]
 struct Others(Option<Hello>);
 
 impl PeerTransport for Others {
     fn call(&self, _: &str, request: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let answer = self.0.clone().ok_or_else(|| PeerError::Unreachable("nobody is there".into()));
+        let answer = self.0.clone().ok_or_else(|| PeerError::Unreachable("connection refused".into()));
         async move {
             let (Envelope { cluster, from, to }, request) = decode::<PeerRequest>(&request)?;
             if let PeerRequest::Greet(_) = request {
-                // As members of release 0.1.0 do.
+                // Release 0.1.0 does not know the handshake request.
                 return Err(PeerError::Refused(format!("{MALFORMED}: unknown variant")));
             }
             Ok(encode(&Envelope { cluster, from: to, to: from }, &PeerResponse::Hello(answer?)))
@@ -38,11 +39,11 @@ impl PeerTransport for Others {
     }
 
     fn stream(&self, _: &str, _: StreamKind, _: Outbound) -> BoxFuture<'static, Result<Inbound, PeerError>> {
-        async { Err(PeerError::Unreachable("nobody is there".into())) }.boxed()
+        async { Err(PeerError::Unreachable("connection refused".into())) }.boxed()
     }
 }
 
-/// Members that know founder 1 by another disk; 4 is a learner.
+/// Returns peers that have recorded a different incarnation id for member 1. Member 4 is a learner.
 fn members() -> Others {
     let births = BTreeMap::from([(1, 11), (2, 22), (3, 33)]);
     let members = BTreeMap::from([(1, true), (2, true), (3, true), (4, false)]);
@@ -61,7 +62,7 @@ fn config(member: u64, join: bool) -> Config {
         http_listen: Some(format!("{member}:7480")),
         ..Settings::default()
     };
-    settings.into_config().expect("complete")
+    settings.into_config().expect("valid settings")
 }
 
 async fn start(
@@ -73,7 +74,7 @@ async fn start(
     let world = Environment::system();
     let others = std::sync::Arc::new(others);
     let starting = found_or_join(config, &world, others, switch, files);
-    tokio::time::timeout(Duration::from_secs(30), starting).await.expect("it waits for ever")
+    tokio::time::timeout(Duration::from_secs(30), starting).await.expect("bootstrap finishes in time")
 }
 
 fn is_lost<T>(outcome: &Result<T, FoundingError>) -> bool {
@@ -84,12 +85,12 @@ fn is_lost<T>(outcome: &Result<T, FoundingError>) -> bool {
 async fn a_disk_that_was_refused_is_refused_again_whoever_answers() {
     let (files, switch) = (MemoryFiles::new(), PeerSwitch::default());
     assert!(is_lost(&start(&files, &switch, &config(1, false), members()).await.map(drop)));
-    assert!(switch.current().is_err(), "others may take it for a founder");
+    assert!(switch.current().is_err(), "a rejected member must not respond to peers");
     assert!(is_lost(&start(&files, &switch, &config(1, false), Others(None)).await.map(drop)));
-    // Founders that have lost their disks, too.
+    // The other initial members have also lost their disks.
     let founders = || Others(Some(Hello::Founding { birth: 7, births: BTreeMap::from([(1, 7)]) }));
     assert!(is_lost(&start(&files, &switch, &config(1, false), founders()).await.map(drop)));
-    assert!(switch.current().is_err(), "others may take it for a founder");
+    assert!(switch.current().is_err(), "a rejected member must not respond to peers");
 }
 
 #[tokio::test]
@@ -110,6 +111,6 @@ async fn what_the_refusal_advises_works_on_the_same_directory() {
     assert!(refusal.to_string().contains("member_id = 5, join = true"), "{refusal}");
     let founded = start(&files, &switch, &config(4, true), members()).await.expect("a learner");
     assert!(founded.is_new);
-    assert_eq!(founded.births.len(), 3, "the founders': {:?}", founded.births);
+    assert_eq!(founded.births.len(), 3, "incarnation ids of the initial members: {:?}", founded.births);
     assert_eq!(founded.cluster, cluster_id::by_name(NAME), "a cluster of release 0.1.0 keeps its id");
 }

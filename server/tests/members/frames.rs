@@ -1,4 +1,4 @@
-//! The wire between members, over real sockets: calls, streams, and members that speak gRPC only.
+//! Tests the peer transport over real sockets: calls, streams, and the fallback to gRPC.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,16 +23,16 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Repeats what it hears. A call of "wait" gets no answer, and one of "no" a refusal.
+/// A peer handler that echoes requests. It never responds to "wait", and rejects "no".
 #[derive(Debug, Default)]
 struct Echo {
     waiting: Arc<AtomicUsize>,
 }
 
-/// Counts a call for as long as somebody waits for its answer.
+/// Decrements the count of in-flight "wait" calls when the handler's future is dropped.
 struct Waiting(Arc<AtomicUsize>);
 
 impl Drop for Waiting {
@@ -51,7 +51,7 @@ impl PeerHandler for Echo {
                     let _waiting = Waiting(waiting);
                     std::future::pending().await
                 }
-                b"no" => Err(PeerError::Refused("as you wish".to_owned())),
+                b"no" => Err(PeerError::Refused("rejected for the test".to_owned())),
                 _ => Ok(request),
             }
         }
@@ -60,18 +60,20 @@ impl PeerHandler for Echo {
 
     fn stream(&self, _kind: StreamKind, input: Inbound) -> Inbound {
         let answers = input.map(|message| match message {
-            Ok(message) if &message[..] == b"no" => Err(PeerError::Refused("as you wish".to_owned())),
+            Ok(message) if &message[..] == b"no" => {
+                Err(PeerError::Refused("rejected for the test".to_owned()))
+            }
             message => message,
         });
         Box::pin(answers)
     }
 }
 
-/// What a member's port speaks.
+/// The protocol served on a peer port.
 #[derive(Clone, Copy)]
 enum Speaks {
     Frames,
-    /// As release 0.1.0.
+    /// gRPC only, as in release 0.1.0.
     Grpc,
 }
 
@@ -111,7 +113,7 @@ async fn calls_and_streams_work_whatever_the_other_member_speaks() {
         let (address, _, _door) = open("127.0.0.1:0", speaks).await;
         let transport = FrameTransport::default();
         assert_eq!(ask(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
-        let refused = Err(PeerError::Refused("as you wish".to_owned()));
+        let refused = Err(PeerError::Refused("rejected for the test".to_owned()));
         assert_eq!(ask(&transport, &address, "no").await, refused);
         assert_eq!(ask(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
 
@@ -121,11 +123,11 @@ async fn calls_and_streams_work_whatever_the_other_member_speaks() {
         let opened = transport.stream(&address, StreamKind::Append, input).await;
         let mut answers = opened.expect("an open stream");
         for message in [Bytes::from_static(b"one"), large, Bytes::new()] {
-            sender.send(message.clone()).await.expect("a stream that takes it");
+            sender.send(message.clone()).await.expect("the stream is open");
             assert_eq!(answers.next().await, Some(Ok(message)));
         }
         drop(sender);
-        assert_eq!(answers.next().await, None, "the stream ends when its sender has ended it");
+        assert_eq!(answers.next().await, None, "the stream ends when its sender is dropped");
 
         let input =
             futures_util::stream::iter(["one", "no", "two"]).map(|text| Bytes::from_static(text.as_bytes()));
@@ -144,7 +146,7 @@ async fn a_call_without_an_answer_delays_no_other_and_ends_with_its_caller() {
         answer = unanswered => panic!("{answer:?}"),
         () = wait_until("the call arrives", || waiting.load(Ordering::SeqCst) == 1) => {}
     }
-    wait_until("the member gives up on it", || waiting.load(Ordering::SeqCst) == 0).await;
+    wait_until("the member cancels the call", || waiting.load(Ordering::SeqCst) == 0).await;
     let brief = Duration::from_millis(50);
     let late = transport.call(&address, Bytes::from_static(b"wait"), brief).await;
     assert_eq!(late, Err(PeerError::Timeout(brief)));

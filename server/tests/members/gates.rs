@@ -1,4 +1,4 @@
-//! Who gets in at a port with TLS: members by their names, clients by their authority, and each told why not.
+//! Tests the TLS acceptor on the peer port: peer authentication, mixed TLS modes and certificate reloading.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,10 +21,10 @@ use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tower::Service;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A machine with certificates.
+/// One host's certificate files and the certificates loaded from them.
 struct Machine {
     folder: TempDir,
     certificates: Certificates,
@@ -36,12 +36,12 @@ fn member(cluster: &str, id: u64) -> Owner {
 }
 
 fn authority() -> (Authority, Pair) {
-    Authority::create("tests", 1).expect("an authority")
+    Authority::create("tests", 1).expect("a CA")
 }
 
 impl Machine {
     fn new(believed: &Pair, own: &Pair) -> Machine {
-        let folder = tempfile::tempdir().expect("a folder");
+        let folder = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| -> PathBuf {
             let path = folder.path().join(name);
             std::fs::write(&path, text).expect("a file");
@@ -57,7 +57,7 @@ impl Machine {
         let metrics = Metrics::new();
         let certificates =
             Certificates::load(files, uses, CertificateMeters::new(&metrics), Environment::system())
-                .expect("good files");
+                .expect("valid certificate files");
         Machine { folder, certificates, metrics }
     }
 
@@ -70,7 +70,8 @@ impl Machine {
     }
 }
 
-/// What the gate lets in when this dialer calls, after both have said a word; `None` if nobody gets through.
+/// Connects `dialer` to `gate` and exchanges one message. Returns the accepted socket, or `None` if the
+/// exchange fails.
 async fn call(gate: &Gate, mut dialer: Dialer) -> Option<Socket> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address: SocketAddr = listener.local_addr().expect("an address");
@@ -88,7 +89,7 @@ async fn call(gate: &Gate, mut dialer: Dialer) -> Option<Socket> {
             if let Some(mut socket) = gate.admit(stream, from).await {
                 let mut word = [0; 5];
                 if !socket.lacks_tls && socket.read_exact(&mut word).await.is_ok() {
-                    socket.write_all(&word).await.expect("answered");
+                    socket.write_all(&word).await.expect("a response");
                     return socket;
                 }
             }
@@ -100,10 +101,10 @@ async fn call(gate: &Gate, mut dialer: Dialer) -> Option<Socket> {
             () = tokio::time::sleep(Duration::from_secs(2)) => None,
         }
     };
-    timeout(PATIENCE, both).await.expect("in time")
+    timeout(PATIENCE, both).await.expect("no timeout")
 }
 
-/// CVE-2018-8012, CVE-2023-44981
+/// Guards against unauthenticated peers joining, as in ZooKeeper's CVE-2018-8012 and CVE-2023-44981.
 #[tokio::test]
 async fn no_peer_is_admitted_without_proof() {
     let ((ours, ours_own), (foreign, _)) = (authority(), authority());
@@ -113,16 +114,16 @@ async fn no_peer_is_admitted_without_proof() {
     for (own, is_let_in, who) in [
         (issue(&ours, member("prod", 2)), true, "another member"),
         (issue(&ours, member("staging", 2)), false, "a member of another cluster"),
-        (issue(&ours, Owner::Client("web".into())), false, "a client of the same authority"),
+        (issue(&ours, Owner::Client("web".into())), false, "a client of the same CA"),
         (issue(&ours, Owner::Operator("ann".into())), false, "an operator"),
-        (issue(&foreign, member("prod", 2)), false, "a member by the word of a foreign authority"),
+        (issue(&foreign, member("prod", 2)), false, "a member certificate from an untrusted CA"),
     ] {
         let caller = Machine::new(&ours_own, &own);
         let let_in = call(&gate, caller.dialer(TlsMode::Required)).await;
         assert_eq!(let_in.is_some(), is_let_in, "{who}");
     }
-    assert!(call(&gate, Dialer::default()).await.is_none(), "somebody in plain text");
-    // A member does not talk to an impostor either.
+    assert!(call(&gate, Dialer::default()).await.is_none(), "a plaintext peer was accepted");
+    // The dialing member also rejects a server whose certificate is not a member's.
     let impostor = Machine::new(&ours_own, &issue(&ours, Owner::Client("web".into())));
     let caller = Machine::new(&ours_own, &issue(&ours, member("prod", 2)));
     assert!(call(&impostor.gate(TlsMode::Required), caller.dialer(TlsMode::Required)).await.is_none());
@@ -154,16 +155,13 @@ async fn renewed_files_are_taken_up_and_bad_ones_change_nothing() {
     let machine = Machine::new(&old_own, &issue(&old, 1));
     let gate = machine.gate(TlsMode::Required);
     let newcomer = Machine::new(&new_own, &issue(&new, 2));
-    assert!(
-        call(&gate, newcomer.dialer(TlsMode::Required)).await.is_none(),
-        "nobody knows its authority yet"
-    );
+    assert!(call(&gate, newcomer.dialer(TlsMode::Required)).await.is_none(), "the new CA is not trusted yet");
 
     let write =
         |name: &str, text: &str| std::fs::write(machine.folder.path().join(name), text).expect("a file");
     let next = issue(&new, 1);
     write("own.pem", &next.certificate);
-    let error = machine.certificates.look().expect_err("half of a pair").to_string();
+    let error = machine.certificates.look().expect_err("the key does not match the certificate").to_string();
     assert!(error.contains("own-key.pem"), "{error}");
     for (year, why) in [(2000, "has expired"), (4000, "is not valid yet")] {
         let mut parameters = rcgen::CertificateParams::default();
@@ -180,19 +178,19 @@ async fn renewed_files_are_taken_up_and_bad_ones_change_nothing() {
     let friend = Machine::new(&old_own, &issue(&old, 2));
     assert!(
         call(&gate, friend.dialer(TlsMode::Required)).await.is_some(),
-        "the former certificate is in force"
+        "the previous certificate must remain in use"
     );
 
     write("own.pem", &next.certificate);
     write("own-key.pem", &next.key);
     write("ca.pem", &new_own.certificate);
-    machine.certificates.look().expect("a good set");
+    machine.certificates.look().expect("valid certificate files");
     assert!(
         call(&gate, newcomer.dialer(TlsMode::Required)).await.is_some(),
-        "new certificate, new authority"
+        "the new certificate and CA must be in use"
     );
     assert!(
         call(&gate, friend.dialer(TlsMode::Required)).await.is_none(),
-        "the old authority counts no more"
+        "the old CA must no longer be trusted"
     );
 }

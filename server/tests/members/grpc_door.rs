@@ -1,4 +1,5 @@
-//! The gRPC services of real members: retries on any member, reports that wait for a leader, and health.
+//! Tests the gRPC services of real member processes: retries on other members, locks, instance reports and
+//! health checks.
 
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -23,9 +24,9 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 const LOCK: &str = "/locks/ledger";
-/// Long: what is seen before it is over has not ended by itself.
+/// A TTL long enough that no lease expires during a test.
 const TTL_MS: u32 = 40_000;
-/// The shortest that a member grants.
+/// The minimum TTL that a member grants.
 const TTL_MIN_MS: u32 = 4_000;
 /// By now a member has noticed that a call was given up.
 const NOTICED: Duration = Duration::from_millis(500);
@@ -35,7 +36,7 @@ const READ_GIVEN_UP: Duration = Duration::from_secs(12);
 pub async fn connect(member: &Member) -> Channel {
     let address = format!("http://127.0.0.1:{}", member.client_door());
     let endpoint = Channel::from_shared(address).expect("an address");
-    endpoint.connect().await.expect("the door is open")
+    endpoint.connect().await.expect("the port is open")
 }
 
 pub fn request_id() -> Option<v1::RequestId> {
@@ -44,14 +45,14 @@ pub fn request_id() -> Option<v1::RequestId> {
     Some(v1::RequestId { issued_at_ms: now.as_millis() as i64, nonce: nonce.into() })
 }
 
-/// Looks until something is as wanted.
+/// Polls until `holds` returns true. Panics after [`PATIENCE`].
 pub async fn until<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) {
     let looking = async {
         while !holds().await {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(timeout(PATIENCE, looking).await.is_ok(), "not in {PATIENCE:?}: {what}");
+    assert!(timeout(PATIENCE, looking).await.is_ok(), "timed out after {PATIENCE:?} waiting until {what}");
 }
 
 fn wanted(ttl_ms: u32, request_id: Option<v1::RequestId>) -> v1::AcquireRequest {
@@ -62,7 +63,7 @@ async fn acquire(
     mut locks: LocksClient<Channel>,
     wanted: v1::AcquireRequest,
 ) -> Result<Option<v1::Lease>, Status> {
-    let acquired = timeout(PATIENCE, locks.acquire(wanted)).await.expect("answered in time");
+    let acquired = timeout(PATIENCE, locks.acquire(wanted)).await.expect("a response in time");
     acquired.map(|answer| answer.into_inner().lease)
 }
 
@@ -74,7 +75,7 @@ async fn holder(locks: &LocksClient<Channel>) -> Option<v1::Holder> {
 
 async fn waiting(locks: &LocksClient<Channel>, count: u32) {
     let is_so = || async { holder(locks).await.is_some_and(|holder| holder.waiting == count) };
-    until(&format!("{count} wait"), is_so).await;
+    until(&format!("the lock has {count} waiters"), is_so).await;
 }
 
 async fn release(locks: &LocksClient<Channel>, lease: Option<v1::Lease>) {
@@ -83,20 +84,20 @@ async fn release(locks: &LocksClient<Channel>, lease: Option<v1::Lease>) {
 }
 
 async fn extend(locks: &LocksClient<Channel>, lease: Option<v1::Lease>) {
-    locks.clone().extend(v1::ExtendRequest { lease }).await.expect("it is held");
+    locks.clone().extend(v1::ExtendRequest { lease }).await.expect("the lock is held");
 }
 
 #[tokio::test]
 async fn a_retry_on_another_member_gets_the_lease_of_a_call_that_still_waits() {
     let [a, b] = Member::start_pair(&[]);
     let (at_a, at_b) = (LocksClient::new(connect(&a).await), LocksClient::new(connect(&b).await));
-    let held = acquire(at_b.clone(), wanted(TTL_MS, None)).await.expect("free");
+    let held = acquire(at_b.clone(), wanted(TTL_MS, None)).await.expect("the lock is free");
     let call = wanted(TTL_MS, request_id());
     let first = tokio::spawn(acquire(at_a.clone(), call.clone()));
     waiting(&at_b, 1).await;
 
     let retry = tokio::spawn(acquire(at_b.clone(), call));
-    let ended = first.await.expect("no panic").expect_err("the retry goes on with it");
+    let ended = first.await.expect("no panic").expect_err("the retry takes over the session");
     assert_eq!(error_from_status(&ended).kind, ErrorKind::SessionMoved);
     sleep(NOTICED).await;
     waiting(&at_b, 1).await;
@@ -111,7 +112,7 @@ async fn a_retry_on_another_member_gets_the_lease_of_a_call_that_still_waits() {
 async fn a_cancelled_call_keeps_its_place_for_its_retry_and_no_longer_than_its_time() {
     let member = Member::start(&[]);
     let locks = LocksClient::new(connect(&member).await);
-    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("free");
+    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("the lock is free");
     let give_up = async |call: v1::AcquireRequest| {
         let first = tokio::spawn(acquire(locks.clone(), call));
         waiting(&locks, 1).await;
@@ -129,12 +130,12 @@ async fn a_cancelled_call_keeps_its_place_for_its_retry_and_no_longer_than_its_t
     sleep(NOTICED).await;
     extend(&locks, held.clone()).await;
 
-    // Nobody comes back for this one: it holds the queue up no longer than its time.
+    // A cancelled call that is never retried blocks the queue only until its TTL expires.
     give_up(wanted(TTL_MIN_MS, request_id())).await;
     release(&locks, held).await;
     let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("granted");
 
-    // Nobody can come back for one without an id: it goes at once.
+    // A call without a request id cannot be retried, so it leaves the queue immediately.
     give_up(wanted(TTL_MS, None)).await;
     let gone = tokio::time::Instant::now();
     waiting(&locks, 0).await;
@@ -147,24 +148,24 @@ async fn whose_wait_is_over_is_not_in_the_queue_any_more() {
     let member = Member::start(&[]);
     let locks = LocksClient::new(connect(&member).await);
     let only_try = |request_id| v1::AcquireRequest { wait_ms: Some(0), ..wanted(TTL_MS, request_id) };
-    let held = acquire(locks.clone(), only_try(None)).await.expect("it is free");
+    let held = acquire(locks.clone(), only_try(None)).await.expect("the lock is free");
     for request_id in [None, request_id()] {
         let call = only_try(request_id.clone());
-        let refused = acquire(locks.clone(), call.clone()).await.expect_err("it is held");
+        let refused = acquire(locks.clone(), call.clone()).await.expect_err("the lock is held");
         let kind = error_from_status(&refused).kind;
         assert_eq!((refused.code(), kind), (Code::Aborted, ErrorKind::NodeExists));
-        // Python's and Java's helpers take details of another code for broken.
+        // The Python and Java gRPC helpers reject status details whose code differs from the status code.
         assert_eq!(code_in_details(&refused), Code::Aborted as i32);
         assert_eq!(holder(&locks).await.map(|holder| holder.waiting), Some(0));
         if request_id.is_some() {
-            let over = acquire(locks.clone(), call).await.expect_err("it was over");
+            let over = acquire(locks.clone(), call).await.expect_err("the first attempt ended the session");
             assert_eq!(error_from_status(&over).kind, ErrorKind::SessionExpired);
         }
     }
     release(&locks, held).await;
 }
 
-/// What the first field of google.rpc.Status says.
+/// Returns the `code` field of the `google.rpc.Status` in the status details.
 fn code_in_details(status: &Status) -> i32 {
     #[derive(prost::Message)]
     struct Details {
@@ -205,7 +206,7 @@ async fn report(
     Ok(registry.clone().report(request).await?.into_inner().unknown)
 }
 
-/// The instances as a caller with these credentials sees them.
+/// Returns the instances that are visible to a caller with these credentials.
 async fn instances(registry: &RegistryClient<Channel>, credentials: &[v1::Credential]) -> Vec<v1::Instance> {
     let (service, credentials) = ("orders".into(), credentials.to_vec());
     let request = v1::DiscoverRequest { service, credentials, ..Default::default() };
@@ -225,7 +226,10 @@ async fn a_registration_is_repeated_on_another_member_with_the_same_lease() {
     let again = register(&at_b, TTL_MS, id).await.lease.expect("leased");
     assert_eq!((first.session_id, &first.password), (again.session_id, &again.password));
     sleep(NOTICED).await;
-    at_a.clone().heartbeat(v1::HeartbeatRequest { lease: Some(first) }).await.expect("it lives");
+    at_a.clone()
+        .heartbeat(v1::HeartbeatRequest { lease: Some(first) })
+        .await
+        .expect("the lease is still valid");
     assert_eq!(instances(&at_b, &[]).await.len(), 1);
 }
 
@@ -235,13 +239,14 @@ async fn a_report_that_no_leader_took_is_written_once_there_is_one() {
     let registry = RegistryClient::new(connect(&member).await);
     register(&registry, 0, None).await;
     other.signal("STOP");
-    assert_eq!(report(&registry, Health::Critical, &[]).await.expect("taken in"), 0);
+    assert_eq!(report(&registry, Health::Critical, &[]).await.expect("the report is accepted"), 0);
     sleep(READ_GIVEN_UP).await;
     other.signal("CONT");
-    until("it is told", || async {
+    until("the report is visible", || async {
         let (service, consistency) = ("orders".into(), Some(v1::Consistency { level: 1, zxid: 0 }));
         let request = v1::DiscoverRequest { service, consistency, ..Default::default() };
-        let found = registry.clone().discover(request).await.expect("any member knows").into_inner();
+        let found =
+            registry.clone().discover(request).await.expect("any member serves this read").into_inner();
         let is_told = |found: &v1::Instance| found.health() == Health::Critical && found.reason == "said so";
         found.instances.iter().any(is_told)
     })
@@ -256,7 +261,7 @@ async fn a_report_counts_at_a_member_that_does_not_know_the_instance_yet() {
         let (here, there) = (&doors[round % 2], &doors[(round + 1) % 2]);
         register(here, 0, None).await;
         assert_eq!(
-            report(there, Health::Warning, &[]).await.expect("taken in"),
+            report(there, Health::Warning, &[]).await.expect("the report is accepted"),
             0,
             "unknown in round {round}"
         );
@@ -284,13 +289,14 @@ async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_insta
     ZnodesClient::new(channel).set_acl(request).await.expect("set");
 
     let owner = [v1::Credential { scheme: "digest".into(), credential: credential.to_vec().into() }];
-    report(&registry, Health::Critical, &owner).await.expect("its owner may");
-    let refused = report(&registry, Health::Warning, &[]).await.expect_err("others may not");
+    report(&registry, Health::Critical, &owner).await.expect("the owner has permission");
+    let refused = report(&registry, Health::Warning, &[]).await.expect_err("other clients lack permission");
     let kind = error_from_status(&refused).kind;
     assert_eq!((refused.code(), kind), (Code::PermissionDenied, ErrorKind::NoAuth));
-    until("the owner's is told", || is(&registry, Health::Critical, &owner)).await;
+    until("the owner's report is visible", || is(&registry, Health::Critical, &owner)).await;
 
-    // The same in the calls that write at once: nobody learns of the transaction's inside.
+    // Calls that write immediately fail the same way, without exposing the index of the failed internal
+    // operation.
     let (service, instance_id) = ("orders".to_string(), "a".to_string());
     let set = v1::SetModeRequest {
         service: service.clone(),
@@ -298,22 +304,22 @@ async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_insta
         mode: Mode::Maintenance.into(),
         ..Default::default()
     };
-    let refused = registry.clone().set_mode(set.clone()).await.expect_err("others may not");
+    let refused = registry.clone().set_mode(set.clone()).await.expect_err("other clients lack permission");
     let refused = error_from_status(&refused);
     assert_eq!((refused.kind, refused.operation), (ErrorKind::NoAuth, None));
     let set = v1::SetModeRequest { credentials: owner.to_vec(), ..set };
-    registry.clone().set_mode(set).await.expect("its owner may");
+    registry.clone().set_mode(set).await.expect("the owner has permission");
     let remove = v1::DeregisterRequest { service, instance_id, ..Default::default() };
     let removed = registry.clone().deregister(remove.clone()).await.expect("removed").into_inner();
     assert_ne!(removed.zxid, 0);
-    let again = registry.clone().deregister(remove).await.expect("harmless").into_inner();
+    let again = registry.clone().deregister(remove).await.expect("deregistering is idempotent").into_inner();
     assert_eq!(again.zxid, 0);
 }
 
 async fn health(channel: &Channel, service: &str) -> ServingStatus {
     let request = HealthCheckRequest { service: service.into() };
     let answer = HealthClient::new(channel.clone()).check(request).await;
-    answer.expect("any member answers").into_inner().status()
+    answer.expect("every member responds").into_inner().status()
 }
 
 #[tokio::test]
@@ -332,28 +338,32 @@ async fn a_member_without_a_quorum_says_that_it_does_not_serve() {
             true
         }
     };
-    until("it serves", || all_are(ServingStatus::Serving)).await;
+    until("the member serves clients", || all_are(ServingStatus::Serving)).await;
     other.signal("STOP");
-    until("it does not", || all_are(ServingStatus::NotServing)).await;
+    until("all services report NOT_SERVING", || all_are(ServingStatus::NotServing)).await;
     other.signal("CONT");
-    until("it serves again", || all_are(ServingStatus::Serving)).await;
+    until("the member serves clients again", || all_are(ServingStatus::Serving)).await;
 }
 
 #[tokio::test]
 async fn a_member_says_that_it_does_not_serve_before_it_stops() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
-    until("it serves", || async { health(&channel, "").await == ServingStatus::Serving }).await;
+    until("the member serves clients", || async { health(&channel, "").await == ServingStatus::Serving })
+        .await;
     let request = HealthCheckRequest { service: String::new() };
     let watched = HealthClient::new(channel).watch(request).await.expect("watched");
     let mut watched = watched.into_inner();
-    let mut told = async || timeout(PATIENCE, watched.message()).await.expect("told in time");
-    assert_eq!(told().await.expect("told").expect("now").status(), ServingStatus::Serving);
+    let mut told = async || timeout(PATIENCE, watched.message()).await.expect("an update in time");
+    assert_eq!(told().await.expect("an update").expect("now").status(), ServingStatus::Serving);
     member.signal("TERM");
-    assert_eq!(told().await.expect("told").expect("before the end").status(), ServingStatus::NotServing);
+    assert_eq!(
+        told().await.expect("an update").expect("an update before the stream ends").status(),
+        ServingStatus::NotServing
+    );
 }
 
-/// Creates a node, and says who may do what with it.
+/// Creates a node unless `path` is the root, and grants `permissions` on it to `world:anyone`.
 async fn node(nodes: &ZnodesClient<Channel>, path: &str, permissions: u32) {
     let create = v1::CreateRequest { path: path.into(), ..Default::default() };
     if path != "/" {
@@ -387,7 +397,7 @@ async fn whoever_may_not_create_in_the_root_uses_what_stands_below_it() {
     let at = |path: &str| v1::AcquireRequest { path: path.into(), ..wanted(TTL_MS, None) };
     acquire(locks.clone(), at("/app/locks/ledger")).await.expect("granted");
     for path in ["/other", "/other/ledger"] {
-        let refused = acquire(locks.clone(), at(path)).await.expect_err("nobody may");
+        let refused = acquire(locks.clone(), at(path)).await.expect_err("the root is read-only");
         assert_eq!(error_from_status(&refused).kind, ErrorKind::NoAuth, "{path}");
     }
 }
@@ -401,7 +411,7 @@ async fn what_else_is_below_a_lock_neither_holds_it_nor_waits() {
         node(&nodes, path, 31).await;
     }
     assert_eq!(holder(&locks).await, None);
-    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("it is free");
+    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("the lock is free");
     let token = held.as_ref().map(|lease| lease.token);
     let found = holder(&locks).await.expect("held");
     assert_eq!((Some(found.token), found.waiting), (token, 0));
@@ -418,7 +428,7 @@ async fn an_election_that_nobody_leads_has_no_leader() {
     let mut elections = ElectionsClient::new(channel.clone());
     let refused_at = async |elections: &mut ElectionsClient<Channel>| {
         let asked = v1::LeaderRequest { path: "/election".into(), ..Default::default() };
-        let refused = elections.leader(asked).await.expect_err("nobody leads");
+        let refused = elections.leader(asked).await.expect_err("the election has no leader");
         assert_eq!((refused.code(), error_from_status(&refused).kind), (Code::NotFound, ErrorKind::NoNode));
     };
     refused_at(&mut elections).await;
@@ -436,16 +446,16 @@ async fn a_one_shot_watch_ends_behind_its_event() {
     let asked = v1::WatchRequest { path: "/a".into(), kind, since, ..Default::default() };
     let mut watch = nodes.clone().watch(asked).await.expect("watched").into_inner();
     let mut events = 0;
-    let started = watch.message().await.expect("told").expect("it has begun").news;
+    let started = watch.message().await.expect("an update").expect("a first message").news;
     assert!(matches!(started, Some(v1::watch_response::News::Started(_))), "{started:?}");
     let set = v1::SetRequest { path: "/a".into(), ..Default::default() };
     nodes.clone().set(set).await.expect("set");
     let ends = async {
-        while let Some(told) = watch.message().await.expect("told") {
+        while let Some(told) = watch.message().await.expect("an update") {
             events += usize::from(matches!(told.news, Some(v1::watch_response::News::Event(_))));
         }
     };
-    timeout(PATIENCE, ends).await.expect("it ends");
+    timeout(PATIENCE, ends).await.expect("the stream ends");
     assert_eq!(events, 1);
 }
 
@@ -469,7 +479,7 @@ async fn a_list_without_a_limit_is_whole_whatever_its_data_take() {
         }
         (children, more)
     };
-    // More than a client takes in one message.
+    // The data exceeds a client's maximum message size, so it must arrive in several pages.
     assert_eq!(list(0).await, (60, false));
     let (children, more) = list(50).await;
     assert!(children < 50 && more, "{children} {more}");
@@ -479,15 +489,16 @@ async fn a_list_without_a_limit_is_whole_whatever_its_data_take() {
 async fn a_founder_that_waits_for_another_says_so_on_its_ports() {
     let member = Member::start_half_a_pair();
     let channel = connect(&member).await;
-    until("it names the other", || async {
+    until("the error names the missing member", || async {
         let get = v1::GetRequest { path: "/".into(), ..Default::default() };
-        let refusal = ZnodesClient::new(channel.clone()).get(get).await.expect_err("it serves nobody");
+        let refusal =
+            ZnodesClient::new(channel.clone()).get(get).await.expect_err("the cluster is not bootstrapped");
         assert_eq!(refusal.code(), Code::Unavailable);
         assert_eq!(error_from_status(&refusal).kind, ErrorKind::Unavailable);
         refusal.message().contains("waiting for member 2")
     })
     .await;
-    let health = HealthClient::new(channel).check(HealthCheckRequest::default()).await.expect("an answer");
+    let health = HealthClient::new(channel).check(HealthCheckRequest::default()).await.expect("a response");
     assert_eq!(health.into_inner().status(), ServingStatus::NotServing);
     assert!(member.word("srvr").contains("not currently serving"));
 }
@@ -510,13 +521,13 @@ async fn a_client_that_came_before_the_cluster_was_founded_is_served_on_the_same
     assert_eq!(status, ServingStatus::NotServing);
 
     let _other = member.start_other_half();
-    until("it serves", || async {
+    until("the member serves clients", || async {
         let root = v1::ExistsRequest { path: "/".into(), ..Default::default() };
         ZnodesClient::new(channel.clone()).exists(root).await.is_ok()
     })
     .await;
-    let last = timeout(PATIENCE, statuses.message()).await.expect("who watches the health is told");
-    assert!(!matches!(last, Ok(Some(_))), "the early watch goes on: {last:?}");
+    let last = timeout(PATIENCE, statuses.message()).await.expect("the health watch ends in time");
+    assert!(!matches!(last, Ok(Some(_))), "the watch opened during bootstrap is still open: {last:?}");
 }
 
 #[tokio::test]
@@ -528,7 +539,7 @@ async fn many_calls_given_up_at_once_end_nothing_else_on_the_connection() {
     let first = statuses.message().await.expect("a status");
     assert!(first.is_some());
     let nodes = ZnodesClient::new(channel);
-    // Calls and their ends arrive together, as over a slow line.
+    // Pause the member so that the calls and their cancellations arrive together, as over a slow link.
     member.signal("STOP");
     let calls = (0..300).map(|_| {
         let mut nodes = nodes.clone();
@@ -543,7 +554,7 @@ async fn many_calls_given_up_at_once_end_nothing_else_on_the_connection() {
     let root = v1::ExistsRequest { path: "/".into(), ..Default::default() };
     nodes.clone().exists(root).await.expect("served");
     let more = timeout(NOTICED, statuses.message()).await;
-    assert!(!matches!(more, Ok(Ok(None) | Err(_))), "the watch goes on: {more:?}");
+    assert!(!matches!(more, Ok(Ok(None) | Err(_))), "the health watch ended: {more:?}");
 }
 
 #[tokio::test]
@@ -551,7 +562,7 @@ async fn a_stream_that_nobody_reads_keeps_its_lease() {
     let member = Member::start(&[]);
     let address = format!("http://127.0.0.1:{}", member.client_door());
     let endpoint = Channel::from_shared(address).expect("an address").initial_stream_window_size(1);
-    let unread = endpoint.connect().await.expect("the door is open");
+    let unread = endpoint.connect().await.expect("the port is open");
     let keep = v1::RegisterRequest {
         service: "orders".into(),
         instance: instance("a"),
@@ -572,7 +583,7 @@ async fn a_policy_that_is_not_there_has_no_version() {
     for policy in [None, Some(v1::Policy::default())] {
         let request =
             v1::SetPolicyRequest { service: "orders".into(), policy, version: Some(3), ..Default::default() };
-        let refused = registry.set_policy(request).await.expect_err("version 3 of nothing");
+        let refused = registry.set_policy(request).await.expect_err("no policy exists");
         assert_eq!(error_from_status(&refused).kind, ErrorKind::BadVersion);
     }
 }
@@ -584,15 +595,15 @@ async fn a_lock_that_another_makers_client_holds_is_held() {
     let nodes = ZnodesClient::new(connect(&member).await);
     node(&nodes, "/locks", 31).await;
     node(&nodes, LOCK, 31).await;
-    // As kazoo and Curator name theirs.
+    // The names that kazoo and Curator give their lock nodes.
     for name in ["3ce1__lock__", "_c_5f2b-lock-"] {
         let (mut wire, _) = member.session();
         wire.ask(1, 1, &create(&format!("{LOCK}/{name}"), b"", 3));
-        assert_eq!(wire.receive().expect("an answer").error, 0);
-        let held = holder(&locks).await.expect("somebody holds it");
+        assert_eq!(wire.receive().expect("a response").error, 0);
+        let held = holder(&locks).await.expect("the lock has a holder");
         assert!(held.path.contains(name), "{}", held.path);
         let waiting = v1::AcquireRequest { wait_ms: Some(100), ..wanted(TTL_MS, None) };
-        let refused = acquire(locks.clone(), waiting).await.expect_err("it is held");
+        let refused = acquire(locks.clone(), waiting).await.expect_err("the lock is held");
         assert_eq!(error_from_status(&refused).kind, ErrorKind::NodeExists);
         wire.ask(2, -11, &[]);
         until("the lock is free", || async { holder(&locks).await.is_none() }).await;
@@ -621,7 +632,7 @@ async fn a_leader_proclaims_where_only_it_may_read() {
     };
     let lease = elections.campaign(campaign).await.expect("elected").into_inner().lease;
     let proclaim = v1::ProclaimRequest { lease, value: Some("here".into()), credentials: vec![credential] };
-    elections.proclaim(proclaim).await.expect("its word");
+    elections.proclaim(proclaim).await.expect("the leader may proclaim");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -644,13 +655,13 @@ async fn answers_are_compressed_for_clients_that_compress_their_requests() {
         assert_eq!(told.as_deref(), encoding);
         assert_eq!(answer.into_inner().data.as_deref(), Some(text.as_bytes()));
     }
-    // Few bytes on the way, and more than a member takes once they are here.
+    // This request is small on the wire, but exceeds the member's limit once decompressed.
     let data = Some(vec![0; 100 << 20].into());
     let create = v1::CreateRequest { path: "/large".into(), data, ..Default::default() };
-    compressing.clone().create(create).await.expect_err("it is too large");
+    compressing.clone().create(create).await.expect_err("the request is too large");
     compressing
         .clone()
         .get(v1::GetRequest { path: "/text".into(), ..Default::default() })
         .await
-        .expect("it serves");
+        .expect("the member still serves");
 }

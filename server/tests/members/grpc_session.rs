@@ -1,4 +1,4 @@
-//! The session stream of real members: what keeps a session alive, and its identities.
+//! Tests the gRPC session stream of real member processes: liveness, identities, ordering and memory use.
 
 use std::time::Duration;
 
@@ -21,20 +21,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-/// The shortest that a member grants.
+/// The minimum session timeout that a member grants.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Sessions outlast a test's patience: their end would free their memory too.
+/// Flags that make sessions outlive the test's timeout. Otherwise session expiry would free the memory and
+/// hide a leak.
 const LONG_SESSIONS: [(&str, &str); 2] =
     [("--session-timeout-min-ms", "600000"), ("--session-timeout-max-ms", "600000")];
 
 async fn connect(member: &Member) -> Channel {
     let address = format!("http://127.0.0.1:{}", member.client_door());
     let endpoint = Channel::from_shared(address).expect("an address");
-    endpoint.connect().await.expect("the door is open")
+    endpoint.connect().await.expect("the port is open")
 }
 
-/// A client's stream.
+/// The client side of a session stream.
 struct Stream {
     up: mpsc::Sender<v1::ClientFrame>,
     down: Streaming<v1::ServerFrame>,
@@ -42,12 +43,12 @@ struct Stream {
 }
 
 impl Stream {
-    /// With a new session.
+    /// Opens a stream with a new session.
     async fn open(member: &Member) -> Stream {
         Stream::attach(member, None, 0).await.0
     }
 
-    /// With this session, or a new one.
+    /// Opens a stream that resumes the session `known`, or starts a new session if it is `None`.
     async fn attach(
         member: &Member,
         known: Option<&v1::Connected>,
@@ -64,7 +65,7 @@ impl Stream {
         up.send(first).await.expect("open");
         let opened = SessionClient::new(connect(member).await).open(ReceiverStream::new(frames)).await;
         let mut down = opened.expect("opened").into_inner();
-        let greeting = down.message().await.expect("greeted").and_then(|frame| frame.greeting);
+        let greeting = down.message().await.expect("a handshake response").and_then(|frame| frame.greeting);
         let Some(v1::server_frame::Greeting::Connected(connected)) = greeting else { panic!("{greeting:?}") };
         (Stream { up, down, waiting: Vec::new() }, connected)
     }
@@ -77,14 +78,14 @@ impl Stream {
 
     async fn receive(&mut self) -> Result<Message, Status> {
         while self.waiting.is_empty() {
-            let frame = timeout(PATIENCE, self.down.message()).await.expect("told in time")?;
-            self.waiting = frame.expect("it does not end in good order").messages;
+            let frame = timeout(PATIENCE, self.down.message()).await.expect("a frame in time")?;
+            self.waiting = frame.expect("the stream stays open").messages;
         }
         Ok(self.waiting.remove(0).message.expect("a message of a known kind"))
     }
 
     async fn reply(&mut self) -> v1::Reply {
-        match self.receive().await.expect("the session lives") {
+        match self.receive().await.expect("the session is alive") {
             Message::Reply(reply) => reply,
             other => panic!("no reply: {other:?}"),
         }
@@ -97,13 +98,13 @@ fn auth(xid: u64, credential: &[u8]) -> v1::Request {
 }
 
 fn who_am_i(xid: u64) -> v1::Request {
-    read_request(xid, ReadRequest::WhoAmI, Consistency::Session).expect("simple")
+    read_request(xid, ReadRequest::WhoAmI, Consistency::Session).expect("a valid request")
 }
 
 fn refusal(reply: v1::Reply) -> ErrorDetail {
     match reply.outcome {
         Some(Outcome::Error(error)) => error,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected an error, got: {other:?}"),
     }
 }
 
@@ -112,16 +113,16 @@ async fn a_request_that_waits_for_long_costs_neither_the_session_nor_the_answer_
     let member = Member::start(&[]);
     let mut stream = Stream::open(&member).await;
     let began = Instant::now();
-    // A member waits ten seconds for a transaction that is still to come.
+    // A read at a zxid that has not been applied waits for ten seconds.
     let root = ReadRequest::Exists { path: "/".into(), watch: None };
-    let read = read_request(1, root, Consistency::AtLeast(Zxid(1 << 40))).expect("simple");
+    let read = read_request(1, root, Consistency::AtLeast(Zxid(1 << 40))).expect("a valid request");
     stream.send(vec![read], None).await;
     sleep(TIMEOUT / 8).await;
     stream.send(Vec::new(), Some(1)).await;
-    let answer = stream.receive().await.expect("answered");
+    let answer = stream.receive().await.expect("a response");
     assert!(matches!(answer, Message::Heartbeat(v1::HeartbeatAnswer { sequence: 1, .. })), "{answer:?}");
-    assert!(began.elapsed() < TIMEOUT, "while the read waits");
-    // Nothing more is sent: that it is being served keeps it.
+    assert!(began.elapsed() < TIMEOUT, "the heartbeat must be acknowledged while the read waits");
+    // The client sends nothing more: the pending request keeps the session alive.
     let error = refusal(stream.reply().await);
     assert_eq!(error.kind(), v1::ErrorKind::MemberBehind, "{error:?}");
     assert!(began.elapsed() > 2 * TIMEOUT);
@@ -142,7 +143,7 @@ async fn behind_a_quorum_that_was_gone_for_longer_than_its_timeout_a_session_liv
     sleep(3 * TIMEOUT).await;
     stream.send(Vec::new(), Some(1)).await;
     other.signal("CONT");
-    let answer = stream.receive().await.expect("the session lives");
+    let answer = stream.receive().await.expect("the session is alive");
     assert!(matches!(answer, Message::Heartbeat(v1::HeartbeatAnswer { sequence: 1, .. })), "{answer:?}");
     sleep(TIMEOUT / 2).await;
     stream.send(vec![who_am_i(1)], None).await;
@@ -164,7 +165,7 @@ async fn whoever_proves_two_identities_at_once_is_answered_once() {
         }
         other => panic!("not identities: {other:?}"),
     });
-    // The address is the third.
+    // The counts include the client's IP address.
     assert_eq!(counts, [2, 3]);
 }
 
@@ -172,7 +173,7 @@ async fn whoever_proves_two_identities_at_once_is_answered_once() {
 async fn nobody_is_too_many_or_too_long() {
     let member = Member::start(&[]);
     let mut stream = Stream::open(&member).await;
-    // One of 64 is the address.
+    // The client's IP address counts as one of the 64 identities.
     let credentials: Vec<Vec<u8>> = (0..64).map(|user| format!("{user}:secret").into_bytes()).collect();
     let requests = credentials.iter().enumerate().map(|(index, credential)| auth(index as u64, credential));
     stream.send(requests.collect(), None).await;
@@ -208,27 +209,31 @@ async fn answers_that_are_not_acknowledged_are_kept_and_no_more_are_made_than_ca
     let mut answered = 0;
     let refusal = loop {
         let operation = WriteOperation::Multi(vec![check.clone(); 10_000]);
-        let request = write_request(WriteNumber(answered + 1), operation).expect("simple");
+        let request = write_request(WriteNumber(answered + 1), operation).expect("a valid request");
         stream.send(vec![request], None).await;
         match stream.receive().await {
             Ok(Message::Reply(_)) => answered += 1,
             Ok(other) => panic!("no reply: {other:?}"),
             Err(refusal) => break error_from_status(&refusal),
         }
-        assert!(answered < 1_000, "they are kept without end, or forgotten");
+        assert!(answered < 1_000, "unacknowledged responses are unbounded, or were dropped");
     };
     assert_eq!(refusal.kind, ErrorKind::Overloaded, "{refusal:?}");
     assert!(refusal.to_string().contains("acknowledged"), "{refusal}");
 
-    // All of them are there, and whoever acknowledges writes on.
+    // All responses were retained, and the client can write again after acknowledging them.
     let (mut stream, _) = Stream::attach(&member, Some(&session), 0).await;
     for number in 1..=answered {
         let reply = stream.reply().await;
         assert_eq!(reply.write_number, number);
-        assert!(matches!(reply.outcome, Some(Outcome::Write(_))), "write {number} was forgotten");
+        assert!(
+            matches!(reply.outcome, Some(Outcome::Write(_))),
+            "the response to write {number} was dropped"
+        );
     }
     let (mut stream, _) = Stream::attach(&member, Some(&session), answered).await;
-    let next = write_request(WriteNumber(answered + 1), WriteOperation::Multi(vec![check])).expect("simple");
+    let next = write_request(WriteNumber(answered + 1), WriteOperation::Multi(vec![check]))
+        .expect("a valid request");
     stream.send(vec![next], None).await;
     assert_eq!(stream.reply().await.write_number, answered + 1);
 }
@@ -239,30 +244,30 @@ async fn reads_between_a_sessions_writes_see_what_is_before_them_and_nothing_els
     let mut stream = Stream::open(&member).await;
     let set = |number: u64, data: Vec<u8>| {
         let operation = WriteOperation::SetData { path: "/n".into(), data: Some(data.into()), version: -1 };
-        write_request(WriteNumber(number), operation).expect("simple")
+        write_request(WriteNumber(number), operation).expect("a valid request")
     };
     let get = |xid: u64, watch: Option<WatchId>| {
         let request = ReadRequest::Get { path: "/n".into(), watch };
-        read_request(xid, request, Consistency::Session).expect("simple")
+        read_request(xid, request, Consistency::Session).expect("a valid request")
     };
     let create =
         Create { path: "/n".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
-    let create = write_request(WriteNumber(1), WriteOperation::Create(create)).expect("simple");
+    let create = write_request(WriteNumber(1), WriteOperation::Create(create)).expect("a valid request");
     let nowhere = ReadRequest::Exists { path: format!("/{}", "x".repeat(5_000)), watch: None };
     let mut requests = vec![create];
     for number in 2..400 {
         requests.push(set(number, number.to_string().into_bytes()));
         requests.push(get(number, Some(WatchId(number))));
     }
-    requests.push(read_request(400, nowhere, Consistency::Session).expect("simple"));
+    requests.push(read_request(400, nowhere, Consistency::Session).expect("a valid request"));
     stream.send(requests, None).await;
 
     assert_eq!(stream.reply().await.write_number, 1);
     for number in 2..400 {
         if number > 2 {
-            let event = stream.receive().await.expect("the session lives");
+            let event = stream.receive().await.expect("the session is alive");
             let Message::Event(event) = event else {
-                panic!("not what the last read watches for: {event:?}")
+                panic!("expected the event for the previous read's watch: {event:?}")
             };
             assert_eq!(event.watch_ids, [number - 1]);
         }
@@ -272,11 +277,11 @@ async fn reads_between_a_sessions_writes_see_what_is_before_them_and_nothing_els
     }
     assert_eq!(refusal(stream.reply().await).kind(), v1::ErrorKind::TooLarge);
 
-    // More than may wait for a client, behind one write.
+    // Queue more read data behind one write than the client's outbox can hold.
     let large = vec![7; 1 << 20];
     stream.send(vec![set(400, large.clone())], None).await;
     stream.send((0..80).map(|xid| get(xid, None)).collect(), None).await;
-    let event = stream.receive().await.expect("the session lives");
+    let event = stream.receive().await.expect("the session is alive");
     assert!(matches!(event, Message::Event(_)), "{event:?}");
     assert_eq!(stream.reply().await.write_number, 400);
     for xid in 0..80 {
@@ -298,7 +303,10 @@ async fn a_client_that_waits_keeps_no_memory_of_the_large_answer_that_it_had() {
         mode: CreateMode::Persistent,
     };
     writer
-        .send(vec![write_request(WriteNumber(1), WriteOperation::Create(create)).expect("simple")], None)
+        .send(
+            vec![write_request(WriteNumber(1), WriteOperation::Create(create)).expect("a valid request")],
+            None,
+        )
         .await;
     assert_eq!(writer.reply().await.write_number, 1);
     let before = member.resident_mib();
@@ -306,7 +314,9 @@ async fn a_client_that_waits_keeps_no_memory_of_the_large_answer_that_it_had() {
     for xid in 0..CLIENTS {
         let mut client = Stream::open(&member).await;
         let request = ReadRequest::Get { path: "/large".into(), watch: Some(WatchId(1)) };
-        client.send(vec![read_request(xid, request, Consistency::Session).expect("simple")], None).await;
+        client
+            .send(vec![read_request(xid, request, Consistency::Session).expect("a valid request")], None)
+            .await;
         assert_eq!(data(client.reply().await).len(), 1 << 20);
         clients.push(client);
     }
@@ -321,17 +331,17 @@ async fn a_client_that_waits_keeps_no_memory_of_the_large_request_that_it_sent()
     let mut clients = Vec::new();
     for _ in 0..CLIENTS {
         let mut client = Stream::open(&member).await;
-        // Too large for a node, so that neither the tree nor the log keeps it.
+        // The value exceeds the node size limit, so neither the tree nor the log retains it.
         let data = Some(vec![7; (1 << 20) + 1].into());
         let set = WriteOperation::SetData { path: "/large".into(), data, version: -1 };
-        client.send(vec![write_request(WriteNumber(1), set).expect("simple")], None).await;
+        client.send(vec![write_request(WriteNumber(1), set).expect("a valid request")], None).await;
         assert!(matches!(client.reply().await.outcome, Some(Outcome::Error(_))));
         clients.push(client);
     }
     wait_until_below(&member, before + 40, clients).await;
 }
 
-/// Waits until the member has less memory than this, while these clients stay connected.
+/// Waits until the member uses less than `mib` MiB, then checks that `clients` are still connected.
 async fn wait_until_below(member: &Member, mib: usize, clients: Vec<Stream>) {
     let freed = async {
         while member.resident_mib() >= mib {
@@ -343,7 +353,7 @@ async fn wait_until_below(member: &Member, mib: usize, clients: Vec<Stream>) {
         .unwrap_or_else(|_| panic!("{} MiB, not below {mib}", member.resident_mib()));
     for mut client in clients {
         client.send(Vec::new(), Some(1)).await;
-        client.receive().await.expect("it is still connected");
+        client.receive().await.expect("the client is still connected");
     }
 }
 

@@ -1,5 +1,5 @@
-//! `/healthz` and `/readyz`: a member is healthy while it waits for others, and not ready from the moment
-//! that it stops.
+//! Tests `/healthz` and `/readyz`: a member is healthy while it waits for bootstrap, and reports not ready as
+//! soon as it begins to stop.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +13,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::ports::free_port;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A member alone, or one of these; and its HTTP port.
+/// Returns the configuration and HTTP port of member 1, with an optional `initial_cluster`.
 fn config(folder: &tempfile::TempDir, founders: Option<&str>) -> (Config, u16) {
     let port = free_port();
     let settings = Settings {
@@ -28,7 +28,7 @@ fn config(folder: &tempfile::TempDir, founders: Option<&str>) -> (Config, u16) {
         http_listen: Some(format!("127.0.0.1:{port}")),
         ..Settings::default()
     };
-    (settings.into_config().expect("complete"), port)
+    (settings.into_config().expect("valid settings"), port)
 }
 
 async fn connect(port: u16) -> TcpStream {
@@ -36,18 +36,18 @@ async fn connect(port: u16) -> TcpStream {
     loop {
         match TcpStream::connect(("127.0.0.1", port)).await {
             Ok(stream) => return stream,
-            Err(error) => assert!(started.elapsed() < PATIENCE, "the door stays closed: {error}"),
+            Err(error) => assert!(started.elapsed() < PATIENCE, "the port stays closed: {error}"),
         }
         sleep(Duration::from_millis(10)).await;
     }
 }
 
-/// The status and the page.
+/// Sends a GET request and returns the response's status and body.
 async fn get(stream: &mut TcpStream, path: &str) -> (u16, String) {
     get_as(stream, "member", path).await
 }
 
-/// The same, under a name.
+/// Like [`get`], with the given `Host` header.
 async fn get_as(stream: &mut TcpStream, host: &str, path: &str) -> (u16, String) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("a live connection");
@@ -55,7 +55,7 @@ async fn get_as(stream: &mut TcpStream, host: &str, path: &str) -> (u16, String)
     let answered = async {
         loop {
             let read = stream.read_buf(&mut answer).await.expect("a live connection");
-            assert!(read > 0, "the door has hung up");
+            assert!(read > 0, "the member closed the connection");
             let text = String::from_utf8_lossy(&answer);
             let Some((head, page)) = text.split_once("\r\n\r\n") else { continue };
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
@@ -65,13 +65,13 @@ async fn get_as(stream: &mut TcpStream, host: &str, path: &str) -> (u16, String)
             }
         }
     };
-    timeout(PATIENCE, answered).await.expect("an answer")
+    timeout(PATIENCE, answered).await.expect("a response")
 }
 
 #[tokio::test]
 async fn a_member_that_waits_for_the_other_founders_is_healthy_and_not_ready() {
-    let folder = tempfile::tempdir().expect("a folder");
-    // Nobody listens at the other's.
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    // Nothing listens at member 2's address, so bootstrap never finishes.
     let (config, port) = config(&folder, Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2"));
     let (ready, _) = oneshot::channel();
     let asking = async {
@@ -89,19 +89,19 @@ async fn a_member_that_waits_for_the_other_founders_is_healthy_and_not_ready() {
 
 #[tokio::test]
 async fn a_member_that_stops_is_not_ready_before_it_is_gone() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (config, port) = config(&folder, None);
     let (ready, is_ready) = oneshot::channel();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move {
-        stopped.await.expect("asked");
+        stopped.await.expect("the test sends the stop signal");
     };
     let asking = async move {
         timeout(PATIENCE, is_ready).await.expect("a quorum of one").expect("served");
-        // This connection is answered as long as the test's runtime lives.
+        // An established connection is served for as long as the test's runtime exists.
         let mut stream = connect(port).await;
         assert_eq!(get(&mut stream, "/readyz").await, (200, "ready\n".into()));
-        stop.send(()).expect("it serves");
+        stop.send(()).expect("the member serves clients");
         loop {
             match get(&mut stream, "/readyz").await {
                 (200, _) => {}
@@ -113,19 +113,20 @@ async fn a_member_that_stops_is_not_ready_before_it_is_gone() {
         }
     };
     let (outcome, ()) = tokio::join!(serve(config, Environment::system(), stopped, ready), asking);
-    outcome.expect("it stops as asked");
+    outcome.expect("the member shuts down cleanly");
 }
 
-/// DNS rebinding: a web page points a name of its own to this machine, and reads what is served there.
+/// Guards against DNS rebinding, in which a web page resolves its own host name to this machine to read local
+/// endpoints.
 #[tokio::test]
 async fn a_web_page_cannot_read_under_a_name_of_its_own() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (config, port) = config(&folder, None);
     let (ready, is_ready) = oneshot::channel();
     let (_stop, stopped) = oneshot::channel::<()>();
     let shutdown = async { drop(stopped.await) };
     let running = tokio::spawn(serve(config, Environment::system(), shutdown, ready));
-    timeout(PATIENCE, is_ready).await.expect("in time").expect("it is ready");
+    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
     let mut stream = connect(port).await;
     for path in ["/metrics", "/healthz", "/readyz"] {
         let (status, page) = get_as(&mut stream, &format!("evil.example:{port}"), path).await;

@@ -1,4 +1,4 @@
-//! Linkerd's Destination API, asked as its proxy does: with the client that its makers publish.
+//! Tests Linkerd's Destination and outbound policy APIs with the client from `linkerd2-proxy-api`.
 
 use std::net::SocketAddr;
 
@@ -34,8 +34,8 @@ async fn register(registry: &mut RegistryClient<Channel>, id: &str, address: &st
 }
 
 async fn next(updates: &mut Streaming<Update>) -> Change {
-    let update = timeout(PATIENCE, updates.message()).await.expect("in time").expect("answered");
-    update.expect("it goes on").update.expect("it says something")
+    let update = timeout(PATIENCE, updates.message()).await.expect("no timeout").expect("a response");
+    update.expect("the stream stays open").update.expect("a non-empty update")
 }
 
 fn spec(target: traffic_spec::Target) -> TrafficSpec {
@@ -47,15 +47,16 @@ async fn a_linkerd_proxy_follows_a_service() {
     let member = Member::start(&[]);
     let address = format!("http://127.0.0.1:{}", member.client_door());
     let channel =
-        Channel::from_shared(address).expect("an address").connect().await.expect("the door is open");
+        Channel::from_shared(address).expect("an address").connect().await.expect("the port is open");
     let mut registry = RegistryClient::new(channel.clone());
     let mut destinations = DestinationClient::new(channel.clone());
     let asked = |path: &str| GetDestination { path: path.into(), ..GetDestination::default() };
 
-    let mut updates = destinations.get(asked(PATH)).await.expect("any service may be asked for").into_inner();
+    let mut updates =
+        destinations.get(asked(PATH)).await.expect("an unregistered service can be watched").into_inner();
     assert!(matches!(next(&mut updates).await, Change::NoEndpoints(none) if none.exists));
     register(&mut registry, "b-1", "10.0.0.1", 2).await;
-    let Change::Add(added) = next(&mut updates).await else { panic!("it is added") };
+    let Change::Add(added) = next(&mut updates).await else { panic!("expected an Add update") };
     let first: SocketAddr = "10.0.0.1:8080".parse().expect("an address");
     assert_eq!(added.addrs[0].addr, Some(first.into()));
     assert_eq!(added.addrs[0].weight, 20_000);
@@ -68,12 +69,12 @@ async fn a_linkerd_proxy_follows_a_service() {
         ..Default::default()
     };
     registry.deregister(gone).await.expect("removed");
-    let Change::Remove(removed) = next(&mut updates).await else { panic!("it is removed") };
+    let Change::Remove(removed) = next(&mut updates).await else { panic!("expected a Remove update") };
     assert_eq!(removed.addrs, [first.into()]);
-    // A proxy that reconnects hears of all there are at once.
-    let mut again = destinations.get(asked(PATH)).await.expect("answered").into_inner();
+    // A proxy that reconnects receives all current endpoints in the first update.
+    let mut again = destinations.get(asked(PATH)).await.expect("a response").into_inner();
     assert!(matches!(next(&mut again).await, Change::Add(added) if added.addrs.len() == 1));
-    let refused = destinations.get(asked("not a name")).await.expect_err("it names nothing");
+    let refused = destinations.get(asked("not a name")).await.expect_err("the path is invalid");
     assert!(refused.code() == Code::InvalidArgument && refused.message().contains("path"), "{refused}");
 
     let mut policies = OutboundPoliciesClient::new(channel);
@@ -81,21 +82,23 @@ async fn a_linkerd_proxy_follows_a_service() {
         policies.get(spec(traffic_spec::Target::Authority(PATH.into()))).await.expect("known").into_inner();
     let Some(proxy_protocol::Kind::Detect(detect)) = policy.protocol.and_then(|protocol| protocol.kind)
     else {
-        panic!("the proxy finds the protocol")
+        panic!("expected protocol detection")
     };
-    let route = &detect.http2.expect("a way for gRPC").routes[0];
+    let route = &detect.http2.expect("an HTTP/2 configuration").routes[0];
     assert_eq!(route.rules[0].matches.len(), 1);
     let second: SocketAddr = "10.0.0.2:8080".parse().expect("an address");
     let profile =
         destinations.get_profile(asked("10.0.0.2:8080")).await.expect("known").into_inner().message().await;
-    let endpoint = profile.expect("answered").expect("at once").endpoint.expect("an instance");
+    let endpoint = profile.expect("a response").expect("at once").endpoint.expect("an instance");
     assert_eq!(endpoint.addr, Some(second.into()));
     let instance =
         policies.get(spec(traffic_spec::Target::Addr(second.into()))).await.expect("known").into_inner();
     let text = format!("{instance:?}");
     assert!(text.contains("Forward"), "{text}");
     let unknown: SocketAddr = "10.0.0.9:8080".parse().expect("an address");
-    let refused =
-        policies.get(spec(traffic_spec::Target::Addr(unknown.into()))).await.expect_err("nobody is there");
+    let refused = policies
+        .get(spec(traffic_spec::Target::Addr(unknown.into())))
+        .await
+        .expect_err("no instance has this address");
     assert_eq!(refused.code(), Code::NotFound);
 }

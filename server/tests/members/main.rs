@@ -1,6 +1,8 @@
-//! Members at their doors: who gets in, what each protocol answers, and what a member does when others come, go or fail.
+//! Integration tests of running members: authentication and authorization, each client protocol, membership
+//! changes and failures.
 //!
-//! One program for all these tests: each further one would link the server's generic code again.
+//! All these tests share one binary, because each additional binary would link the server's generic code
+//! again.
 
 mod at_rest;
 mod console;

@@ -1,4 +1,4 @@
-//! Membership changes: what a member that came and went leaves behind.
+//! Tests membership changes: removing and replacing members, and transferring leadership.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,7 @@ use tonic::Code;
 async fn the_id_of_a_member_that_was_removed_at_once_is_spent() {
     let member = Member::start(&[]);
     let door = format!("http://127.0.0.1:{}", member.client_door());
-    let mut cluster = ClusterClient::connect(door).await.expect("the door is open");
+    let mut cluster = ClusterClient::connect(door).await.expect("the port is open");
     let learner =
         AddLearnerRequest { id: 4, peer_address: "127.0.0.1:1".into(), client_address: "127.0.0.1:2".into() };
     cluster.add_learner(learner.clone()).await.expect("added");
@@ -27,8 +27,8 @@ async fn the_id_of_a_member_that_was_removed_at_once_is_spent() {
 async fn a_healthy_member_is_replaced_only_if_asked_and_keeps_its_vote_until_its_successor_has_caught_up() {
     let [member, other] = Member::start_pair(&[]);
     let door = format!("http://127.0.0.1:{}", member.client_door());
-    let mut cluster = ClusterClient::connect(door).await.expect("the door is open");
-    let leader = cluster.status(StatusRequest {}).await.expect("answered").into_inner().leader_id;
+    let mut cluster = ClusterClient::connect(door).await.expect("the port is open");
+    let leader = cluster.status(StatusRequest {}).await.expect("a response").into_inner().leader_id;
     let old_id = if leader == Some(1) { 2 } else { 1 };
     let replace = ReplaceMemberRequest {
         old_id,
@@ -37,15 +37,15 @@ async fn a_healthy_member_is_replaced_only_if_asked_and_keeps_its_vote_until_its
         client_address: "127.0.0.1:2".into(),
         even_if_healthy: false,
     };
-    let refused = cluster.replace_member(replace.clone()).await.expect_err("it is healthy");
+    let refused = cluster.replace_member(replace.clone()).await.expect_err("the member is healthy");
     assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
     assert!(refused.message().contains("--healthy"), "{refused}");
 
-    // Nobody runs as member 7.
+    // Member 7 is never started, so it cannot catch up.
     let replace = ReplaceMemberRequest { even_if_healthy: true, ..replace };
     let waiting = tokio::time::timeout(Duration::from_secs(3), cluster.replace_member(replace));
-    assert!(waiting.await.is_err(), "it waits for member 7");
-    let members = cluster.status(StatusRequest {}).await.expect("answered").into_inner().members;
+    assert!(waiting.await.is_err(), "the call must wait for member 7");
+    let members = cluster.status(StatusRequest {}).await.expect("a response").into_inner().members;
     let roles: Vec<_> = members.iter().map(|member| (member.id, member.role())).collect();
     assert_eq!(roles, [(1, MemberRole::Voter), (2, MemberRole::Voter), (7, MemberRole::Learner)]);
     drop(other);
@@ -55,14 +55,17 @@ async fn a_healthy_member_is_replaced_only_if_asked_and_keeps_its_vote_until_its
 async fn a_leader_that_is_told_to_lead_goes_on() {
     let [member, _other] = Member::start_pair(&[]);
     let door = format!("http://127.0.0.1:{}", member.client_door());
-    let mut cluster = ClusterClient::connect(door).await.expect("the door is open");
-    let before = cluster.status(StatusRequest {}).await.expect("answered").into_inner();
-    let id = before.leader_id.expect("one leads");
-    cluster.transfer_leader(TransferLeaderRequest { to: Some(id) }).await.expect("it is fulfilled");
-    // An election would be over by then.
+    let mut cluster = ClusterClient::connect(door).await.expect("the port is open");
+    let before = cluster.status(StatusRequest {}).await.expect("a response").into_inner();
+    let id = before.leader_id.expect("there is a leader");
+    cluster
+        .transfer_leader(TransferLeaderRequest { to: Some(id) })
+        .await
+        .expect("a transfer to the current leader succeeds");
+    // Watch for long enough that an election would have finished.
     let until = Instant::now() + Duration::from_secs(2);
     while Instant::now() < until {
-        let after = cluster.status(StatusRequest {}).await.expect("answered").into_inner();
+        let after = cluster.status(StatusRequest {}).await.expect("a response").into_inner();
         assert_eq!((after.leader_id, after.term), (before.leader_id, before.term));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }

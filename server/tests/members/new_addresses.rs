@@ -1,6 +1,6 @@
-//! All members come back at once on new addresses, as after a power cut behind DHCP or in a cluster of containers:
-//! their names lead to the new addresses, and nothing else has changed. The test has a network and names of its own,
-//! which needs Linux' namespaces.
+//! Tests that a cluster recovers when all members restart with new IP addresses under the same host names, as
+//! after a power failure with DHCP or in a container cluster. The test runs in its own Linux network and
+//! mount namespaces.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -18,7 +18,7 @@ struct Member(Child);
 impl Drop for Member {
     fn drop(&mut self) {
         self.0.kill().expect("SIGKILL");
-        self.0.wait().expect("ends");
+        self.0.wait().expect("the process exits");
     }
 }
 
@@ -27,12 +27,12 @@ fn all_members_may_come_back_on_new_addresses_at_once() {
     if !is_isolated("new_addresses::all_members_may_come_back_on_new_addresses_at_once") {
         return;
     }
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     run("ip", &["link", "set", "lo", "up"]);
     let hosts = folder.join("hosts");
     std::fs::write(&hosts, "").expect("written");
-    run("mount", &["--bind", hosts.to_str().expect("plain"), "/etc/hosts"]);
+    run("mount", &["--bind", hosts.to_str().expect("a UTF-8 path"), "/etc/hosts"]);
 
     give_addresses(&hosts, 1);
     let members = MEMBERS.map(|id| start(folder, id)).collect::<Vec<_>>();
@@ -46,10 +46,11 @@ fn all_members_may_come_back_on_new_addresses_at_once() {
     let began = Instant::now();
     let _members = MEMBERS.map(|id| start(folder, id)).collect::<Vec<_>>();
     MEMBERS.for_each(|id| wait_ready(id, 2));
-    println!("all serve {} ms after their start on new addresses", began.elapsed().as_millis());
+    println!("all members were ready {} ms after starting on new addresses", began.elapsed().as_millis());
 }
 
-/// Gives the machine the members' addresses in one network, and their names to these.
+/// Adds each member's address `10.NETWORK.0.ID` to the loopback interface, and maps the members' host names
+/// to them.
 fn give_addresses(hosts: &Path, network: u8) {
     let mut names = "127.0.0.1 localhost\n".to_owned();
     for id in MEMBERS {
@@ -72,7 +73,7 @@ fn start(folder: &Path, id: u8) -> Member {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn();
-    Member(member.expect("starts"))
+    Member(member.expect("the process starts"))
 }
 
 fn wait_ready(id: u8, network: u8) {

@@ -1,7 +1,7 @@
-//! Ports for members that a test is about to start.
+//! Allocates ports for members that a test is about to start.
 //!
-//! A port that was bound as 0 and closed again does not do: the kernel may give it to the next socket that asks, even to
-//! another door of the same member. These ports are below those that the kernel hands out.
+//! Binding port 0 and closing the socket is not reliable: the kernel may give that port to the next socket,
+//! even to another listener of the same member. These ports therefore lie below the kernel's ephemeral range.
 
 use std::net::{Ipv4Addr, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,16 +10,17 @@ use tokio::net::TcpSocket;
 
 const FIRST: u16 = 11_000;
 const SPAN: u32 = 18_000;
-/// Processes with neighbouring ids begin so far apart.
+/// The distance between the starting ports of processes with consecutive ids.
 const STRIDE: u32 = 1_009;
 
-/// The first of so many free ports in a row. Tests of one process run side by side: none gets another's.
+/// Returns the first of `count` consecutive free ports. Concurrent tests in one process never get the same
+/// port.
 pub fn free_ports(count: u16) -> u16 {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
     let start = std::process::id() % SPAN * STRIDE;
     loop {
         let given = GIVEN.fetch_add(count.into(), Ordering::Relaxed);
-        assert!(given < SPAN, "no {count} free ports in a row");
+        assert!(given < SPAN, "cannot find {count} consecutive free ports");
         let first = FIRST + ((start + given) % SPAN) as u16;
         if (first..first + count).all(is_free) {
             return first;
@@ -27,23 +28,24 @@ pub fn free_ports(count: u16) -> u16 {
     }
 }
 
-/// One such port.
+/// Returns one free port.
 pub fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// Binds and does not listen. A process that another test is starting has a copy of the socket until its exec, and a
-/// copy that listens would keep the member out (socket(7), `SO_REUSEADDR`).
+/// Returns whether `port` can be bound. The probe does not listen: a child process of another test holds a
+/// copy of the socket until its exec, and a listening copy would keep the member from binding (socket(7),
+/// `SO_REUSEADDR`).
 fn is_free(port: u16) -> bool {
     let probe = TcpSocket::new_v4().expect("a socket");
-    probe.set_reuseaddr(true).expect("an option of all sockets");
+    probe.set_reuseaddr(true).expect("every socket supports SO_REUSEADDR");
     probe.bind((Ipv4Addr::LOCALHOST, port).into()).is_ok()
 }
 
 #[test]
 fn no_port_is_given_twice_or_while_somebody_listens() {
     let ports: Vec<u16> = (0..300).map(|_| free_port()).collect();
-    let listen = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).expect("it is ours");
+    let listen = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).expect("the port is free");
     let _listeners: Vec<TcpListener> = ports.iter().map(listen).collect();
     assert!(!ports.into_iter().any(is_free));
 }

@@ -1,5 +1,5 @@
-//! Following a service over gRPC: what a follower gets when it comes again, and which instances it never
-//! sees.
+//! Tests watching a service over gRPC: what a watcher receives when it resumes, and which instances are
+//! hidden from it.
 
 use crate::support::{Member, PATIENCE};
 use quorate_core::acl::digest_id;
@@ -17,7 +17,7 @@ use tonic::{Code, Streaming};
 const SERVICE: &str = "orders";
 const OWNER: &[u8] = b"owner:secret";
 
-/// A member, and what a test does with its service.
+/// A member and a channel to it, with helpers that operate on the test service.
 struct World {
     _member: Member,
     channel: Channel,
@@ -28,7 +28,7 @@ impl World {
         let member = Member::start(&[]);
         let address = format!("http://127.0.0.1:{}", member.client_door());
         let endpoint = Channel::from_shared(address).expect("an address");
-        World { channel: endpoint.connect().await.expect("the door is open"), _member: member }
+        World { channel: endpoint.connect().await.expect("the port is open"), _member: member }
     }
 
     fn registry(&self) -> RegistryClient<Channel> {
@@ -60,7 +60,7 @@ impl World {
         self.registry().deregister(request).await.expect("deregistered");
     }
 
-    /// Lets nobody but its owner see an instance.
+    /// Sets an ACL that makes the instance visible only to its owner.
     async fn hide(&self, id: &str) {
         let user = digest_id(OWNER).expect("user:password");
         let entries = vec![v1::AclEntry { permissions: 31, scheme: "digest".into(), id: user }];
@@ -75,19 +75,23 @@ impl World {
         self.nodes().delete(delete).await.expect("deleted");
     }
 
-    /// Follows the service as somebody whom nobody knows.
+    /// Watches the service without credentials.
     async fn follow(&self, since_version: Option<u64>) -> Streaming<News> {
         self.follow_as(v1::WatchServiceRequest { since_version, ..Default::default() }).await
     }
 
     async fn follow_as(&self, request: v1::WatchServiceRequest) -> Streaming<News> {
         let request = v1::WatchServiceRequest { service: SERVICE.into(), ..request };
-        self.registry().watch_service(request).await.expect("followed").into_inner()
+        self.registry().watch_service(request).await.expect("the watch starts").into_inner()
     }
 
     async fn follow_ring(&self) -> Streaming<v1::GetRingResponse> {
         let request = v1::WatchRingRequest { service: SERVICE.into(), ..Default::default() };
-        RingClient::new(self.channel.clone()).watch_ring(request).await.expect("followed").into_inner()
+        RingClient::new(self.channel.clone())
+            .watch_ring(request)
+            .await
+            .expect("the watch starts")
+            .into_inner()
     }
 }
 
@@ -100,11 +104,12 @@ fn owner() -> Vec<v1::Credential> {
 }
 
 async fn next<M>(stream: &mut Streaming<M>) -> M {
-    let news = timeout(PATIENCE, stream.message()).await.expect("told in time");
-    news.expect("goes on").expect("goes on")
+    let news = timeout(PATIENCE, stream.message()).await.expect("an update in time");
+    news.expect("no stream error").expect("the stream stays open")
 }
 
-/// Whether it is a snapshot, who came or changed, who is gone.
+/// Returns whether the update is a snapshot, the ids of added or changed instances, and the ids of removed
+/// ones.
 fn shown(news: &News) -> (bool, Vec<&str>, Vec<&str>) {
     let put = news.put.iter().map(|instance| instance.id.as_str());
     (news.snapshot, put.collect(), news.removed.iter().map(String::as_str).collect())
@@ -113,7 +118,7 @@ fn shown(news: &News) -> (bool, Vec<&str>, Vec<&str>) {
 #[tokio::test]
 async fn whoever_comes_again_to_a_service_that_is_gone_is_told_to_forget_what_it_has() {
     let world = World::start().await;
-    // A service that is yet to come.
+    // Watch a service that does not exist yet.
     let mut early = world.follow(None).await;
     let first = next(&mut early).await;
     assert_eq!((shown(&first), first.version), ((true, vec![], vec![]), 0));
@@ -125,7 +130,7 @@ async fn whoever_comes_again_to_a_service_that_is_gone_is_told_to_forget_what_it
     }
     drop(early);
 
-    // Nothing has happened since.
+    // Resuming at the current version yields an empty delta.
     let again = next(&mut world.follow(Some(known.version)).await).await;
     assert_eq!((shown(&again), again.version), ((false, vec![], vec![]), known.version));
 
@@ -137,13 +142,13 @@ async fn whoever_comes_again_to_a_service_that_is_gone_is_told_to_forget_what_it
     let ring = v1::GetRingRequest { service: service.clone(), version, ..Default::default() };
     let locate = v1::LocateRequest { service, version, ..Default::default() };
     let refused = [rings.get_ring(ring).await.map(drop), rings.locate(locate).await.map(drop)];
-    for refused in refused.map(|answer| answer.expect_err("not remembered")) {
+    for refused in refused.map(|answer| answer.expect_err("the version is no longer available")) {
         assert_eq!(
             (refused.code(), error_from_status(&refused).kind),
             (Code::OutOfRange, ErrorKind::WatchGap)
         );
     }
-    // And what comes then is told.
+    // The resumed watch receives later registrations.
     world.register("c", 1).await;
     assert_eq!(shown(&next(&mut resumed).await), (false, vec!["c"], vec![]));
 }
@@ -157,16 +162,16 @@ async fn the_going_of_an_instance_is_told_to_those_who_may_know_of_it() {
     let mut stream = world.follow(None).await;
     let first = next(&mut stream).await;
     assert_eq!(shown(&first), (true, vec!["open"], vec![]));
-    // It changes and goes, and nothing is said of it.
+    // The watcher gets no update when the hidden instance changes or is removed.
     world.register("secret", 2).await;
     world.deregister("secret").await;
     world.register("later", 1).await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["later"], vec![]));
-    // Nor to one that had a version in which it was there.
+    // A watcher that resumes from a version containing the hidden instance does not learn of it either.
     let resumed = next(&mut world.follow(Some(first.version)).await).await;
     assert_eq!(shown(&resumed), (true, vec!["later", "open"], vec![]));
 
-    // One that was told is gone for those who may not see it any more, and that is all they hear.
+    // An instance that becomes hidden is reported as removed, and never mentioned again.
     world.hide("later").await;
     world.register("later", 2).await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec![], vec!["later"]));
@@ -184,12 +189,12 @@ async fn nothing_is_said_of_instances_that_were_not_asked_for() {
     let request = v1::WatchServiceRequest { filter, ..Default::default() };
     let mut stream = world.follow_as(request).await;
     assert_eq!(shown(&next(&mut stream).await), (true, vec!["new"], vec![]));
-    // It changes and goes.
+    // Changing and removing a filtered-out instance produces no update.
     world.register_release("old", 2, "v1").await;
     world.deregister("old").await;
     world.register_release("new", 2, "v2").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["new"], vec![]));
-    // One that is not asked for any more is gone, and told so once.
+    // An instance that stops matching the filter is reported as removed, exactly once.
     world.register_release("new", 2, "v1").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec![], vec!["new"]));
     world.register_release("new", 3, "v1").await;
@@ -207,7 +212,7 @@ async fn a_ring_is_told_when_it_differs_and_not_for_loads() {
         ring.members.iter().map(|member| (member.instance_id.clone(), member.weight)).collect()
     };
     assert_eq!(members(&next(&mut stream).await), [("a".to_string(), 1)]);
-    // Another version, whose ring is the same.
+    // A new service version with an unchanged ring produces no update.
     world.register_release("a", 1, "v2").await;
     world.register("a", 2).await;
     assert_eq!(members(&next(&mut stream).await), [("a".to_string(), 2)]);
@@ -221,7 +226,7 @@ async fn a_ring_is_told_when_it_differs_and_not_for_loads() {
     world.registry().set_mode(drain).await.expect("drains");
     let drained = next(&mut stream).await;
     assert_eq!((members(&drained), drained.draining), (vec![], vec!["a".to_string()]));
-    // The service goes and comes again.
+    // Delete and recreate the service.
     world.delete_service().await;
     let gone = next(&mut stream).await;
     assert_eq!((members(&gone), gone.draining), (vec![], vec![]));

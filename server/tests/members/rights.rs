@@ -1,5 +1,5 @@
-//! Makes every call of [`crate::rights_table`] without a certificate, with one of a foreign authority, without the role
-//! that it needs, and with that role.
+//! Tests authorization of every call in [`crate::rights_table`]: without a certificate, with a certificate
+//! from an untrusted CA, without the required role, and with that role.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
@@ -22,7 +22,7 @@ use crate::rights_table::{Needs, Row, SECRET, instance, message, of_web, rows, s
 use crate::roles::{Member, ROLES, create, start, with};
 use crate::support::PATIENCE;
 
-/// Has the role on the paths of the table, and no built-in one.
+/// The name of the client that has the role on the table's paths, and no built-in role.
 const HOLDER: &str = "shop";
 
 #[test]
@@ -36,7 +36,10 @@ fn every_call_of_the_api_has_a_row() {
         );
     }
     for call in &calls {
-        assert!(rows.iter().any(|row| row.call == *call), "who may call {call}? Add a row");
+        assert!(
+            rows.iter().any(|row| row.call == *call),
+            "{call} has no row in the permission table; add one"
+        );
     }
     assert_eq!(rows.iter().filter(|row| row.call.starts_with("quorate.")).count(), calls.len());
 }
@@ -45,19 +48,19 @@ fn every_call_of_the_api_has_a_row() {
 async fn no_call_passes_without_a_certificate_of_the_authority() {
     let member = start().await;
     member.grant().await;
-    let (foreign, _) = Authority::create("foreign", 1).expect("an authority");
+    let (foreign, _) = Authority::create("foreign", 1).expect("a CA");
     let foreigner = foreign.issue(&Owner::Client("admin".into()), 1).expect("issued");
     for (own, who) in [(None, "without a certificate"), (Some(&foreigner), "foreign")] {
         let channel = member.channel(own).await;
         for row in rows(&v1::Lease::default()) {
             let refused = call(&channel, &row).await.expect_err(who);
             let is_transport = matches!(refused.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
-            assert!(is_transport, "{who}: {} answers {refused:?}", row.call);
+            assert!(is_transport, "{who}: {} returned {refused:?}", row.call);
         }
     }
 }
 
-/// CVE-2025-58457
+/// Guards against missing permission checks on admin commands, as in CVE-2025-58457.
 #[tokio::test]
 async fn no_administration_command_passes_without_its_role() {
     let member = start().await;
@@ -74,7 +77,8 @@ async fn no_administration_command_passes_without_its_role() {
     }
 }
 
-/// CVE-2021-28235, CVE-2026-33413. The role `admin` opens no path either.
+/// Guards against authorization flaws like CVE-2021-28235 and CVE-2026-33413. Even the `admin` role grants no
+/// access to paths.
 #[tokio::test]
 async fn no_rpc_passes_without_a_check() {
     let (member, holder) = start_shop().await;
@@ -89,7 +93,7 @@ async fn no_rpc_passes_without_a_check() {
                 (Needs::Nothing | Needs::PathRoleToSee, Ok(answer)) => !shows_secret(answer),
                 (Needs::PathRole, Err(status)) => status.code() == Code::PermissionDenied,
                 (Needs::PathRoleToFind, Err(status)) => status.code() == Code::NotFound,
-                // To end a lease that is not known is no error, and makes no transaction.
+                // Releasing an unknown lease succeeds without creating a transaction.
                 (Needs::Lease, Ok(answer)) => answer.is_empty(),
                 (Needs::Lease, Err(status)) => status.message().contains("wrong password"),
                 _ => false,
@@ -100,7 +104,10 @@ async fn no_rpc_passes_without_a_check() {
         }
     }
     assert!(passed.is_empty(), "{passed:#?}");
-    LocksClient::new(holder).extend(message!(ExtendRequest, lease: lease)).await.expect("the lease lives");
+    LocksClient::new(holder)
+        .extend(message!(ExtendRequest, lease: lease))
+        .await
+        .expect("the lease is still valid");
 }
 
 #[tokio::test]
@@ -170,7 +177,8 @@ async fn an_earlier_ring_of_a_closed_service_stays_closed() {
     }
 }
 
-/// Starts a member with all that the table's requests name, and returns the channel of the role's holder.
+/// Starts a member and creates everything that the table's requests refer to. Also returns a channel for
+/// [`HOLDER`].
 async fn start_shop() -> (Member, Channel) {
     let member = start().await;
     member.grant().await;
@@ -184,7 +192,7 @@ async fn start_shop() -> (Member, Channel) {
     for instance in [instance(SECRET), known] {
         registry.register(of_web!(RegisterRequest, instance: instance)).await.expect("registered");
     }
-    // The second has a policy, and no instance.
+    // The second service has a policy but no instances.
     for service in ["web", SECRET] {
         let set = message!(SetPolicyRequest, namespace: "shop", service: service, policy: message!(Policy));
         registry.set_policy(set).await.expect("set");
@@ -199,23 +207,23 @@ async fn acquire(holder: &Channel) -> v1::Lease {
     acquired.expect("the lock is free").into_inner().lease.expect("a lease")
 }
 
-/// Makes a row's call, and returns the first answer to its request.
+/// Makes a row's call and returns the first response, skipping any handshake message.
 async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    // An xDS stream ends with its requests, so they stay open.
+    // An xDS response stream ends when the request stream does, so keep the request stream open.
     let further = tokio_stream::pending().take(row.call.starts_with("envoy.").into());
     let requests = Request::new(tokio_stream::once(row.request.clone()).chain(further));
     let asked = async {
         let path = format!("/{}", row.call).parse().expect("a path");
         let answers = grpc.streaming(requests, path, Encoded).await?.into_inner();
         let greetings = usize::from(row.call.ends_with("Session/Open") || row.call.ends_with("Znodes/Watch"));
-        answers.skip(greetings).next().await.expect("an answer or an error")
+        answers.skip(greetings).next().await.expect("a response or an error")
     };
-    timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("{} does not answer", row.call))
+    timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("{} did not respond in time", row.call))
 }
 
-/// Passes messages of any type as their bytes.
+/// A codec that passes messages of any type through as encoded bytes.
 struct Encoded;
 
 impl Codec for Encoded {

@@ -1,7 +1,8 @@
-//! Every gRPC call of a member, a request for it, and what its caller needs. [`crate::rights`] makes the calls.
+//! Lists every gRPC method of a member, with a sample request and the permission that it requires.
+//! [`crate::rights`] makes the calls.
 //!
-//! The requests are about `/closed` and the namespace `shop`, which a role closes. The role's holder sends them in this
-//! order, and each must succeed.
+//! The requests refer to `/closed` and the namespace `shop`, which are restricted to one role. A client with
+//! that role sends them in this order, and each must succeed.
 
 use bytes::Bytes;
 use linkerd2_proxy_api::destination::GetDestination;
@@ -13,15 +14,15 @@ use self::Needs::{Lease, Nothing, PathRole, PathRoleToFind, PathRoleToSee, Role}
 use crate::roles::create;
 use crate::support::has;
 
-/// Part of every value and name that only the role's holder may learn.
+/// A marker contained in every value and name that only clients with the role may see.
 pub const SECRET: &str = "secret";
 /// The port and address of the instance.
 const ENDPOINT: &str = "10.0.0.1:80";
 
-/// What a caller needs beside a certificate of the cluster's authority.
+/// The permission that a call requires, in addition to a certificate from the cluster's CA.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Needs {
-    /// The call neither shows nor changes anything of others.
+    /// No permission: the call neither reveals nor changes other clients' data.
     Nothing,
     /// This built-in role, or a higher one.
     Role(&'static str),
@@ -29,21 +30,21 @@ pub enum Needs {
     PathRole,
     /// A role on the path. Other callers get `NOT_FOUND`.
     PathRoleToFind,
-    /// A role on the path. Other callers get an answer without the [`SECRET`].
+    /// A role on the path. Other callers get a response without the [`SECRET`].
     PathRoleToSee,
     /// The password of the lease in the request.
     Lease,
 }
 
-/// One call.
+/// One gRPC method, its required permission and an encoded sample request.
 pub struct Row {
-    /// `PACKAGE.SERVICE/METHOD`
+    /// The method's full name, as `PACKAGE.SERVICE/METHOD`.
     pub call: String,
     pub needs: Needs,
     pub request: Bytes,
 }
 
-/// A message of `quorate.v1` with these fields.
+/// Builds a `quorate.v1` message with the given fields, and defaults for the rest.
 macro_rules! message {
     ($name:ident $(, $field:ident: $value:expr)*) => {{
         #[allow(clippy::needless_update)] // some messages have no further field
@@ -53,7 +54,7 @@ macro_rules! message {
 }
 pub(crate) use message;
 
-/// The same about the service `shop/web`.
+/// Like `message!`, with the namespace and service set to `shop/web`.
 macro_rules! of_web {
     ($name:ident $(, $field:ident: $value:expr)*) => {
         message!($name, namespace: "shop", service: "web" $(, $field: $value)*)
@@ -61,23 +62,23 @@ macro_rules! of_web {
 }
 pub(crate) use of_web;
 
-/// All calls. Those that need a lease name this one.
+/// Returns the rows of all methods. Requests that need a lease use `lease`.
 pub fn rows(lease: &v1::Lease) -> Vec<Row> {
     [administration(), znodes(), locks(lease), meshes(), registry(lease)].into_iter().flatten().collect()
 }
 
-/// Whether an answer has the [`SECRET`], or the instance's address as Linkerd encodes it.
+/// Returns whether a response contains the [`SECRET`], or the instance's address as Linkerd encodes it.
 pub fn shows_secret(answer: &[u8]) -> bool {
     has(answer, SECRET.as_bytes()) || has(answer, &[1, 0, 0, 10])
 }
 
-/// An instance whose id and zone are this name.
+/// Returns an instance whose id and zone are both `name`.
 pub fn instance(name: &str) -> v1::Instance {
     let locality = message!(Locality, zone: name);
     message!(Instance, id: name, address: "10.0.0.1", ports: [("main".into(), 80)], locality: locality)
 }
 
-/// The first frame of a session, with one request.
+/// Returns the first frame of a session stream, containing one request.
 pub fn session_with(operation: v1::request::Operation) -> v1::ClientFrame {
     let request = message!(Request, xid: 1_u64, operation: operation);
     message!(ClientFrame, connect: message!(Connect), requests: [request])
@@ -88,7 +89,7 @@ fn row(call: &str, needs: Needs, request: impl Message) -> Row {
     Row { call, needs, request: request.encode_to_vec().into() }
 }
 
-/// These requests are empty, so that they change nothing when they are let in.
+/// Returns the administrative methods. Their requests are empty, so that they change nothing when authorized.
 fn administration() -> Vec<Row> {
     vec![
         row("Cluster/Time", Nothing, ()),

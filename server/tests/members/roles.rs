@@ -1,4 +1,5 @@
-//! A member with TLS and roles: how callers prove who they are, and when that ends. [`crate::rights`] has who may call what.
+//! Tests authentication and role revocation on a member with TLS and roles. [`crate::rights`] tests the
+//! permissions of each call.
 
 use quorate_authority::{Authority, Owner, Pair};
 use quorate_proto::v1::cluster_client::ClusterClient;
@@ -22,13 +23,13 @@ use crate::ports::free_port;
 use crate::rights_table::message;
 use crate::support::PATIENCE;
 
-/// In the order of what they may.
+/// A client without a role, then the built-in roles in order of increasing privilege.
 pub const ROLES: [&str; 4] = ["nobody", "reader", "operator", "admin"];
 
-/// A member alone, with TLS and roles.
+/// A single-member cluster with TLS and roles enabled.
 pub struct Member {
     port: u16,
-    /// Where members and scrapers connect.
+    /// The peer port and the HTTP port.
     other_ports: [u16; 2],
     authority: Authority,
     believed: Pair,
@@ -38,8 +39,8 @@ pub struct Member {
 }
 
 pub async fn start() -> Member {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (authority, believed) = Authority::create("tests", 1).expect("an authority");
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let (authority, believed) = Authority::create("tests", 1).expect("a CA");
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {
@@ -65,19 +66,19 @@ pub async fn start() -> Member {
         disk_reserve_mb: Some(1),
         ..Settings::default()
     };
-    let config = settings.into_config().expect("complete");
+    let config = settings.into_config().expect("valid settings");
     let (ready, is_ready) = oneshot::channel();
     let (stop, stopped) = oneshot::channel::<()>();
     let running = tokio::spawn(async move {
         let stopped = async { drop(stopped.await) };
-        serve(config, Environment::system(), stopped, ready).await.expect("it runs");
+        serve(config, Environment::system(), stopped, ready).await.expect("the member runs without error");
     });
-    timeout(PATIENCE, is_ready).await.expect("in time").expect("it is ready");
+    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
     Member { port, other_ports: [peers, pages], authority, believed, _stop: stop, _running: running, folder }
 }
 
 impl Member {
-    /// A channel with this certificate, or none.
+    /// Returns a channel that presents the client certificate `own`, if given.
     pub async fn channel(&self, own: Option<&Pair>) -> Channel {
         let believed = Certificate::from_pem(&self.believed.certificate);
         let mut tls = ClientTlsConfig::new().ca_certificate(believed);
@@ -85,22 +86,22 @@ impl Member {
             tls = tls.identity(Identity::from_pem(&own.certificate, &own.key));
         }
         let endpoint = Endpoint::from_shared(format!("https://127.0.0.1:{}", self.port)).expect("a URL");
-        endpoint.tls_config(tls).expect("good files").connect_lazy()
+        endpoint.tls_config(tls).expect("valid certificate files").connect_lazy()
     }
 
-    /// A channel with a certificate of the cluster's authority for this name.
+    /// Returns a channel that presents a certificate for `name`, issued by the cluster's CA.
     pub async fn channel_of(&self, name: &str) -> Channel {
         self.channel(Some(&self.authority.issue(&Owner::Client(name.into()), 1).expect("issued"))).await
     }
 
-    /// A client on the member's own socket: the superuser.
+    /// Returns a client on the member's admin socket, which has superuser access.
     pub async fn root(&self) -> ZnodesClient<Channel> {
         let socket = self.folder.path().join("data/admin.sock");
         let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).expect("a path");
         ZnodesClient::new(endpoint.connect().await.expect("connected"))
     }
 
-    /// Waits until the audit log has this text.
+    /// Waits until the audit log contains `text`.
     async fn wait_for_audit(&self, text: &str) {
         let audit = || std::fs::read_to_string(self.folder.path().join("audit.log")).expect("a file");
         let noted = async {
@@ -111,7 +112,7 @@ impl Member {
         timeout(PATIENCE, noted).await.unwrap_or_else(|_| panic!("no {text} in {}", audit()));
     }
 
-    /// Gives roles.
+    /// Grants each built-in role to the certificate of the same name.
     pub async fn grant(&self) {
         let mut root = self.root().await;
         let roles =
@@ -128,19 +129,19 @@ pub fn create(path: &str, data: &str) -> CreateRequest {
     CreateRequest { path: path.into(), data, mode: CreateMode::Persistent.into(), ..Default::default() }
 }
 
-/// A request with a header.
+/// Wraps `message` in a request with one metadata header.
 pub fn with<M>(message: M, header: &'static str, value: &str) -> Request<M> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(header, value.parse().expect("a value"));
     request
 }
 
-/// A new cluster begins with rules that know no roles.
+/// A new cluster starts at a cluster version without roles, and must protect the role nodes even then.
 #[tokio::test]
 async fn no_client_makes_itself_admin_of_a_new_cluster() {
     let member = start().await;
     let mut client = ZnodesClient::new(member.channel_of("nobody").await);
-    client.create(create("/quorate", "")).await.expect("it is open");
+    client.create(create("/quorate", "")).await.expect("any client may create /quorate");
     let refused = client.create(create("/quorate/roles", "")).await.expect_err("only an admin writes there");
     assert_eq!(refused.code(), Code::PermissionDenied);
 }
@@ -156,7 +157,7 @@ async fn members_change_and_are_noted_while_a_role_closes_the_whole_tree() {
     let add = message!(AddLearnerRequest, id: 2_u64, peer_address: &address, client_address: &address);
     admin.add_learner(add.clone()).await.expect("added");
     admin.remove_member(message!(RemoveMemberRequest, id: 2_u64)).await.expect("removed");
-    admin.add_learner(add).await.expect_err("its id is spent");
+    admin.add_learner(add).await.expect_err("a removed member's id cannot be reused");
     member.wait_for_audit(r#""what":"remove_member","members":[2],"outcome":"done""#).await;
     member.wait_for_audit(r#""what":"add_learner","members":[2],"outcome":"BadArguments""#).await;
 }
@@ -172,8 +173,8 @@ async fn only_an_admin_changes_quotas() {
     }
 }
 
-/// A right that is taken away ends at once, on connections that are open, too. And names and passwords work where
-/// messages have no place for them.
+/// Revoking a role takes effect immediately, even on open connections. Also checks that the `authorization`
+/// header authenticates calls whose messages have no credentials field.
 #[tokio::test]
 async fn a_role_ends_with_its_holder() {
     let member = start().await;
@@ -184,21 +185,24 @@ async fn a_role_ends_with_its_holder() {
     let data = Some(format!("digest:{known}").into());
     let path = "/quorate/roles/operator".to_owned();
     root.set(SetRequest { path: path.clone(), data, ..Default::default() }).await.expect("set");
-    // ann:secret, and ann:wrong
+    // The two headers encode ann:secret and ann:wrong.
     let mut list =
         async |value: &str| client.list_sessions(with(ListSessionsRequest {}, "authorization", value)).await;
     list("Basic YW5uOnNlY3JldA==").await.expect("an operator");
-    let refused = list("Basic YW5uOndyb25n").await.expect_err("another password");
+    let refused = list("Basic YW5uOndyb25n").await.expect_err("the password is wrong");
     assert_eq!(refused.code(), Code::PermissionDenied);
     assert_eq!(list("Basic ?").await.expect_err("not base64").code(), Code::Unauthenticated);
-    assert_eq!(list("Bearer x").await.expect_err("somebody else's").code(), Code::PermissionDenied);
+    assert_eq!(
+        list("Bearer x").await.expect_err("a bearer token grants no role").code(),
+        Code::PermissionDenied
+    );
 
     root.set(SetRequest { path, data: Some("".into()), ..Default::default() }).await.expect("set");
-    let refused = list("Basic YW5uOnNlY3JldA==").await.expect_err("no operator any more");
+    let refused = list("Basic YW5uOnNlY3JldA==").await.expect_err("the role was revoked");
     assert_eq!(refused.code(), Code::PermissionDenied);
 }
 
-/// CVE-2024-51504: an address in a header was taken for the caller's.
+/// Guards against trusting a forwarding header for the client's address, as in CVE-2024-51504.
 #[tokio::test]
 async fn no_header_says_where_a_caller_is() {
     let member = start().await;
@@ -219,18 +223,20 @@ async fn no_header_says_where_a_caller_is() {
     }
 }
 
-/// A port without TLS beside one with it.
+/// Guards against one port still serving plaintext while the others require TLS.
 #[tokio::test]
 async fn where_tls_is_required_no_port_answers_in_plain_text() {
     let member = start().await;
     for port in [member.port].into_iter().chain(member.other_ports) {
         for words in ["GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
-            let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
+            let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("the port is open");
             stream.write_all(words.as_bytes()).await.expect("a live connection");
             let _ = stream.shutdown().await;
             let mut answer = Vec::new();
-            // The other end may have closed before it has read everything.
-            let _ = timeout(PATIENCE, stream.read_to_end(&mut answer)).await.expect("it ends");
+            // Ignore read errors: the member may close the connection before it has read the whole request.
+            let _ = timeout(PATIENCE, stream.read_to_end(&mut answer))
+                .await
+                .expect("the member closes the connection");
             let answer = String::from_utf8_lossy(&answer);
             assert!(!answer.contains("quorate_") && !answer.contains("200 OK"), "{port}: {answer}");
         }

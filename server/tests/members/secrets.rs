@@ -1,4 +1,4 @@
-//! What people prove themselves with stands in no log, however much is logged.
+//! Tests that credentials never appear in logs, even at trace level.
 
 use crate::support::{Member, put_bytes};
 use quorate_core::acl::digest_id;
@@ -10,7 +10,7 @@ use tonic::transport::Endpoint;
 
 #[tokio::test]
 async fn passwords_are_in_no_log() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let audit = folder.path().join("audit.log");
     let known = digest_id(b"root:hunter2-root").expect("a credential");
     let member = Member::start_logging(
@@ -28,7 +28,7 @@ async fn passwords_are_in_no_log() {
     let get = GetRequest { path: "/".into(), credentials: vec![credential], ..Default::default() };
     ZnodesClient::new(channel.clone()).get(get).await.expect("the root");
     let mut status = Request::new(StatusRequest {});
-    // bob:hunter2-bob
+    // The header encodes bob:hunter2-bob.
     let basic = "Basic Ym9iOmh1bnRlcjItYm9i";
     status.metadata_mut().insert("authorization", basic.parse().expect("a value"));
     ClusterClient::new(channel).status(status).await.expect("a status");
@@ -37,17 +37,17 @@ async fn passwords_are_in_no_log() {
     put_bytes(&mut record, Some(b"digest"));
     put_bytes(&mut record, Some(b"root:hunter2-root"));
     wire.ask(-4, 100, &record);
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
     wire.ask(1, 4, &crate::support::read("/", false));
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
     member.signal("TERM");
-    member.wait_until("it has ended", |member| member.word("ruok").is_empty());
+    member.wait_until("the member has stopped", |member| member.word("ruok").is_empty());
     drop(member);
 
     let logs = ["log", "audit.log"].map(|name| {
         String::from_utf8_lossy(&std::fs::read(folder.path().join(name)).expect("a log")).into_owned()
     });
-    assert!(logs[0].contains("member runs") && logs[1].contains("digest:ann"), "{}", logs[1]);
+    assert!(logs[0].contains("member started") && logs[1].contains("digest:ann"), "{}", logs[1]);
     let secrets = ["hunter2", basic, known.split(':').nth(1).expect("a hash")];
     for (log, secret) in logs.iter().flat_map(|log| secrets.map(|secret| (log, secret))) {
         let line = log.lines().find(|line| line.contains(secret));

@@ -1,5 +1,5 @@
-//! A member as its own process, and a raw socket to its ZooKeeper port. The test encodes the protocol by
-//! itself, because shared code would hide mistakes.
+//! Test fixtures: a member running as a separate process, and a raw connection to its ZooKeeper port. The
+//! tests encode the protocol themselves, because sharing the server's codec would hide its bugs.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -9,39 +9,39 @@ use std::time::{Duration, Instant};
 
 use crate::ports::free_ports;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// One member. Dropping it kills it.
+/// A member process, which is killed on drop.
 pub struct Member {
-    /// Its port for ZooKeeper clients.
+    /// The port for ZooKeeper clients.
     pub door: u16,
     child: Child,
     _data: tempfile::TempDir,
 }
 
-/// Ports of one member.
+/// The number of consecutive ports that one member uses.
 const PORTS: u16 = 5;
 
 impl Member {
-    /// Starts one alone and waits until it serves.
+    /// Starts a single-member cluster and waits until it serves clients.
     pub fn start(further: &[(&str, &str)]) -> Member {
         let member = Member::spawn(1, free_ports(PORTS), further);
-        member.wait_until("it serves", Member::serves);
+        member.wait_until("the member serves clients", Member::serves);
         member
     }
 
-    /// Starts one alone that logs all it can to a file.
+    /// Starts a single-member cluster that writes trace-level logs to the file `log`.
     pub fn start_logging(log: &Path, further: &[(&str, &str)]) -> Member {
         let mut shell = Command::new("sh");
         shell.args(["-c", "exec \"$0\" \"$@\" 2>\"$LOG\"", env!("CARGO_BIN_EXE_quorated")]);
         shell.env("LOG", log).env("RUST_LOG", "trace");
         let member = Member::spawn_by(shell, 1, free_ports(PORTS), further);
-        member.wait_until("it serves", Member::serves);
+        member.wait_until("the member serves clients", Member::serves);
         member
     }
 
-    /// Starts one alone that may have so many files open.
+    /// Starts a single-member cluster that is limited to `files` open files.
     pub fn start_with_files(files: usize, further: &[(&str, &str)]) -> Member {
         let mut shell = Command::new("sh");
         shell.args([
@@ -50,39 +50,40 @@ impl Member {
             env!("CARGO_BIN_EXE_quorated"),
         ]);
         let member = Member::spawn_by(shell, 1, free_ports(PORTS), further);
-        member.wait_until("it serves", Member::serves);
+        member.wait_until("the member serves clients", Member::serves);
         member
     }
 
-    /// Starts a cluster of two, which has a quorum only while both live.
+    /// Starts a two-member cluster, which has a quorum only while both members run.
     pub fn start_pair(further: &[(&str, &str)]) -> [Member; 2] {
         let first = free_ports(2 * PORTS);
         let members = [1, 2].map(|id| Member::founder_of_two(id, first, further));
         for member in &members {
-            member.wait_until("it serves", Member::serves);
+            member.wait_until("the member serves clients", Member::serves);
         }
         members
     }
 
-    /// Starts a cluster of two that may never serve.
+    /// Starts a two-member cluster without waiting for it to serve clients.
     pub fn start_ill_pair(further: &[(&str, &str)]) -> [Member; 2] {
         let first = free_ports(2 * PORTS);
         [1, 2].map(|id| Member::founder_of_two(id, first, further))
     }
 
-    /// Starts one founder of two, which waits for the other.
+    /// Starts the first of two initial members, which then waits for the second.
     pub fn start_half_a_pair() -> Member {
         let member = Member::founder_of_two(1, free_ports(2 * PORTS), &[]);
-        member.wait_until("it answers", |member| member.word("ruok") == "imok");
+        member.wait_until("the member responds", |member| member.word("ruok") == "imok");
         member
     }
 
-    /// Starts whom half a pair waits for.
+    /// Starts the second initial member for [`Member::start_half_a_pair`].
     pub fn start_other_half(&self) -> Member {
         Member::founder_of_two(2, self.client_door(), &[])
     }
 
-    /// Starts a server as ZooKeeper's handbook says: its file names those that run, and itself.
+    /// Starts a joining member as ZooKeeper's manual describes: its configuration lists the running members
+    /// and itself.
     pub fn start_newcomer(id: u16, running: &[&Member]) -> Member {
         let first = free_ports(PORTS);
         let doors = running.iter().map(|member| member.client_door()).chain([first]);
@@ -90,7 +91,7 @@ impl Member {
         let founder = |(id, port): (usize, u16)| format!("{id}=127.0.0.1:{}/127.0.0.1:{port}", port + 1);
         let founders: Vec<String> = ids.zip(doors).map(founder).collect();
         let member = Member::spawn(id, first, &[("--initial-cluster", &founders.join(","))]);
-        member.wait_until("it answers", |member| member.word("ruok") == "imok");
+        member.wait_until("the member responds", |member| member.word("ruok") == "imok");
         member
     }
 
@@ -105,7 +106,8 @@ impl Member {
         Member::spawn(id, first + (id - 1) * PORTS, &further)
     }
 
-    /// Serves, and has published its membership: all later transactions are the test's.
+    /// Returns whether the member serves clients and has published its membership. All later transactions are
+    /// the test's.
     fn serves(&self) -> bool {
         let answer = self.word("srvr");
         answer.contains("Mode: ") && !answer.contains("Zxid: 0x0\n")
@@ -116,7 +118,7 @@ impl Member {
     }
 
     fn spawn_by(mut command: Command, id: u16, first: u16, further: &[(&str, &str)]) -> Member {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a temporary directory");
         command.args(["serve", "--member-id", &id.to_string(), "--data-dir"]).arg(data.path().join("data"));
         let flags = ["--client-listen", "--peer-listen", "--http-listen", "--zookeeper-listen"];
         for (flag, port) in flags.iter().zip(first..) {
@@ -127,54 +129,55 @@ impl Member {
             command.args([flag, value.as_str()]);
         }
         let child = command.stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::null()).spawn();
-        Member { door: first + 3, child: child.expect("starts"), _data: data }
+        Member { door: first + 3, child: child.expect("the process starts"), _data: data }
     }
 
-    /// Where its gRPC clients connect.
+    /// Returns the port for gRPC clients.
     pub fn client_door(&self) -> u16 {
         self.door - 3
     }
 
-    /// The memory that it has now beside its program, in MiB.
+    /// Returns the process's resident anonymous memory, in MiB.
     pub fn resident_mib(&self) -> usize {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).expect("it runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("it has memory");
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
+            .expect("the process is running");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("an RssAnon line");
         line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") / 1024
     }
 
-    /// Sends its process a signal: STOP, CONT, TERM.
+    /// Sends the process a signal, such as `STOP`, `CONT` or `TERM`.
     pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args(["-s", name, &self.child.id().to_string()]).status();
-        assert!(sent.expect("there is kill").success());
+        assert!(sent.expect("kill is installed").success());
     }
 
-    /// Waits until its process has ended: with which code, if no signal ended it.
+    /// Waits for the process to exit. Returns its exit code, or `None` if a signal killed it.
     pub fn ended(mut self) -> Option<i32> {
         let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("our child") {
                 return status.code();
             }
-            assert!(started.elapsed() < PATIENCE, "not in {PATIENCE:?}: it ends");
+            assert!(started.elapsed() < PATIENCE, "the process did not exit within {PATIENCE:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Where its clients connect with TLS, if it was told `TLS_PORT`.
+    /// Returns the port that replaces the placeholder `TLS_PORT` in the member's flags.
     pub fn tls_door(&self) -> u16 {
         self.door + 1
     }
 
-    /// Waits until something holds.
+    /// Polls until `holds` returns true. Panics after [`PATIENCE`].
     pub fn wait_until(&self, what: &str, holds: impl Fn(&Member) -> bool) {
         let started = Instant::now();
         while !holds(self) {
-            assert!(started.elapsed() < PATIENCE, "not in {PATIENCE:?}: {what}");
+            assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
-    /// Asks a four-letter word; blank if nobody answers.
+    /// Sends a four-letter command. Returns the response, or an empty string if the connection fails.
     pub fn word(&self, word: &str) -> String {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.door)) else { return String::new() };
         stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
@@ -183,7 +186,8 @@ impl Member {
         asked.map(|_| answer).unwrap_or_default()
     }
 
-    /// Asks for a page of its HTTP port; blank if nobody answers.
+    /// Sends a GET request to the HTTP port. Returns the raw response, or an empty string if the connection
+    /// fails.
     pub fn page(&self, path: &str) -> String {
         let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.door - 1)) else { return String::new() };
         stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
@@ -193,16 +197,16 @@ impl Member {
         asked.map(|_| answer).unwrap_or_default()
     }
 
-    /// A bare connection.
+    /// Connects to the ZooKeeper port without a handshake.
     pub fn connect(&self) -> Wire {
-        let stream = TcpStream::connect(("127.0.0.1", self.door)).expect("the door is open");
+        let stream = TcpStream::connect(("127.0.0.1", self.door)).expect("the port is open");
         stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
         stream.set_nodelay(true).expect("a live socket");
         Wire::over(stream)
     }
 
-    /// A connection with a new session. Like any client it comes again if it is turned away: on a busy
-    /// machine a quorum may not answer for a while.
+    /// Connects and opens a new session. Retries if rejected, as a real client does, because on a busy
+    /// machine the quorum may be unavailable for a while.
     pub fn session(&self) -> (Wire, Session) {
         let started = Instant::now();
         while started.elapsed() < PATIENCE {
@@ -212,14 +216,14 @@ impl Member {
                 return (wire, session);
             }
         }
-        panic!("not in {PATIENCE:?}: a welcome");
+        panic!("cannot open a session within {PATIENCE:?}");
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
         self.child.kill().expect("SIGKILL");
-        self.child.wait().expect("ends");
+        self.child.wait().expect("the process exits");
     }
 }
 
@@ -242,65 +246,66 @@ pub fn is_isolated(test: &str) -> bool {
         return false;
     }
     let this = std::env::current_exe().expect("a test has a program");
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let mut command = isolated(&this);
     command.env("TMPDIR", folder.path()).args(["--exact", test, "--nocapture"]);
     let status = command.status();
-    assert!(status.expect("it starts").success(), "{test} has failed in its own process");
+    assert!(status.expect("the process starts").success(), "{test} has failed in its own process");
     false
 }
 
 /// Runs a command, which must succeed.
 pub fn run(program: &str, arguments: &[&str]) {
-    let status = Command::new(program).args(arguments).status().expect("it starts");
+    let status = Command::new(program).args(arguments).status().expect("the process starts");
     assert!(status.success(), "{program} {arguments:?}");
 }
 
-/// A session as a client knows it; the default asks for a new one.
+/// The client's view of a ZooKeeper session. The default value requests a new session.
 #[derive(Clone, Debug, Default)]
 pub struct Session {
-    /// Its id.
+    /// The session id, or 0 for a new session.
     pub id: i64,
-    /// Its password.
+    /// The password that resumes the session.
     pub password: Vec<u8>,
-    /// The last transaction seen.
+    /// The last zxid that the client has seen.
     pub zxid: i64,
-    /// Granted.
+    /// The session timeout that the member granted.
     pub timeout_ms: i32,
-    /// Whether a member without a quorum would do, or does.
+    /// In a request, whether the client accepts read-only mode. In a response, whether the session is
+    /// read-only.
     pub read_only: bool,
 }
 
-/// A frame that came in.
+/// A response or watch event received from the member.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// −1 for an event.
+    /// The request's xid, or -1 for a watch event.
     pub xid: i32,
-    /// The last transaction.
+    /// The zxid in the reply header.
     pub zxid: i64,
-    /// 0, or why not.
+    /// The ZooKeeper error code, or 0 on success.
     pub error: i32,
-    /// The record.
+    /// The encoded record after the header.
     pub body: Vec<u8>,
 }
 
-/// One connection, bare or inside TLS.
+/// A ZooKeeper protocol connection, in plaintext or over TLS.
 pub struct Wire {
     stream: Box<dyn Stream>,
 }
 
-/// What bytes go through.
+/// A byte stream that can carry a [`Wire`].
 pub trait Stream: Read + Write + Send {}
 
 impl<S: Read + Write + Send> Stream for S {}
 
 impl Wire {
-    /// Over this stream.
+    /// Wraps an established stream.
     pub fn over(stream: impl Stream + 'static) -> Wire {
         Wire { stream: Box::new(stream) }
     }
 
-    /// Opens or resumes a session; `None` if the connection was ended instead.
+    /// Opens or resumes a session. Returns `None` if the member closes the connection instead.
     pub fn greet(&mut self, known: &Session) -> Option<Session> {
         let mut record = Vec::new();
         record.extend(0_i32.to_be_bytes());
@@ -318,14 +323,14 @@ impl Wire {
         Some(Session { id: number(8), password, zxid: 0, timeout_ms, read_only: welcome[36] != 0 })
     }
 
-    /// Sends a record in its frame.
+    /// Sends a record with its length prefix.
     pub fn send(&mut self, record: &[u8]) {
         self.send_raw(&framed(record));
     }
 
-    /// Sends bytes as they are.
+    /// Sends bytes without framing.
     pub fn send_raw(&mut self, bytes: &[u8]) {
-        // The member may have closed the connection: the reads show it.
+        // Ignore write errors: if the member closed the connection, the next read detects it.
         let _ = self.stream.write_all(bytes);
     }
 
@@ -334,7 +339,7 @@ impl Wire {
         self.send_raw(&request(xid, code, body));
     }
 
-    /// The next answer or event; `None` at the end.
+    /// Returns the next response or event, or `None` if the connection is closed.
     pub fn receive(&mut self) -> Option<Frame> {
         let frame = self.frame()?;
         assert!(frame.len() >= 16, "a reply has a header: {frame:?}");
@@ -343,15 +348,15 @@ impl Wire {
         Some(Frame { xid: int(0), zxid, error: int(12), body: frame[16..].to_vec() })
     }
 
-    /// Asks a four-letter word.
+    /// Sends a four-letter command and returns the response.
     pub fn word(mut self, word: &str) -> String {
         self.send_raw(word.as_bytes());
         let mut answer = String::new();
-        self.stream.read_to_string(&mut answer).expect("an answer");
+        self.stream.read_to_string(&mut answer).expect("a response");
         answer
     }
 
-    /// Nothing but the end of the connection comes.
+    /// Asserts that the member closes the connection without sending another frame.
     pub fn expect_end(&mut self) {
         assert_eq!(self.receive(), None);
     }
@@ -368,9 +373,9 @@ impl Wire {
         use std::io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
         match self.stream.read_exact(bytes) {
             Ok(()) => Some(()),
-            // rustls reports an alert, with which the other side ends TLS, as invalid data.
+            // rustls reports a fatal TLS alert from the peer as `InvalidData`.
             Err(error) if matches!(error.kind(), UnexpectedEof | ConnectionReset | InvalidData) => None,
-            Err(error) => panic!("nothing came: {error}"),
+            Err(error) => panic!("cannot read from the member: {error}"),
         }
     }
 }
@@ -381,7 +386,7 @@ fn framed(record: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A request in its frame.
+/// Encodes a request with its length prefix and header.
 pub fn request(xid: i32, code: i32, body: &[u8]) -> Vec<u8> {
     let mut record = xid.to_be_bytes().to_vec();
     record.extend(code.to_be_bytes());
@@ -389,7 +394,7 @@ pub fn request(xid: i32, code: i32, body: &[u8]) -> Vec<u8> {
     framed(&record)
 }
 
-/// Puts a buffer or a string.
+/// Appends a length-prefixed Jute buffer or string. `None` is encoded as length -1.
 pub fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     match bytes {
         None => out.extend((-1_i32).to_be_bytes()),
@@ -400,7 +405,7 @@ pub fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     }
 }
 
-/// The record of a plain create, open to all.
+/// Encodes the body of a create request with an open ACL.
 pub fn create(path: &str, data: &[u8], flags: i32) -> Vec<u8> {
     let mut record = Vec::new();
     put_bytes(&mut record, Some(path.as_bytes()));
@@ -413,7 +418,7 @@ pub fn create(path: &str, data: &[u8], flags: i32) -> Vec<u8> {
     record
 }
 
-/// The record of a read, with or without a watch.
+/// Encodes the body of a read request, with or without a watch.
 pub fn read(path: &str, watch: bool) -> Vec<u8> {
     let mut record = Vec::new();
     put_bytes(&mut record, Some(path.as_bytes()));
@@ -421,7 +426,7 @@ pub fn read(path: &str, watch: bool) -> Vec<u8> {
     record
 }
 
-/// The record of a set, of any version.
+/// Encodes the body of a setData request that matches any version.
 pub fn set(path: &str, data: &[u8]) -> Vec<u8> {
     let mut record = Vec::new();
     put_bytes(&mut record, Some(path.as_bytes()));
@@ -430,7 +435,7 @@ pub fn set(path: &str, data: &[u8]) -> Vec<u8> {
     record
 }
 
-/// Whether these bytes contain a part.
+/// Returns whether `bytes` contains `part`.
 pub fn has(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }

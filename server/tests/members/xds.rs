@@ -1,4 +1,4 @@
-//! The xDS protocol's rules, as clients rely on them, over a bare stream.
+//! Tests the xDS protocol behaviour that clients rely on, using raw ADS streams.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use tonic::{Code, Streaming};
 
 use crate::ports::free_port;
 
-/// The longest that a test waits for anything.
+/// The upper bound on any wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Nothing comes in this time.
+/// How long a test waits to confirm that no response arrives.
 const SILENCE: Duration = Duration::from_millis(200);
 
 const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
@@ -41,7 +41,7 @@ struct Member {
 }
 
 async fn start() -> Member {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let port = free_port();
     let settings = Settings {
         member_id: Some(1),
@@ -52,14 +52,14 @@ async fn start() -> Member {
         disk_reserve_mb: Some(1),
         ..Settings::default()
     };
-    let config = settings.into_config().expect("complete");
+    let config = settings.into_config().expect("valid settings");
     let (ready, is_ready) = oneshot::channel();
     let (stop, stopped) = oneshot::channel::<()>();
     let running = tokio::spawn(async move {
         let stopped = async { drop(stopped.await) };
-        serve(config, Environment::system(), stopped, ready).await.expect("it runs");
+        serve(config, Environment::system(), stopped, ready).await.expect("the member runs without error");
     });
-    timeout(PATIENCE, is_ready).await.expect("in time").expect("it is ready");
+    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
     let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a URL").connect_lazy();
     Member { channel, _stop: stop, _running: running, _folder: folder }
 }
@@ -81,7 +81,7 @@ impl Member {
     }
 }
 
-/// A client with one stream.
+/// An xDS client with one stream.
 struct Client<Q, A> {
     requests: mpsc::Sender<Q>,
     answers: Streaming<A>,
@@ -89,19 +89,19 @@ struct Client<Q, A> {
 
 impl<Q: std::fmt::Debug, A: Message + Default + std::fmt::Debug> Client<Q, A> {
     async fn say(&self, request: Q) {
-        self.requests.send(request).await.expect("the stream lives");
+        self.requests.send(request).await.expect("the stream is open");
     }
 
     async fn hear(&mut self) -> A {
         timeout(PATIENCE, self.answers.message())
             .await
-            .expect("in time")
+            .expect("no timeout")
             .expect("no error")
-            .expect("an answer")
+            .expect("a response")
     }
 
     async fn hears_nothing(&mut self) {
-        timeout(SILENCE, self.answers.message()).await.expect_err("nothing is new");
+        timeout(SILENCE, self.answers.message()).await.expect_err("no response is due");
     }
 }
 
@@ -143,16 +143,12 @@ async fn every_name_has_an_answer_and_changes_come_unasked() {
     member.register("orders", "o-1", "10.0.0.1").await;
     let mut client = Client::whole(&member).await;
 
-    // A type that nobody here knows, and names that no service can have.
+    // Request an unknown resource type, then an invalid service name.
     client.say(ask("type.googleapis.com/other", &["x"])).await;
     let unknown = client.hear().await;
     assert_eq!((unknown.type_url.as_str(), unknown.resources.len()), ("type.googleapis.com/other", 0));
     client.say(ask(LISTENER, &["orders", "nobody:80", "No Service"])).await;
-    assert_eq!(
-        client.hear().await.resources.len(),
-        2,
-        "a service that nobody registered is empty, not missing"
-    );
+    assert_eq!(client.hear().await.resources.len(), 2, "an unregistered service is empty, not missing");
 
     client.say(ask(ENDPOINTS, &["orders", "nobody"])).await;
     let first = client.hear().await;
@@ -170,7 +166,7 @@ async fn every_name_has_an_answer_and_changes_come_unasked() {
         "only what changed"
     );
 
-    // What it says of an answer that is out of date counts no more.
+    // A request with a stale nonce is ignored.
     let late = DiscoveryRequest { response_nonce: first.nonce, ..ask(ENDPOINTS, &[]) };
     client.say(late).await;
     member.deregister("orders", "o-2").await;
@@ -229,7 +225,8 @@ async fn who_asks_for_too_much_is_told_the_limit() {
     let mut client = Client::whole(&member).await;
     let resource_names = (0..20_001).map(|number| format!("s-{number}")).collect();
     client.say(DiscoveryRequest { resource_names, ..ask(ENDPOINTS, &[]) }).await;
-    let refused = timeout(PATIENCE, client.answers.message()).await.expect("in time").expect_err("too many");
+    let refused =
+        timeout(PATIENCE, client.answers.message()).await.expect("no timeout").expect_err("too many");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     assert!(refused.message().contains("20000"), "{refused:?}");
 }

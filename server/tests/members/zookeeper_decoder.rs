@@ -1,5 +1,5 @@
-//! The ZooKeeper decoder with random and mutated frames: it never panics, and the result is never larger than
-//! the frame allows.
+//! Fuzzes the ZooKeeper decoder with random and mutated frames. It must never panic, or produce a result that
+//! is larger than its input allows.
 //!
 //! `FUZZ_SECONDS=600 cargo test --release -p quorate-server --test members zookeeper_decoder -- --nocapture` runs for
 //! ten minutes (`FUZZ_FRAMES` sets a number of frames). `FUZZ_SEED` sets the seed.
@@ -14,9 +14,9 @@ use quorate_frontends::zookeeper::requests::{self, Asked};
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::ConnectRequest;
 
-/// Frames of one run of the gate.
+/// The default number of frames per test.
 const FRAMES: u64 = 300_000;
-/// Every operation of the protocol, and some that are none.
+/// All opcodes of the protocol, and some invalid ones.
 const CODES: [i32; 30] = [
     1,
     2,
@@ -50,7 +50,7 @@ const CODES: [i32; 30] = [
     i32::MIN,
 ];
 
-/// A small generator: the same seed, the same frames.
+/// A deterministic xorshift generator, so that a seed reproduces the same frames.
 struct Random(u64);
 
 impl Random {
@@ -65,7 +65,7 @@ impl Random {
         (self.next() % end.max(1) as u64) as usize
     }
 
-    /// A number that decoders stumble over more often than over others.
+    /// Returns a length chosen from boundary values that often expose decoder bugs.
     fn length(&mut self) -> i32 {
         let chosen = [0, 1, 2, 4, 16, 255, -1, -2, 0x7fff_ffff, i32::MIN, 0x10_0000, 12, 31];
         chosen[self.below(chosen.len())]
@@ -78,7 +78,7 @@ impl Random {
         out.extend(text);
     }
 
-    /// A record made of what records are made of.
+    /// Returns a random sequence of well-formed Jute fields.
     fn record(&mut self) -> Vec<u8> {
         let mut out = Vec::new();
         for _ in 0..self.below(12) {
@@ -123,7 +123,7 @@ impl Random {
     }
 }
 
-/// Bytes of names and data that a request holds, and how many parts it has.
+/// Returns a lower bound on the encoded size of a request, from its names, data and number of parts.
 fn size(asked: &Asked) -> usize {
     match asked {
         Asked::Write(Operation::Multi(operations)) => operations.len(),
@@ -137,7 +137,7 @@ fn size(asked: &Asked) -> usize {
     }
 }
 
-/// How long a run goes on.
+/// Limits a fuzz run by frame count or by deadline.
 struct Course {
     frames: u64,
     until: Option<Instant>,
@@ -202,7 +202,7 @@ fn no_stream_of_bytes_breaks_the_frames() {
         whole += taken.len() as u64;
         assert!(is_mutated || taken == wanted, "random state {state:#x}: {taken:?} of {wanted:?}");
     }
-    assert!(whole > 0 && refused > 0, "{whole} frames, {refused} refusals");
+    assert!(whole > 0 && refused > 0, "{whole} frames, {refused} rejections");
 }
 
 #[test]
@@ -227,7 +227,7 @@ fn no_frame_breaks_the_decoder() {
             Err(_) => panic!("operation {code}, random state {state:#x}, record {frame:?}"),
         }
     }
-    // Frames that are all refused would prove little.
+    // The test would prove little if the decoder rejected almost every frame.
     let frames = course.done;
     assert!(understood > frames / 20, "only {understood} of {frames} frames were understood");
     println!("{frames} frames, {understood} of them understood");

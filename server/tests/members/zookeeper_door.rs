@@ -1,7 +1,5 @@
-//! The ZooKeeper protocol over a bare socket: handshake, replies and events in order, a session that moves to
-//! another connection, four-letter words, and invalid frames.
-
-// Others use more of it.
+//! Tests the ZooKeeper protocol over a raw socket: the handshake, the order of replies and events, resuming a
+//! session on another connection, four-letter commands and invalid frames.
 
 use std::thread::scope;
 
@@ -24,41 +22,41 @@ fn a_client_lives_through_a_day() {
     assert_eq!(member.word("isro"), "rw");
     assert!(member.word("envi").contains("zookeeper.version=3.9"));
 
-    // Pipelined requests are answered in order, each with what the earlier ones did.
+    // Pipelined requests get responses in order, and each sees the effects of the earlier ones.
     let (mut first, known) = member.session();
     assert_eq!(known.timeout_ms, 10_000);
     first.ask(1, CREATE, &create("/day", b"one", 0));
     first.ask(2, GET_DATA, &read("/day", true));
     first.ask(3, EXISTS, &read("/later", true));
-    let created = first.receive().expect("an answer");
+    let created = first.receive().expect("a response");
     assert_eq!((created.xid, created.error, &created.body[4..]), (1, 0, &b"/day"[..]));
-    let got = first.receive().expect("an answer");
+    let got = first.receive().expect("a response");
     assert_eq!((got.xid, got.error, &got.body[4..7]), (2, 0, &b"one"[..]));
     assert_eq!(got.zxid, created.zxid);
-    let missing = first.receive().expect("an answer");
+    let missing = first.receive().expect("a response");
     assert_eq!((missing.xid, missing.error), (3, -101));
 
-    // An event comes before any answer that shows the change.
+    // A watch event arrives before any response that reflects the change.
     let (mut second, _) = member.session();
     second.ask(1, SET_DATA, &set("/day", b"two"));
-    assert_eq!(second.receive().expect("an answer").error, 0);
+    assert_eq!(second.receive().expect("a response").error, 0);
     first.ask(4, GET_DATA, &read("/day", false));
     let event = first.receive().expect("an event");
     assert_eq!(
         (event.xid, event.body[..4].to_vec(), &event.body[12..]),
         (-1, vec![0, 0, 0, 3], &b"/day"[..])
     );
-    let got = first.receive().expect("an answer");
+    let got = first.receive().expect("a response");
     assert_eq!((got.xid, &got.body[4..7]), (4, &b"two"[..]));
     assert_eq!(event.zxid, got.zxid);
 
-    // The session moves to another connection; the older one ends, and a watch left again fires.
+    // Resuming the session on another connection closes the old one, and a re-registered watch fires.
     let mut moved = member.connect();
-    let resumed = moved.greet(&Session { zxid: got.zxid, ..known.clone() }).expect("a welcome");
+    let resumed = moved.greet(&Session { zxid: got.zxid, ..known.clone() }).expect("a connect response");
     assert_eq!((resumed.id, &resumed.password), (known.id, &known.password));
     first.expect_end();
     second.ask(2, CREATE, &create("/later", b"", 0));
-    assert_eq!(second.receive().expect("an answer").error, 0);
+    assert_eq!(second.receive().expect("a response").error, 0);
     let mut watches = got.zxid.to_be_bytes().to_vec();
     watches.extend([0, 0, 0, 0, 0, 0, 0, 1]);
     put_bytes(&mut watches, Some(b"/later"));
@@ -66,22 +64,23 @@ fn a_client_lives_through_a_day() {
     moved.ask(-8, SET_WATCHES, &watches);
     let event = moved.receive().expect("an event");
     assert_eq!((event.xid, event.zxid, event.body[..4].to_vec()), (-1, -1, vec![0, 0, 0, 1]));
-    assert_eq!(moved.receive().expect("an answer").xid, -8);
+    assert_eq!(moved.receive().expect("a response").xid, -8);
     moved.ask(-2, PING, &[]);
-    assert_eq!(moved.receive().expect("an answer").xid, -2);
+    assert_eq!(moved.receive().expect("a response").xid, -2);
 
-    // A wrong password is told as an expired session, and so is a session that has ended.
+    // A wrong password and a closed session are both reported as an expired session.
     let mut stranger = member.connect();
-    let refused = stranger.greet(&Session { password: vec![1; 16], ..known.clone() }).expect("a welcome");
+    let refused =
+        stranger.greet(&Session { password: vec![1; 16], ..known.clone() }).expect("a connect response");
     assert_eq!((refused.id, refused.timeout_ms), (0, 0));
     stranger.expect_end();
     moved.ask(5, CLOSE_SESSION, &[]);
-    assert_eq!(moved.receive().expect("an answer").xid, 5);
+    assert_eq!(moved.receive().expect("a response").xid, 5);
     moved.expect_end();
     let mut late = member.connect();
-    assert_eq!(late.greet(&known).expect("a welcome").id, 0);
+    assert_eq!(late.greet(&known).expect("a connect response").id, 0);
 
-    // Whoever has seen more than this member is let in by none.
+    // A client that has seen a later zxid than this member is rejected.
     let mut ahead = member.connect();
     assert!(ahead.greet(&Session { zxid: i64::MAX, ..Session::default() }).is_none());
 
@@ -95,7 +94,7 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
 
-    // Lengths that are none, before and after the greeting.
+    // Invalid frame lengths close the connection, both before and after the handshake.
     for bytes in [[0xff, 0xff, 0xff, 0xff], [0x00, 0x10, 0x00, 0x00], [0x7f, 0xff, 0xff, 0xff]] {
         let mut wire = member.connect();
         wire.send_raw(&bytes);
@@ -104,56 +103,56 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
         wire.send_raw(&bytes);
         wire.expect_end();
     }
-    // A greeting cut short, or of nothing.
+    // An empty, truncated or garbage handshake closes the connection.
     for greeting in [&[][..], &[0; 12], &[0xff; 27]] {
         let mut wire = member.connect();
         wire.send(greeting);
         wire.expect_end();
     }
-    // An operation that is none is answered, then the connection ends; so is a check on its own.
+    // An unknown opcode, or a check outside a multi, gets an error response, and then the connection closes.
     for code in [99, CHECK, i32::MIN] {
         let (mut wire, _) = member.session();
         wire.ask(7, code, &read("/", false));
-        let answer = wire.receive().expect("an answer");
+        let answer = wire.receive().expect("a response");
         assert_eq!((answer.xid, answer.error), (7, -6), "{code}");
         wire.expect_end();
     }
-    // A credential that proves nothing is answered, then the connection ends.
+    // A credential with an unknown scheme gets an error response, and then the connection closes.
     let (mut wire, _) = member.session();
     let mut credential = vec![0; 4];
     put_bytes(&mut credential, Some(b"nobody"));
     put_bytes(&mut credential, Some(b"x"));
     wire.ask(-4, AUTH, &credential);
-    let answer = wire.receive().expect("an answer");
+    let answer = wire.receive().expect("a response");
     assert_eq!((answer.xid, answer.zxid, answer.error), (-4, 0, -115));
     wire.expect_end();
-    // A frame without a whole header ends it without a word.
+    // A frame with an incomplete header closes the connection without a response.
     let (mut wire, _) = member.session();
     wire.send(&[0, 0, 0, 1]);
     wire.expect_end();
 
-    // Records cut anywhere are refused one by one, and the connection goes on.
+    // Each truncated record gets an error response, and the connection stays open.
     let record = create("/cut", b"data", 0);
     for length in 0..record.len() {
         witness.ask(length as i32, CREATE, &record[..length]);
     }
     for length in 0..record.len() {
-        let answer = witness.receive().expect("an answer");
+        let answer = witness.receive().expect("a response");
         assert_eq!((answer.xid, answer.error), (length as i32, -5));
     }
-    // Lengths inside a record beyond its end, and a vector that claims to be endless.
+    // Field and vector lengths that exceed the record also get an error response.
     for length in [i32::MAX, 1 << 20, -2] {
         let mut record = length.to_be_bytes().to_vec();
         record.extend(b"/x");
         witness.ask(1, EXISTS, &record);
-        assert_eq!(witness.receive().expect("an answer").error, -5);
+        assert_eq!(witness.receive().expect("a response").error, -5);
     }
     let mut endless = [0_u8; 8].to_vec();
     endless.extend([0x7f, 0xff, 0xff, 0xff]);
     witness.ask(-8, SET_WATCHES, &endless);
-    assert_eq!(witness.receive().expect("an answer").error, -5);
+    assert_eq!(witness.receive().expect("a response").error, -5);
 
-    // The largest frame that is allowed, on many connections at once.
+    // Frames close to the size limit work on many connections at once.
     scope(|scope| {
         for index in 0..8 {
             let member = &member;
@@ -161,17 +160,17 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
                 let (mut wire, _) = member.session();
                 let path = format!("/large-{index}");
                 wire.ask(1, CREATE, &create(&path, &vec![0; 1_000_000], 0));
-                assert_eq!(wire.receive().expect("an answer").error, 0);
+                assert_eq!(wire.receive().expect("a response").error, 0);
                 wire.ask(2, GET_DATA, &read(&path, false));
-                assert!(wire.receive().expect("an answer").body.len() > 1_000_000);
+                assert!(wire.receive().expect("a response").body.len() > 1_000_000);
             });
         }
     });
     witness.ask(1, EXISTS, &read("/large-7", false));
-    assert_eq!(witness.receive().expect("an answer").error, 0);
+    assert_eq!(witness.receive().expect("a response").error, 0);
 }
 
-/// An authentication in its frame.
+/// Encodes a framed auth request.
 fn auth(scheme: &str, credential: &str) -> Vec<u8> {
     let mut record = (-4_i32).to_be_bytes().to_vec();
     record.extend(AUTH.to_be_bytes());
@@ -193,28 +192,28 @@ fn what_comes_behind_a_false_credential_is_not_taken() {
     segment.extend([0, 0, 0, 1, 0, 0, 0, 1]);
     segment.extend(&record);
     wire.send_raw(&segment);
-    assert_eq!(wire.receive().expect("an answer").error, -115);
+    assert_eq!(wire.receive().expect("a response").error, -115);
     wire.expect_end();
-    // The session goes on elsewhere.
+    // The session can still be resumed on another connection.
     let mut moved = member.connect();
-    assert_eq!(moved.greet(&known).expect("a welcome").id, known.id);
+    assert_eq!(moved.greet(&known).expect("a connect response").id, known.id);
     moved.ask(1, EXISTS, &read("/behind", false));
-    assert_eq!(moved.receive().expect("an answer").error, -101);
+    assert_eq!(moved.receive().expect("a response").error, -101);
 }
 
 #[test]
 fn identities_of_a_connection_have_a_limit() {
     let member = Member::start(&[]);
     let (mut wire, _) = member.session();
-    // One of 64 is the address; what is known already counts once.
+    // The client's IP address counts as one of the 64 identities, and a repeated identity counts once.
     for number in 0..63 {
         for _ in 0..2 {
             wire.send_raw(&auth("digest", &format!("user-{number}:x")));
-            assert_eq!(wire.receive().expect("an answer").error, 0, "{number}");
+            assert_eq!(wire.receive().expect("a response").error, 0, "{number}");
         }
     }
     wire.send_raw(&auth("digest", "another:x"));
-    assert_eq!(wire.receive().expect("an answer").error, -115);
+    assert_eq!(wire.receive().expect("a response").error, -115);
     wire.expect_end();
 }
 
@@ -226,7 +225,7 @@ fn an_id_that_is_null_is_an_empty_one() {
     put_bytes(&mut credential, Some(b"digest"));
     put_bytes(&mut credential, Some(b"ann:secret"));
     wire.ask(-4, AUTH, &credential);
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
     let mut record = Vec::new();
     put_bytes(&mut record, Some(b"/hers"));
     put_bytes(&mut record, None);
@@ -235,10 +234,10 @@ fn an_id_that_is_null_is_an_empty_one() {
     put_bytes(&mut record, None);
     record.extend([0; 4]);
     wire.ask(1, CREATE, &record);
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
     let (mut other, _) = member.session();
     other.ask(1, GET_DATA, &read("/hers", false));
-    assert_eq!(other.receive().expect("an answer").error, -102);
+    assert_eq!(other.receive().expect("a response").error, -102);
 }
 
 #[test]
@@ -249,7 +248,7 @@ fn a_credential_without_a_colon_is_a_user() {
     put_bytes(&mut credential, Some(b"ann"));
     let (mut hers, _) = member.session();
     hers.ask(-4, AUTH, &credential);
-    assert_eq!(hers.receive().expect("an answer").error, 0);
+    assert_eq!(hers.receive().expect("a response").error, 0);
     let mut record = Vec::new();
     put_bytes(&mut record, Some(b"/hers"));
     put_bytes(&mut record, Some(b"data"));
@@ -258,14 +257,14 @@ fn a_credential_without_a_colon_is_a_user() {
     put_bytes(&mut record, Some(b""));
     record.extend([0; 4]);
     hers.ask(1, CREATE, &record);
-    assert_eq!(hers.receive().expect("an answer").error, 0);
+    assert_eq!(hers.receive().expect("a response").error, 0);
     let (mut another, _) = member.session();
     another.ask(1, GET_DATA, &read("/hers", false));
-    assert_eq!(another.receive().expect("an answer").error, -102);
+    assert_eq!(another.receive().expect("a response").error, -102);
     another.ask(-4, AUTH, &credential);
-    assert_eq!(another.receive().expect("an answer").error, 0);
+    assert_eq!(another.receive().expect("a response").error, 0);
     another.ask(2, GET_DATA, &read("/hers", false));
-    assert_eq!(another.receive().expect("an answer").error, 0);
+    assert_eq!(another.receive().expect("a response").error, 0);
 }
 
 #[test]
@@ -274,7 +273,7 @@ fn connections_from_one_address_have_a_limit() {
     let held: Vec<_> = (0..3).map(|_| member.session()).collect();
     member.connect().expect_end();
     drop(held);
-    // Their places are free as soon as the member has noticed.
+    // New connections are accepted again once the member notices that the old ones closed.
     let started = std::time::Instant::now();
     while member.word("ruok").is_empty() {
         assert!(started.elapsed() < crate::support::PATIENCE);
@@ -285,7 +284,7 @@ fn connections_from_one_address_have_a_limit() {
 fn a_client_of_another_cluster_hears_that_its_session_has_ended_and_begins_anew() {
     let member = Member::start(&[]);
     let beyond = Session { id: 0x1234_5678, zxid: 1 << 40, ..Session::default() };
-    let answer = member.connect().greet(&beyond).expect("an answer");
+    let answer = member.connect().greet(&beyond).expect("a response");
     assert_eq!(answer.id, 0, "expired");
-    assert_ne!(member.connect().greet(&Session::default()).expect("a welcome").id, 0);
+    assert_ne!(member.connect().greet(&Session::default()).expect("a connect response").id, 0);
 }

@@ -1,5 +1,5 @@
-//! Clients that overload the ZooKeeper port: they read nothing, send nothing, send byte by byte, or watch
-//! everything. Each meets a limit, and other clients are not affected.
+//! Tests clients that overload the ZooKeeper port by reading nothing, sending nothing, sending byte by byte
+//! or watching everything. Each hits a limit, and other clients are not affected.
 
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
@@ -14,24 +14,24 @@ const GET_DATA: i32 = 4;
 const MULTI_READ: i32 = 22;
 const SET_WATCHES: i32 = 101;
 const ADD_WATCH: i32 = 106;
-/// Watches that a connection may leave.
+/// The maximum number of watches per connection.
 const WATCHES_MAX: i32 = 100_000;
 const RECURSIVE: i32 = 1;
 const SEQUENTIAL: i32 = 2;
 
-/// A socket and a session on it.
+/// Opens a session, and returns its raw socket as well as the [`Wire`].
 fn bare_session(member: &Member) -> (TcpStream, Wire) {
-    let stream = TcpStream::connect(("127.0.0.1", member.door)).expect("the door is open");
+    let stream = TcpStream::connect(("127.0.0.1", member.door)).expect("the port is open");
     stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
     stream.set_write_timeout(Some(PATIENCE)).expect("a live socket");
     let mut wire = Wire::over(stream.try_clone().expect("a live socket"));
-    wire.greet(&Session::default()).expect("a welcome");
+    wire.greet(&Session::default()).expect("a connect response");
     (stream, wire)
 }
 
-/// Sends this again and again until the member ends the connection.
+/// Sends `frames` repeatedly until the member closes the connection.
 fn send_until_cut(mut stream: TcpStream, frames: &[u8]) {
-    // A queue of 64 MiB has to fill.
+    // Allow extra time, because a 64 MiB queue has to fill up first.
     let started = Instant::now();
     while started.elapsed() < PATIENCE * 4 {
         match stream.write_all(frames) {
@@ -39,10 +39,10 @@ fn send_until_cut(mut stream: TcpStream, frames: &[u8]) {
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {
                 return;
             }
-            Err(error) => panic!("neither read nor cut: {error}"),
+            Err(error) => panic!("the member neither read the data nor closed the connection: {error}"),
         }
     }
-    panic!("the door serves a client that reads nothing");
+    panic!("the member did not disconnect a client that reads nothing");
 }
 
 fn add_watch(path: &str, mode: i32) -> Vec<u8> {
@@ -52,7 +52,7 @@ fn add_watch(path: &str, mode: i32) -> Vec<u8> {
     record
 }
 
-/// A setWatches of existence watches only.
+/// Encodes a setWatches request that contains only exists watches.
 fn set_watches<'a>(paths: impl ExactSizeIterator<Item = &'a str>) -> Vec<u8> {
     let mut record = vec![0; 12];
     record.extend((paths.len() as i32).to_be_bytes());
@@ -61,7 +61,7 @@ fn set_watches<'a>(paths: impl ExactSizeIterator<Item = &'a str>) -> Vec<u8> {
     record
 }
 
-/// A multiRead that asks for the same node so many times.
+/// Encodes a multiRead request that reads the same node `times` times.
 fn multi_read(path: &str, times: usize) -> Vec<u8> {
     let mut record = Vec::new();
     for _ in 0..times {
@@ -81,8 +81,8 @@ fn a_client_that_reads_nothing_is_cut() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
     witness.ask(1, CREATE, &create("/large", &vec![b'x'; 500_000], 0));
-    assert_eq!(witness.receive().expect("an answer").error, 0);
-    // Data, and answers that hold a path.
+    assert_eq!(witness.receive().expect("a response").error, 0);
+    // Use two kinds of large response: node data, and create responses with a long path.
     let path = format!("/{}", "x".repeat(4_000));
     let large = request(1, GET_DATA, &read("/large", false)).repeat(100);
     let writes = request(1, CREATE, &create(&path, b"", SEQUENTIAL)).repeat(100);
@@ -94,7 +94,7 @@ fn a_client_that_reads_nothing_is_cut() {
     });
     let (mut witness, _) = member.session();
     witness.ask(1, EXISTS, &read("/large", false));
-    assert_eq!(witness.receive().expect("an answer").error, 0);
+    assert_eq!(witness.receive().expect("a response").error, 0);
 }
 
 #[test]
@@ -102,8 +102,8 @@ fn a_client_that_reads_gets_more_than_a_queue_holds() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
     witness.ask(1, CREATE, &create("/large", &vec![b'x'; 500_000], 0));
-    assert_eq!(witness.receive().expect("an answer").error, 0);
-    // 200 MB of answers, all asked for at once.
+    assert_eq!(witness.receive().expect("a response").error, 0);
+    // Request 200 MB of responses at once.
     let (mut stream, mut wire) = bare_session(&member);
     scope(|scope| {
         scope.spawn(move || {
@@ -112,7 +112,7 @@ fn a_client_that_reads_gets_more_than_a_queue_holds() {
                 .expect("a live socket");
         });
         for _ in 0..400 {
-            assert_eq!(wire.receive().expect("each has its answer").error, 0);
+            assert_eq!(wire.receive().expect("every request gets a response").error, 0);
         }
     });
 }
@@ -123,7 +123,7 @@ fn a_connection_that_goes_silent_ends() {
     let greeting_started = [0, 0, 0, 45, 0, 0, 0, 0];
     let half_a_request = &request(1, CREATE, &create("/half", b"data", 0))[..20];
     scope(|scope| {
-        // Before the greeting, inside it, and with a session, whose timeout it is then.
+        // Go idle before the handshake, during it, and after it (where the session timeout applies).
         for beginning in [&[][..], &greeting_started] {
             let mut wire = member.connect();
             wire.send_raw(beginning);
@@ -134,12 +134,12 @@ fn a_connection_that_goes_silent_ends() {
             wire.send_raw(beginning);
             scope.spawn(move || wire.expect_end());
         }
-        // Slow is not silent.
+        // A client that sends one byte at a time is not considered idle.
         let (mut wire, _) = member.session();
         for byte in request(1, CREATE, &create("/slow", b"data", 0)) {
             wire.send_raw(&[byte]);
         }
-        assert_eq!(wire.receive().expect("an answer").error, 0);
+        assert_eq!(wire.receive().expect("a response").error, 0);
     });
 }
 
@@ -151,20 +151,20 @@ fn watches_have_a_limit_and_their_paths_too() {
         wire.ask(number, ADD_WATCH, &add_watch(&format!("/{number}"), RECURSIVE));
     }
     for number in 0..=WATCHES_MAX {
-        let answer = wire.receive().expect("an answer");
+        let answer = wire.receive().expect("a response");
         let refused = if number < WATCHES_MAX { 0 } else { -8 };
         assert_eq!((answer.xid, answer.error), (number, refused));
     }
 
-    // A client that comes back brings its watches by the frame.
+    // A reconnecting client restores its watches in batches, to which the same limits apply.
     let (mut wire, _) = member.session();
     let paths: Vec<String> = (0..WATCHES_MAX * 2).map(|number| format!("/{number}")).collect();
     let too_long = format!("/{}", "x".repeat(900_000));
     wire.ask(-8, SET_WATCHES, &set_watches([too_long.as_str()].into_iter()));
-    assert_eq!(wire.receive().expect("an answer").error, -8);
+    assert_eq!(wire.receive().expect("a response").error, -8);
     let mut frames = paths.chunks(WATCHES_MAX as usize * 2 / 3);
     wire.ask(-8, SET_WATCHES, &set_watches(frames.next().expect("paths").iter().map(String::as_str)));
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
     wire.ask(-8, SET_WATCHES, &set_watches(frames.next().expect("paths").iter().map(String::as_str)));
     wire.expect_end();
 }
@@ -173,14 +173,14 @@ fn watches_have_a_limit_and_their_paths_too() {
 fn a_numbered_node_can_be_named_by_its_whole_path() {
     let member = Member::start(&[]);
     let (mut wire, _) = member.session();
-    // The counter may take 11 of the 4,096 bytes of a path.
+    // The sequence suffix may need 11 of a path's 4,096 bytes.
     wire.ask(1, CREATE, &create(&format!("/{}", "x".repeat(4_085)), b"", SEQUENTIAL));
-    assert_eq!(wire.receive().expect("an answer").error, -8);
+    assert_eq!(wire.receive().expect("a response").error, -8);
     wire.ask(2, CREATE, &create(&format!("/{}", "x".repeat(4_084)), b"", SEQUENTIAL));
-    let created = wire.receive().expect("an answer");
+    let created = wire.receive().expect("a response");
     assert_eq!(created.error, 0);
     wire.ask(3, EXISTS, &[&created.body[..], &[0]].concat());
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 #[test]
@@ -191,9 +191,9 @@ fn a_flood_of_events_reaches_those_who_read() {
     let mut watchers: Vec<Wire> = (0..WATCHERS).map(|_| member.session().0).collect();
     for wire in &mut watchers {
         wire.ask(1, ADD_WATCH, &add_watch("/", RECURSIVE));
-        assert_eq!(wire.receive().expect("an answer").error, 0);
+        assert_eq!(wire.receive().expect("a response").error, 0);
     }
-    // One who hears everything and reads nothing.
+    // Add a watcher that never reads its events.
     let (_deaf, mut wire) = bare_session(&member);
     wire.ask(1, ADD_WATCH, &add_watch("/", RECURSIVE));
     let (mut writer, _) = member.session();
@@ -207,7 +207,7 @@ fn a_flood_of_events_reaches_those_who_read() {
         }
     }
     for _ in 0..CHANGES {
-        assert_eq!(writer.receive().expect("an answer").error, 0);
+        assert_eq!(writer.receive().expect("a response").error, 0);
     }
 }
 
@@ -216,19 +216,19 @@ fn an_answer_beyond_all_bounds_is_refused_with_a_quorum_and_without() {
     let [first, second] = Member::start_pair(&[]);
     let (mut writer, _) = first.session();
     writer.ask(1, CREATE, &create("/large", &vec![b'x'; 1_000_000], 0));
-    let created = writer.receive().expect("an answer");
+    let created = writer.receive().expect("a response");
     assert_eq!(created.error, 0);
     for (times, error) in [(2, 0), (40, -8), (20_000, -8)] {
         writer.ask(2, MULTI_READ, &multi_read("/large", times));
-        assert_eq!(writer.receive().expect("an answer").error, error, "{times}");
+        assert_eq!(writer.receive().expect("a response").error, error, "{times}");
     }
     drop(second);
     first.wait_until("the quorum is gone", |member| member.word("isro") == "ro");
     let mut reader = first.connect();
     let content = Session { read_only: true, zxid: created.zxid, ..Session::default() };
-    assert!(reader.greet(&content).expect("a welcome").read_only);
+    assert!(reader.greet(&content).expect("a connect response").read_only);
     for (times, error) in [(2, 0), (40, -8), (20_000, -8)] {
         reader.ask(2, MULTI_READ, &multi_read("/large", times));
-        assert_eq!(reader.receive().expect("an answer").error, error, "{times}");
+        assert_eq!(reader.receive().expect("a response").error, error, "{times}");
     }
 }

@@ -1,4 +1,4 @@
-//! ZooKeeper clients of a cluster: what a member without a quorum still serves, and reconfig.
+//! Tests ZooKeeper clients against a multi-member cluster: read-only mode without a quorum, and reconfig.
 
 use crate::support::{Member, Session, Wire, create, put_bytes, read};
 
@@ -15,46 +15,46 @@ fn a_member_without_a_quorum_serves_reads_to_those_who_ask_for_no_more() {
     let [first, second] = Member::start_pair(&[]);
     let (mut writer, known) = first.session();
     writer.ask(1, CREATE, &create("/kept", b"value", 0));
-    let created = writer.receive().expect("an answer");
+    let created = writer.receive().expect("a response");
     assert_eq!(created.error, 0);
     writer.ask(2, CREATE, &create("/own", b"", 1));
-    assert_eq!(writer.receive().expect("an answer").error, 0);
+    assert_eq!(writer.receive().expect("a response").error, 0);
     assert_eq!(first.word("isro"), "rw");
-    // A client that would take less gets all while there is a quorum.
+    // While there is a quorum, a client that allows read-only mode still gets a read-write session.
     let content = Session { read_only: true, ..Session::default() };
-    let welcome = first.connect().greet(&content).expect("a welcome");
+    let welcome = first.connect().greet(&content).expect("a connect response");
     assert!(!welcome.read_only);
 
     drop(second);
     first.wait_until("the quorum is gone", |member| member.word("isro") == "ro");
-    // Who wants to write is turned away, to go on to another member.
+    // A client that requires read-write mode is rejected, so that it tries another member.
     assert!(first.connect().greet(&Session::default()).is_none());
     let mut reader = first.connect();
     let asked = Session { zxid: created.zxid, ..content.clone() };
-    let session = reader.greet(&asked).expect("a welcome");
+    let session = reader.greet(&asked).expect("a connect response");
     assert!(session.read_only && session.id != 0);
     reader.ask(1, GET_DATA, &read("/kept", true));
-    let got = reader.receive().expect("an answer");
+    let got = reader.receive().expect("a response");
     assert_eq!((got.error, &got.body[4..9]), (0, &b"value"[..]));
     reader.ask(2, CREATE, &create("/new", b"", 0));
-    assert_eq!(reader.receive().expect("an answer").error, -119);
+    assert_eq!(reader.receive().expect("a response").error, -119);
     let mut path = Vec::new();
     put_bytes(&mut path, Some(b"/kept"));
     reader.ask(3, SYNC, &path);
-    assert_eq!(reader.receive().expect("an answer").error, -119);
+    assert_eq!(reader.receive().expect("a response").error, -119);
     reader.ask(-2, PING, &[]);
-    assert_eq!(reader.receive().expect("an answer").xid, -2);
-    // A session that this member knows is served; one with a wrong password is not.
+    assert_eq!(reader.receive().expect("a response").xid, -2);
+    // An existing session can be resumed in read-only mode, but only with the right password.
     let mut resumed = first.connect();
     let resume = Session { read_only: true, ..known.clone() };
-    assert_eq!(resumed.greet(&resume).expect("a welcome").id, known.id);
+    assert_eq!(resumed.greet(&resume).expect("a connect response").id, known.id);
     let mut own = 1_i32.to_be_bytes().to_vec();
     put_bytes(&mut own, Some(b"/own"));
     let mut prefix = Vec::new();
     put_bytes(&mut prefix, Some(b"/"));
     resumed.ask(1, GET_EPHEMERALS, &prefix);
-    assert_eq!(resumed.receive().expect("an answer").body, own);
-    // What it proves has the same limit as elsewhere, its address included.
+    assert_eq!(resumed.receive().expect("a response").body, own);
+    // The limit of 64 identities, including the IP address, also applies in read-only mode.
     for number in (0..63).chain(0..63) {
         prove(&mut resumed, format!("user-{number}:x").as_bytes());
     }
@@ -62,13 +62,13 @@ fn a_member_without_a_quorum_serves_reads_to_those_who_ask_for_no_more() {
     put_bytes(&mut record, Some(b"digest"));
     put_bytes(&mut record, Some(b"another:x"));
     resumed.ask(-4, AUTH, &record);
-    assert_eq!(resumed.receive().expect("an answer").error, -115);
+    assert_eq!(resumed.receive().expect("a response").error, -115);
     resumed.expect_end();
     let wrong = Session { password: vec![7; 16], ..resume };
     assert!(first.connect().greet(&wrong).is_none());
-    // One of a read-only connection that has broken begins anew: its client asks for it again and again.
+    // Resuming a read-only session starts a new one, because the client would otherwise retry forever.
     let again = Session { read_only: true, ..session };
-    let begun = first.connect().greet(&again).expect("a welcome");
+    let begun = first.connect().greet(&again).expect("a connect response");
     assert!(begun.read_only && begun.id != 0);
 }
 
@@ -79,7 +79,7 @@ fn reconfig(wire: &mut Wire, joining: Option<&str>, leaving: Option<&str>, versi
     put_bytes(&mut record, None);
     record.extend(version.to_be_bytes());
     wire.ask(1, RECONFIG, &record);
-    let answer = wire.receive().expect("an answer");
+    let answer = wire.receive().expect("a response");
     (answer.error, String::from_utf8_lossy(&answer.body).into_owned())
 }
 
@@ -88,7 +88,7 @@ fn prove(wire: &mut Wire, credential: &[u8]) {
     put_bytes(&mut record, Some(b"digest"));
     put_bytes(&mut record, Some(credential));
     wire.ask(-4, AUTH, &record);
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 #[test]
@@ -111,7 +111,7 @@ fn members_change_in_zookeepers_words() {
     let version = i64::from_str_radix(version.expect("a version"), 16).expect("hexadecimal");
     let (error, members) = reconfig(&mut wire, None, Some("100"), version);
     assert!(error == 0 && !members.contains(OBSERVER), "{error}: {members}");
-    // Its id is spent.
+    // A removed member's id cannot be reused.
     assert_eq!(reconfig(&mut wire, Some(OBSERVER), None, -1).0, -8);
 
     let member = Member::start(&[]);
@@ -127,12 +127,12 @@ fn a_cluster_grows_as_zookeepers_handbook_says() {
     ]);
     let (mut wire, _) = first.session();
     prove(&mut wire, b"super:test");
-    // Clients find the others by what stands here.
+    // Clients discover the other members from this configuration.
     let (_, members) = reconfig(&mut wire, None, None, -1);
     for member in [&first, &second] {
         assert!(members.contains(&format!("participant;127.0.0.1:{}\n", member.door)), "{members}");
     }
-    // One that does not run is refused, and its id can still be used.
+    // Adding a member that is not running is rejected, and its id remains usable.
     let absent = reconfig(&mut wire, Some("server.3=127.0.0.1:1:2:participant;3"), None, -1);
     assert_eq!(absent.0, -13, "{}", absent.1);
 
@@ -141,10 +141,10 @@ fn a_cluster_grows_as_zookeepers_handbook_says() {
     let line = format!("server.3=127.0.0.1:{}:{port}:participant;{}", port + 1, third.door);
     let (error, members) = reconfig(&mut wire, Some(&line), None, -1);
     assert!(error == 0 && members.contains(&line), "{error}: {members}");
-    third.wait_until("it serves", |member| member.word("isro") == "rw");
+    third.wait_until("the member serves clients", |member| member.word("isro") == "rw");
 
     let leader = [&first, &second, &third].into_iter().find(|member| member.word("mntr").contains("leader"));
-    let leader = leader.expect("one leads").door;
+    let leader = leader.expect("there is a leader").door;
     let counts = |member: &Member| {
         let text = member.word("mntr");
         let count = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
@@ -152,11 +152,12 @@ fn a_cluster_grows_as_zookeepers_handbook_says() {
     };
     let (leads, mut follow): (Vec<Member>, Vec<Member>) =
         [first, second, third].into_iter().partition(|member| member.door == leader);
-    leads[0].wait_until("both follow", |leader| counts(leader) == (Some(2), Some(2), Some(2)));
+    leads[0].wait_until("both followers are in sync", |leader| counts(leader) == (Some(2), Some(2), Some(2)));
     drop(follow.pop());
-    leads[0].wait_until("one has gone", |leader| counts(leader) == (Some(2), Some(1), Some(1)));
+    leads[0]
+        .wait_until("only one follower is in sync", |leader| counts(leader) == (Some(2), Some(1), Some(1)));
 
-    // Without the leader, one of the two remaining voters would be down.
+    // Removing the leader is rejected, because one of the two remaining voters is down.
     let (mut wire, _) = leads[0].session();
     prove(&mut wire, b"super:test");
     let (_, members) = reconfig(&mut wire, None, None, -1);

@@ -1,5 +1,5 @@
-//! Who may do what over ZooKeeper's protocol: every operation without a certificate, with one of a foreign authority,
-//! without a role at its path, and with one. A new operation without a row here fails the test.
+//! Tests authorization of every ZooKeeper operation: without a certificate, with a certificate from an
+//! untrusted CA, without a role on the path, and with one. The test fails if a new operation has no row here.
 
 use quorate_core::acl::digest_id;
 
@@ -18,15 +18,15 @@ const ADD_WATCH: i32 = 106;
 const UNIMPLEMENTED: i32 = -6;
 const NO_AUTH: i32 = -102;
 
-/// What nobody else may see.
+/// A value that only clients with the role may read.
 const SECRET: &[u8] = b"a-secret-value";
 
-/// What an operation answers to callers without a role.
+/// The expected outcome of an operation for a caller without a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stranger {
-    /// `NoAuth`.
+    /// The operation fails with `NoAuth`.
     Refused,
-    /// It tells and changes nothing of others, so everybody may.
+    /// The operation is allowed, because it neither reveals nor changes other clients' data.
     MayAsk,
 }
 
@@ -44,7 +44,7 @@ fn text(text: &str) -> Vec<u8> {
 
 const ANY: &[u8] = &[0xff; 4];
 
-/// Every operation, about `/closed`.
+/// Returns the opcode, a request on `/closed` and the expected outcome of every operation.
 fn operations() -> Vec<(i32, Vec<u8>, Stranger)> {
     let acl = record(&[&[0, 0, 0, 1, 0, 0, 0, 31], &text("world"), &text("anyone")]);
     let header = |code: i32, is_end: u8| record(&[&code.to_be_bytes(), &[is_end], ANY]);
@@ -81,20 +81,20 @@ fn operations() -> Vec<(i32, Vec<u8>, Stranger)> {
 
 fn prove(wire: &mut Wire, credential: &str) {
     wire.ask(-4, AUTH, &record(&[&[0; 4], &text("digest"), &text(credential)]));
-    assert_eq!(wire.receive().expect("an answer").error, 0);
+    assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 fn ask(wire: &mut Wire, code: i32, body: &[u8]) -> Frame {
     wire.ask(1, code, body);
-    wire.receive().expect("an answer")
+    wire.receive().expect("a response")
 }
 
-/// Whether it says `NoAuth`, itself or for a part of it.
+/// Returns whether the response, or one of its multi results, is `NoAuth`.
 fn refuses(answer: &Frame) -> bool {
     answer.error == NO_AUTH || has(&answer.body, &NO_AUTH.to_be_bytes())
 }
 
-/// A member where `/closed` is for the role `web`, whatever its open ACL says.
+/// A member on which `/closed` is restricted to the role `web`, despite its open ACL.
 struct Guarded {
     member: Member,
     authority: Authority,
@@ -102,23 +102,24 @@ struct Guarded {
 }
 
 impl Guarded {
-    /// A connection with a certificate for this name.
+    /// Connects with a client certificate for `name`.
     fn connect(&self, name: &str) -> Wire {
         connect(&self.member, &self.authority, Some(self.authority.certify(name)))
     }
 
-    /// The same with a new session.
+    /// Connects with a client certificate for `name` and opens a session.
     fn session(&self, name: &str) -> Wire {
         let mut wire = self.connect(name);
-        wire.greet(&Session::default()).expect("a welcome");
+        wire.greet(&Session::default()).expect("a connect response");
         wire
     }
 }
 
-/// Also returns a session of the superuser.
+/// Starts the member, and also returns a superuser session.
 fn start() -> (Guarded, Wire) {
     let known = digest_id(b"root:secret").expect("a credential");
-    let (folder, authority) = (tempfile::tempdir().expect("a folder"), Authority::new("authority"));
+    let (folder, authority) =
+        (tempfile::tempdir().expect("a temporary directory"), Authority::new("authority"));
     let flags = [("--super-digest", &*known), ("--admin-access", "roles"), ("--zookeeper-reconfig", "true")];
     let member = zookeeper_tls::start(folder.path(), &authority, &flags);
     let (mut root, _) = member.session();
@@ -160,18 +161,18 @@ fn nobody_gets_past_a_role_by_any_operation() {
         let row = rows.iter().find(|(known, ..)| *known == code);
         let mut stranger = guarded.session("stranger");
         let Some((_, body, expected)) = row else {
-            // Reconfig needs a right of its own, and a check comes within a transaction only.
+            // Reconfig requires a separate permission, and a check is valid only inside a multi.
             let body = match code {
                 RECONFIG => record(&[ANY, &text("9"), ANY, ANY, ANY]),
                 _ => read("/closed", false),
             };
             let is_none = matches!(ask(&mut stranger, code, &body).error, UNIMPLEMENTED | NO_AUTH);
-            assert!(is_none, "who may do operation {code}? Add a row");
+            assert!(is_none, "opcode {code} has no row in operations(); add one");
             continue;
         };
         let answer = ask(&mut stranger, code, body);
         assert_eq!(refuses(&answer), *expected == Refused, "{code}: {answer:?}");
-        assert!(!has(&answer.body, SECRET), "{code} tells the secret");
+        assert!(!has(&answer.body, SECRET), "opcode {code} leaks the secret");
     }
     for (code, body, expected) in &rows {
         let answer = ask(&mut guarded.session("web"), *code, body);
@@ -179,8 +180,8 @@ fn nobody_gets_past_a_role_by_any_operation() {
     }
 }
 
-/// CVE-2024-23944: a watch on what one may read told of what is below it and one may not. And a right that has been taken
-/// away ends with the next event, not with the connection.
+/// Guards against CVE-2024-23944, in which a watch on a readable node revealed changes to unreadable
+/// descendants. Also checks that revoking a permission affects the next event, without a reconnect.
 #[test]
 fn a_watch_tells_nothing_that_its_owner_may_not_read() {
     let (guarded, mut root) = start();
@@ -214,7 +215,7 @@ fn a_watch_tells_nothing_that_its_owner_may_not_read() {
     assert_eq!(ask(&mut web, 4, &read("/closed", false)).error, NO_AUTH);
 }
 
-/// CVE-2019-0201: getACL told everybody the hashes of passwords.
+/// Guards against CVE-2019-0201, in which getACL revealed password hashes to any client.
 #[test]
 fn an_acl_tells_its_values_only_to_those_who_administer_the_node() {
     let (guarded, mut root) = start();
@@ -231,7 +232,7 @@ fn an_acl_tells_its_values_only_to_those_who_administer_the_node() {
     }
 }
 
-/// The same fault by another way: a role names its holders as an ACL does.
+/// A role node lists password hashes just as an ACL does, so it must not reveal them either.
 #[test]
 fn a_role_hides_its_hashes_from_clients() {
     let (guarded, mut root) = start();

@@ -1,5 +1,5 @@
-//! ZooKeeper clients over TLS: a client without a certificate is refused, and one with a certificate is known
-//! by its subject.
+//! Tests ZooKeeper clients over TLS: a client without a certificate is rejected, and a client with one is
+//! identified by its subject.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -42,17 +42,17 @@ pub fn connect(member: &Member, believed: &Authority, own: Option<(rcgen::Certif
     connect_counting(member, believed, own).0
 }
 
-/// Also returns how many TLS records have arrived.
+/// Connects over TLS, and also returns a counter of the TLS records received.
 fn connect_counting(
     member: &Member,
     believed: &Authority,
     own: Option<(rcgen::Certificate, KeyPair)>,
 ) -> (Wire, Arc<AtomicUsize>) {
     let mut roots = RootCertStore::empty();
-    roots.add(believed.0.der().clone()).expect("an authority");
+    roots.add(believed.0.der().clone()).expect("a CA");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.expect("versions").with_root_certificates(roots);
+    let builder = builder.expect("supported TLS versions").with_root_certificates(roots);
     let config = match own {
         None => builder.with_no_client_auth(),
         Some((certificate, key)) => {
@@ -63,19 +63,19 @@ fn connect_counting(
     };
     let name = ServerName::try_from("localhost").expect("a name");
     let session = ClientConnection::new(Arc::new(config), name).expect("a session");
-    let stream = TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the door is open");
+    let stream = TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the port is open");
     stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
     let records = Arc::new(AtomicUsize::new(0));
     let counted = Counted { stream, records: records.clone(), header: Vec::new(), left: 0 };
     (Wire::over(StreamOwned::new(session, counted)), records)
 }
 
-/// A socket that counts the TLS records which arrive.
+/// A socket that counts the TLS records that it receives.
 struct Counted {
     stream: TcpStream,
     records: Arc<AtomicUsize>,
     header: Vec<u8>,
-    /// How much of the present record is still to come.
+    /// The number of bytes that remain in the current record.
     left: usize,
 }
 
@@ -87,7 +87,8 @@ impl Read for Counted {
                 self.left -= 1;
                 continue;
             }
-            // Kind, version (two bytes), length (two bytes).
+            // A record header is the content type (one byte), the version (two bytes) and the length (two
+            // bytes).
             self.header.push(*byte);
             if let [_, _, _, high, low] = self.header[..] {
                 self.left = u16::from_be_bytes([high, low]).into();
@@ -115,10 +116,11 @@ fn write(folder: &Path, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-/// Starts a member whose TLS port believes this authority. Its certificate is written to `folder`.
+/// Starts a member whose ZooKeeper TLS port trusts `authority`. The certificate files are written to
+/// `folder`.
 pub fn start(folder: &Path, authority: &Authority, further: &[(&str, &str)]) -> Member {
     let (certificate, key) = authority.certify("member");
-    // Both in one file, as ZooKeeper's PEM stores have them.
+    // Put the key and the certificate in one file, as in ZooKeeper's PEM key stores.
     let own = write(folder, "own.pem", &format!("{}{}", key.serialize_pem(), certificate.pem()));
     let believed = write(folder, "ca.pem", &authority.0.pem());
     let flags = [
@@ -132,20 +134,20 @@ pub fn start(folder: &Path, authority: &Authority, further: &[(&str, &str)]) -> 
 
 #[test]
 fn a_certificate_lets_in_and_names() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let folder = tempfile::tempdir().expect("a temporary directory");
     let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
     let member = start(folder.path(), &authority, &[]);
 
     let (mut ann, records) = connect_counting(&member, &authority, Some(authority.certify("ann")));
-    assert_ne!(ann.greet(&Session::default()).expect("a welcome").id, 0);
+    assert_ne!(ann.greet(&Session::default()).expect("a connect response").id, 0);
     ann.ask(1, WHO_AM_I, &[]);
-    let answer = ann.receive().expect("an answer");
+    let answer = ann.receive().expect("a response");
     let shown = String::from_utf8_lossy(&answer.body).into_owned();
     assert!(shown.contains("x509") && shown.contains("CN=ann,O=tests"), "{shown}");
 
-    // A node of hers alone: "auth" stands for whoever the connection has proved to be.
+    // Restrict a node to ann: the "auth" scheme expands to the connection's authenticated identities.
     ann.ask(2, CREATE, &create("/hers", b"secret", 0));
-    assert_eq!(ann.receive().expect("an answer").error, 0);
+    assert_eq!(ann.receive().expect("a response").error, 0);
     let mut record = Vec::new();
     put_bytes(&mut record, Some(b"/hers"));
     record.extend([0, 0, 0, 1, 0, 0, 0, 31]);
@@ -153,32 +155,32 @@ fn a_certificate_lets_in_and_names() {
     put_bytes(&mut record, Some(b""));
     record.extend((-1_i32).to_be_bytes());
     ann.ask(3, SET_ACL, &record);
-    assert_eq!(ann.receive().expect("an answer").error, 0);
+    assert_eq!(ann.receive().expect("a response").error, 0);
     ann.ask(4, GET_DATA, &read("/hers", false));
-    assert_eq!(ann.receive().expect("an answer").error, 0);
+    assert_eq!(ann.receive().expect("a response").error, 0);
     let mut bob = connect(&member, &authority, Some(authority.certify("bob")));
-    assert_ne!(bob.greet(&Session::default()).expect("a welcome").id, 0);
+    assert_ne!(bob.greet(&Session::default()).expect("a connect response").id, 0);
     bob.ask(1, GET_DATA, &read("/hers", false));
-    assert_eq!(bob.receive().expect("an answer").error, -102);
+    assert_eq!(bob.receive().expect("a response").error, -102);
 
-    // Each answer has a TLS record of its own: kazoo reads one record and then waits for the socket.
+    // Each response must have its own TLS record, because kazoo reads one record and then polls the socket.
     let before = records.load(Relaxed);
     let asked: Vec<u8> = (5..25).flat_map(|xid| request(xid, GET_DATA, &read("/hers", false))).collect();
     ann.send_raw(&asked);
     for xid in 5..25 {
-        assert_eq!(ann.receive().expect("an answer").xid, xid);
+        assert_eq!(ann.receive().expect("a response").xid, xid);
     }
     assert!(records.load(Relaxed) - before >= 20, "{} records", records.load(Relaxed) - before);
 
-    // Without a certificate, or with another authority's, nobody gets a welcome; nor without TLS.
+    // The handshake fails without a certificate, with a certificate from another CA, and without TLS.
     for own in [None, Some(stranger.certify("ann"))] {
         let welcome = connect(&member, &authority, own).greet(&Session::default());
-        assert!(welcome.is_none(), "let in without a certificate that is believed");
+        assert!(welcome.is_none(), "a client without a trusted certificate was accepted");
     }
     let mut bare =
-        Wire::over(TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the door is open"));
+        Wire::over(TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the port is open"));
     let welcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| bare.greet(&Session::default())));
-    assert!(!matches!(welcome, Ok(Some(_))), "let in without TLS");
+    assert!(!matches!(welcome, Ok(Some(_))), "a plaintext client was accepted");
     bob.ask(2, GET_DATA, &read("/", false));
-    assert_eq!(bob.receive().expect("an answer").error, 0);
+    assert_eq!(bob.receive().expect("a response").error, 0);
 }
