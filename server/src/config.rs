@@ -411,8 +411,8 @@ impl Settings {
             ("http_tls", tls.http != TlsMode::Off),
             ("zookeeper_tls_listen", self.zookeeper_tls_listen.is_some()),
         ];
-        let speaking = ports.into_iter().find(|(_, speaks)| *speaks);
-        match (speaking, &self.tls_certificate, &self.tls_key) {
+        let tls_port = ports.into_iter().find(|(_, uses_tls)| *uses_tls);
+        match (tls_port, &self.tls_certificate, &self.tls_key) {
             (Some(_), Some(certificate), Some(key)) => {
                 tls.files = Some(TlsFiles {
                     certificate: certificate.clone(),
@@ -456,7 +456,7 @@ impl Settings {
         let cluster_name = self.cluster_name.clone().unwrap_or_else(|| "quorate".into());
         let dns = self.dns()?;
         if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest)) {
-            return Err(invalid("super_digest", MAKE_DIGEST));
+            return Err(invalid("super_digest", INVALID_DIGEST));
         }
         let tls = self.tls(&cluster_name)?;
         let data_dir = self.data_dir.ok_or_else(|| {
@@ -468,28 +468,28 @@ impl Settings {
         let mut present = PresentAddress {
             peer: self.peer_advertise.clone().unwrap_or_default(),
             client: self.client_advertise.clone().unwrap_or_default(),
-            zookeeper: self.zookeeper_listen.as_deref().map(in_zookeepers_words).unwrap_or_default(),
+            zookeeper: self.zookeeper_listen.as_deref().map(zookeeper_address).unwrap_or_default(),
             is_guess: false,
         };
         let advertise = MemberAddress {
             name: format!("member-{member}"),
-            peer: self.peer_advertise.unwrap_or_else(|| reachable(&peer_listen)),
-            client: self.client_advertise.unwrap_or_else(|| reachable(&client_listen)),
+            peer: self.peer_advertise.unwrap_or_else(|| advertised_address(&peer_listen)),
+            client: self.client_advertise.unwrap_or_else(|| advertised_address(&client_listen)),
             http: http_listen.clone(),
         };
         let join = self.join.unwrap_or(false);
         let mut founders = match &self.initial_cluster {
-            Some(text) => parse_founders(text)?,
+            Some(text) => parse_initial_members(text)?,
             None => BTreeMap::new(),
         };
         if let Some(own) = founders.get_mut(&member.0) {
-            (own.peer, own.client) = (reachable(&own.peer), reachable(&own.client));
+            (own.peer, own.client) = (advertised_address(&own.peer), advertised_address(&own.client));
         }
         if let Some(named) = founders.get(&member.0) {
-            complete(&mut present, &named.peer, &named.client);
+            fill_addresses(&mut present, &named.peer, &named.client);
         }
         present.is_guess = present.peer.is_empty();
-        complete(&mut present, &peer_listen, &client_listen);
+        fill_addresses(&mut present, &peer_listen, &client_listen);
         if founders.is_empty() && !join {
             founders.insert(member.0, advertise.clone());
         }
@@ -519,9 +519,11 @@ impl Settings {
         let check_targets = match &self.check_targets {
             Some(text) => CheckTargets::parse(text).map_err(|reason| invalid("check_targets", reason))?,
             None => {
-                let mut doors = vec![&client_listen];
-                doors.extend([&self.zookeeper_listen, &self.zookeeper_tls_listen].into_iter().flatten());
-                CheckTargets::Usual { with_loopback: doors.into_iter().all(|door| is_loopback(door)) }
+                let mut addresses = vec![&client_listen];
+                addresses.extend([&self.zookeeper_listen, &self.zookeeper_tls_listen].into_iter().flatten());
+                CheckTargets::Usual {
+                    with_loopback: addresses.into_iter().all(|address| is_loopback(address)),
+                }
             }
         };
         let limits = Limits {
@@ -590,7 +592,7 @@ impl Settings {
 }
 
 /// The error text for a malformed `super_digest`. It omits the value, which may be a plaintext password.
-const MAKE_DIGEST: &str = "must be USER:DIGEST, not a password; to generate it for the user super, run: \
+const INVALID_DIGEST: &str = "must be USER:DIGEST, not a password; to generate it for the user super, run: \
      echo \"super:$(printf %s 'super:PASSWORD' | openssl dgst -sha1 -binary | base64)\"";
 
 /// Returns whether `text` has the form `user:base64(sha1(…))`.
@@ -600,25 +602,25 @@ fn is_digest(text: &str) -> bool {
 }
 
 /// Returns whether `host:port` is a wildcard address, which can be listened on but not connected to.
-fn is_everywhere(address: &str) -> bool {
+fn is_wildcard(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     matches!(host, "" | "*" | "0.0.0.0" | "[::]" | "::")
 }
 
 /// Formats a listen address as ZooKeeper advertises it: a wildcard becomes 0.0.0.0, which clients replace
 /// with the server's host.
-fn in_zookeepers_words(address: &str) -> String {
+fn zookeeper_address(address: &str) -> String {
     match address.rsplit_once(':') {
-        Some((_, port)) if is_everywhere(address) => format!("0.0.0.0:{port}"),
+        Some((_, port)) if is_wildcard(address) => format!("0.0.0.0:{port}"),
         _ => address.to_owned(),
     }
 }
 
 /// Returns the address to advertise for a listen address, replacing a wildcard host with the machine's host
 /// name.
-fn reachable(address: &str) -> String {
+fn advertised_address(address: &str) -> String {
     match address.rsplit_once(':') {
-        Some((_, port)) if is_everywhere(address) => {
+        Some((_, port)) if is_wildcard(address) => {
             format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy())
         }
         _ => address.to_owned(),
@@ -633,7 +635,7 @@ fn is_loopback(address: &str) -> bool {
 }
 
 /// Parses the value of `initial_cluster`, such as `1=peer/client,2=peer/client`.
-fn parse_founders(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigError> {
+fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigError> {
     let mut founders = BTreeMap::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let parsed = part.split_once('=').and_then(|(id, addresses)| {
@@ -660,9 +662,9 @@ fn invalid(key: &'static str, reason: impl Into<String>) -> ConfigError {
 }
 
 /// Sets the empty fields of `addresses` to `peer` and `client`, unless those are wildcard addresses.
-fn complete(addresses: &mut PresentAddress, peer: &str, client: &str) {
+fn fill_addresses(addresses: &mut PresentAddress, peer: &str, client: &str) {
     for (present, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
-        if present.is_empty() && !is_everywhere(address) {
+        if present.is_empty() && !is_wildcard(address) {
             *present = address.to_owned();
         }
     }
@@ -676,21 +678,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_no_digest_and_is_not_shown() {
+    fn a_password_as_super_digest_is_rejected_and_not_echoed() {
         let config = |digest: &str| {
             let settings = Settings { super_digest: Some(digest.into()), ..Settings::default() };
             Settings { member_id: Some(1), data_dir: Some("d".into()), ..settings }.into_config()
         };
         assert!(config("super:D/InIHSb7yEEbrWz8b9l71RjZJU=").is_ok());
         for wrong in ["super:secret", "super", ":D/InIHSb7yEEbrWz8b9l71RjZJU=", "super:c2VjcmV0"] {
-            let refused = config(wrong).expect_err("not a digest").to_string();
-            assert!(refused.contains("super_digest") && refused.contains("openssl"), "{refused}");
-            assert!(!refused.contains("secret"), "{refused}");
+            let rejected = config(wrong).expect_err("not a digest").to_string();
+            assert!(rejected.contains("super_digest") && rejected.contains("openssl"), "{rejected}");
+            assert!(!rejected.contains("secret"), "{rejected}");
         }
     }
 
     #[test]
-    fn the_default_file_is_valid_and_says_the_defaults() {
+    fn the_default_file_is_valid_and_matches_the_defaults() {
         let settings: Settings = toml::from_str(DEFAULT_FILE).expect("the default file parses");
         let config = settings.into_config().expect("the default file is valid");
         assert_eq!(config.client_listen, "127.0.0.1:7400");
@@ -699,7 +701,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_go_to_loopback_only_if_nobody_else_can_ask_for_them_or_the_operator_says_so() {
+    fn loopback_checks_require_loopback_listeners_or_check_targets() {
         let targets = |change: fn(&mut Settings)| {
             let mut settings: Settings = toml::from_str(DEFAULT_FILE).expect("parses");
             change(&mut settings);
@@ -720,7 +722,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_no_door_would_use_is_refused_by_name() {
+    fn an_unused_certificate_setting_is_rejected() {
         for key in ["tls_certificate", "tls_key", "tls_client_ca"] {
             let file = format!("{key} = \"own.pem\"\n{DEFAULT_FILE}");
             let settings: Settings = toml::from_str(&file).expect("parses");
@@ -731,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_told_to_call_all_interfaces() {
+    fn wildcard_addresses_are_never_advertised() {
         let settings = Settings {
             member_id: Some(1),
             data_dir: Some("x".into()),
@@ -741,21 +743,19 @@ mod tests {
         };
         let config = settings.into_config().expect("valid settings");
         let own = &config.replica.founders[&1];
-        assert!(own.peer.ends_with(":7401") && !is_everywhere(&own.peer), "{own}");
-        assert!(own.client.ends_with(":7400") && !is_everywhere(&own.client), "{own}");
-        assert!(
-            !is_everywhere(&config.replica.advertise.peer) && !is_everywhere(&config.replica.present.peer)
-        );
+        assert!(own.peer.ends_with(":7401") && !is_wildcard(&own.peer), "{own}");
+        assert!(own.client.ends_with(":7400") && !is_wildcard(&own.client), "{own}");
+        assert!(!is_wildcard(&config.replica.advertise.peer) && !is_wildcard(&config.replica.present.peer));
     }
 
     #[test]
-    fn an_unknown_key_is_refused_by_name() {
+    fn an_unknown_key_is_rejected_by_name() {
         let error = toml::from_str::<Settings>("data_dri = \"x\"").expect_err("the key is misspelled");
         assert!(error.to_string().contains("data_dri"), "{error}");
     }
 
     #[test]
-    fn a_founder_must_be_in_its_own_cluster() {
+    fn initial_cluster_must_include_this_member() {
         let settings = Settings {
             member_id: Some(4),
             data_dir: Some("x".into()),

@@ -14,7 +14,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
 
 use crate::error::ServerError;
-use crate::stdout::say;
+use crate::stdout::print_output;
 use crate::{process, server};
 use quorate_transport::security::development::Development;
 use quorate_transport::security::{AdminAccess, TlsMode};
@@ -22,7 +22,7 @@ use quorate_transport::security::{AdminAccess, TlsMode};
 /// The `cluster_name` of a development cluster.
 const CLUSTER: &str = "dev";
 /// The offset of the console's port from the first member's client port.
-const CONSOLE: u16 = 85;
+const CONSOLE_PORT_OFFSET: u16 = 85;
 
 /// Returns the client, peer and HTTP ports of member `index`, counted from 1.
 fn ports(base: u16, index: u64) -> Result<(u16, u16, u16), ServerError> {
@@ -34,12 +34,12 @@ fn ports(base: u16, index: u64) -> Result<(u16, u16, u16), ServerError> {
 /// Returns the port on which the first member serves the console. It collides with no other port of the
 /// cluster.
 fn console_port(base: u16) -> Result<u16, ServerError> {
-    base.checked_add(CONSOLE).ok_or(ServerError::DevPorts { base })
+    base.checked_add(CONSOLE_PORT_OFFSET).ok_or(ServerError::DevPorts { base })
 }
 
 /// Returns member `index`'s port in the consecutive range that starts at `base`, or `None` if `base` is 0
 /// (disabled).
-fn port_in_row(base: u16, index: u64) -> Result<Option<u16>, ServerError> {
+fn consecutive_port(base: u16, index: u64) -> Result<Option<u16>, ServerError> {
     let port = u16::try_from(u64::from(base) + index - 1).map_err(|_| ServerError::DevPorts { base })?;
     Ok((base > 0).then_some(port))
 }
@@ -56,24 +56,29 @@ pub struct Ports {
 }
 
 /// Runs a cluster of `members` members until SIGINT or SIGTERM. If `tls` is set, the members require TLS.
-pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) -> Result<(), ServerError> {
-    let Ports { base, zookeeper_base, dns_base } = ports_of;
+pub fn run(
+    members: u64,
+    data_dir: Option<PathBuf>,
+    first_ports: Ports,
+    tls: bool,
+) -> Result<(), ServerError> {
+    let Ports { base, zookeeper_base, dns_base } = first_ports;
     logging::install(false, &format!("warn,{}", quorate_consensus::LOG_FILTER));
-    let scratch = match &data_dir {
+    let temp_directory = match &data_dir {
         Some(_) => None,
-        None => Some(Scratch::new().map_err(ServerError::Scratch)?),
+        None => Some(TempDirectory::new().map_err(ServerError::TempDirectory)?),
     };
-    let directory = match (&data_dir, &scratch) {
+    let directory = match (&data_dir, &temp_directory) {
         (Some(directory), _) => directory.clone(),
-        (None, Some(scratch)) => scratch.path.clone(),
+        (None, Some(temp_directory)) => temp_directory.path.clone(),
         (None, None) => return Err(ServerError::DevPorts { base }),
     };
-    let mut founders = Vec::new();
+    let mut initial_members = Vec::new();
     for index in 1..=members {
         let (client, peer, _) = ports(base, index)?;
-        founders.push(format!("{index}=127.0.0.1:{peer}/127.0.0.1:{client}"));
+        initial_members.push(format!("{index}=127.0.0.1:{peer}/127.0.0.1:{client}"));
     }
-    let founders = founders.join(",");
+    let initial_members = initial_members.join(",");
     let certificates = match tls {
         true => Some(Development::prepare(&directory.join("tls"), CLUSTER, members)?),
         false => None,
@@ -87,19 +92,20 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
         let config = Settings {
             member_id: Some(index),
             data_dir: Some(directory.join(format!("member-{index}"))),
-            initial_cluster: Some(founders.clone()),
+            initial_cluster: Some(initial_members.clone()),
             cluster_name: Some(CLUSTER.into()),
             client_listen: Some(format!("127.0.0.1:{client}")),
             peer_listen: Some(format!("127.0.0.1:{peer}")),
             http_listen: Some(format!("127.0.0.1:{http}")),
             console_listen: (index == 1).then(|| format!("127.0.0.1:{console}")),
             console_writes: Some(true),
-            zookeeper_listen: port_in_row(zookeeper_base, index)?.map(|port| format!("127.0.0.1:{port}")),
-            dns_listen: port_in_row(dns_base, index)?.map(|port| format!("127.0.0.1:{port}")),
+            zookeeper_listen: consecutive_port(zookeeper_base, index)?
+                .map(|port| format!("127.0.0.1:{port}")),
+            dns_listen: consecutive_port(dns_base, index)?.map(|port| format!("127.0.0.1:{port}")),
             ..Settings::default()
         };
         let config = match &certificates {
-            Some(certificates) => encrypted(config, certificates, index),
+            Some(certificates) => with_tls(config, certificates, index),
             None => config,
         }
         .into_config()?;
@@ -133,7 +139,7 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
             all = try_join_all(readies) => if all.is_ok() {
                 let note = if data_dir.is_none() { "  (deleted on exit; use --data-dir DIR to keep data)" } else { "" };
                 let data = format!("{}{note}", directory.display());
-                say(&greeting(members, ports_of, &data, &quorate_command(), certificates.as_ref()));
+                print_output(&banner(members, first_ports, &data, &quorate_command(), certificates.as_ref()));
                 stop.await;
             },
             () = &mut stop => {}
@@ -152,7 +158,7 @@ pub fn run(members: u64, data_dir: Option<PathBuf>, ports_of: Ports, tls: bool) 
 }
 
 /// Returns `settings` changed to require TLS and roles, using member `id`'s development certificate.
-fn encrypted(settings: Settings, certificates: &Development, id: u64) -> Settings {
+fn with_tls(settings: Settings, certificates: &Development, id: u64) -> Settings {
     let (certificate, key) = certificates.member(id);
     Settings {
         client_tls: Some(TlsMode::Required),
@@ -170,7 +176,7 @@ fn encrypted(settings: Settings, certificates: &Development, id: u64) -> Setting
 }
 
 /// Returns the startup banner: the members' addresses and some example commands.
-fn greeting(
+fn banner(
     members: u64,
     Ports { base, zookeeper_base, dns_base }: Ports,
     data: &str,
@@ -189,7 +195,8 @@ fn greeting(
     let dns = if dns_base == 0 { String::new() } else { row("DNS", dns_base.into(), 1) };
     let (grpc, http, peers) =
         (row("gRPC", first, 10), row("HTTP", first + 80, 10), row("peers", first + 1, 10));
-    let (version, metrics, console) = (env!("CARGO_PKG_VERSION"), first + 80, first + u64::from(CONSOLE));
+    let (version, metrics, console) =
+        (env!("CARGO_PKG_VERSION"), first + 80, first + u64::from(CONSOLE_PORT_OFFSET));
     let (scheme, variables) = match certificates {
         None => ("http", String::new()),
         Some(certificates) => {
@@ -232,28 +239,28 @@ Press Ctrl-C to stop the cluster.
 fn quorate_command() -> String {
     let started_as = std::env::args_os().next().map(PathBuf::from).unwrap_or_default();
     let beside = started_as.with_file_name("quorate");
-    let is_path = started_as.parent().is_some_and(|folder| !folder.as_os_str().is_empty());
+    let is_path = started_as.parent().is_some_and(|directory| !directory.as_os_str().is_empty());
     if is_path && beside.is_file() { beside.display().to_string() } else { "quorate".into() }
 }
 
 /// A temporary directory, removed when dropped.
-struct Scratch {
+struct TempDirectory {
     path: PathBuf,
 }
 
-impl Scratch {
-    fn new() -> std::io::Result<Scratch> {
+impl TempDirectory {
+    fn new() -> std::io::Result<TempDirectory> {
         let path = std::env::temp_dir().join(format!(
             "quorate-dev-{}-{:08x}",
             std::process::id(),
             Environment::system().random_u64() as u32
         ));
         std::fs::create_dir_all(&path)?;
-        Ok(Scratch { path })
+        Ok(TempDirectory { path })
     }
 }
 
-impl Drop for Scratch {
+impl Drop for TempDirectory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
             tracing::warn!(%error, path = %self.path.display(), "cannot remove the temporary directory");
@@ -266,8 +273,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greeting_names_each_door_and_what_to_type() {
-        let said = greeting(
+    fn the_banner_lists_addresses_and_example_commands() {
+        let output = banner(
             2,
             Ports { base: 7400, zookeeper_base: 2181, dns_base: 0 },
             "/tmp/x",
@@ -282,11 +289,11 @@ mod tests {
             "  console   http://127.0.0.1:7485  (open it in a browser)\n",
             "  target/release/quorate create /a hello\n",
         ] {
-            assert!(said.contains(line), "{said}");
+            assert!(output.contains(line), "{output}");
         }
-        let said =
-            greeting(1, Ports { base: 9000, zookeeper_base: 0, dns_base: 5300 }, "/tmp/x", "quorate", None);
-        assert!(said.contains("  quorate --endpoints 127.0.0.1:9000 get /a\n"), "{said}");
-        assert!(said.contains("ZooKeeper off") && said.contains("DNS       127.0.0.1:5300"), "{said}");
+        let output =
+            banner(1, Ports { base: 9000, zookeeper_base: 0, dns_base: 5300 }, "/tmp/x", "quorate", None);
+        assert!(output.contains("  quorate --endpoints 127.0.0.1:9000 get /a\n"), "{output}");
+        assert!(output.contains("ZooKeeper off") && output.contains("DNS       127.0.0.1:5300"), "{output}");
     }
 }

@@ -42,7 +42,7 @@ pub enum ServerError {
     Runtime(std::io::Error),
     /// The temporary data directory for `quorated dev` cannot be created.
     #[error("cannot create a temporary directory: {0}; specify a directory with --data-dir")]
-    Scratch(std::io::Error),
+    TempDirectory(std::io::Error),
     /// The audit log cannot be opened.
     #[error("cannot open audit_log = {path:?}: {source}")]
     Audit {

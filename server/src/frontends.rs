@@ -129,8 +129,8 @@ impl Frontends {
             config.zookeeper_connections,
             config.zookeeper_reconfig,
         );
-        for (listener, gate) in self.zookeeper {
-            tasks.push(TaskGuard::spawn("zookeeper", zookeeper::serve(frontend.clone(), listener, gate)));
+        for (listener, acceptor) in self.zookeeper {
+            tasks.push(TaskGuard::spawn("zookeeper", zookeeper::serve(frontend.clone(), listener, acceptor)));
         }
         if let Some((sockets, settings)) = self.dns.zip(config.dns.clone()) {
             let answers =

@@ -29,15 +29,15 @@ pub struct Listeners {
 
 impl Listeners {
     /// Binds every configured port.
-    pub async fn bind(config: &Config, gates: &Gates) -> Result<Listeners, ServerError> {
+    pub async fn bind(config: &Config, acceptors: &Acceptors) -> Result<Listeners, ServerError> {
         let tls = &config.tls;
         let clients = listen("client_listen", &config.client_listen).await?;
         let peers = listen("peer_listen", &config.peer_listen).await?;
         let http = listen("http_listen", &config.http_listen).await?;
         let mut listeners = Listeners {
-            clients: Arrivals::of_clients(clients, gates.at(Port::Clients, tls.clients)),
-            peers: Arrivals::of_anybody(peers, gates.at(Port::Members, tls.members)),
-            http: Arrivals::of_anybody(http, gates.at(Port::Http, tls.http)),
+            clients: Arrivals::of_clients(clients, acceptors.for_port(Port::Clients, tls.clients)),
+            peers: Arrivals::of_anybody(peers, acceptors.for_port(Port::Members, tls.members)),
+            http: Arrivals::of_anybody(http, acceptors.for_port(Port::Http, tls.http)),
             console: None,
             zookeeper: Vec::new(),
             dns: None,
@@ -46,8 +46,8 @@ impl Listeners {
             listeners.zookeeper.push((listen("zookeeper_listen", address).await?, None));
         }
         if let Some(address) = &config.zookeeper_tls_listen {
-            let gate = gates.at(Port::Zookeeper, TlsMode::Required);
-            listeners.zookeeper.push((listen("zookeeper_tls_listen", address).await?, Some(gate)));
+            let acceptor = acceptors.for_port(Port::Zookeeper, TlsMode::Required);
+            listeners.zookeeper.push((listen("zookeeper_tls_listen", address).await?, Some(acceptor)));
         }
         if let Some(settings) = &config.dns {
             let failed =
@@ -57,20 +57,21 @@ impl Listeners {
         if let Some(console) = &config.console {
             // The console exposes the same data as the client port, so it uses that port's TLS mode.
             let listener = listen("console_listen", &console.listen).await?;
-            listeners.console = Some(Arrivals::of_clients(listener, gates.at(Port::Console, tls.clients)));
+            listeners.console =
+                Some(Arrivals::of_clients(listener, acceptors.for_port(Port::Console, tls.clients)));
         }
         Ok(listeners)
     }
 }
 
 /// Creates the TLS acceptor of each port. All acceptors share the member's certificates.
-pub struct Gates {
+pub struct Acceptors {
     pub certificates: Option<Certificates>,
-    refusals: Refusals,
+    rejections: Refusals,
 }
 
-impl Gates {
-    pub fn new(config: &Config, metrics: &Metrics, environment: &Environment) -> Result<Gates, TlsError> {
+impl Acceptors {
+    pub fn new(config: &Config, metrics: &Metrics, environment: &Environment) -> Result<Acceptors, TlsError> {
         let tls = &config.tls;
         let uses = Uses {
             clients: tls.clients != TlsMode::Off || config.zookeeper_tls_listen.is_some(),
@@ -84,11 +85,11 @@ impl Gates {
                 "zookeeper_listen accepts plaintext although client_tls = \"required\"; use zookeeper_tls_listen instead"
             );
         }
-        Ok(Gates { certificates, refusals: Refusals::new(metrics) })
+        Ok(Acceptors { certificates, rejections: Refusals::new(metrics) })
     }
 
-    fn at(&self, port: Port, mode: TlsMode) -> Gate {
-        Gate::new(port, mode, self.certificates.clone(), self.refusals.clone())
+    fn for_port(&self, port: Port, mode: TlsMode) -> Gate {
+        Gate::new(port, mode, self.certificates.clone(), self.rejections.clone())
     }
 
     pub fn dialer(&self, mode: TlsMode) -> Dialer {

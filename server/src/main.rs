@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 use quorate_server::config::{DEFAULT_FILE, Settings};
-use quorate_server::stdout::say;
+use quorate_server::stdout::print_output;
 use quorate_server::{dev, process, recovery, restore};
 use quorate_storage::checkpoint;
 
@@ -128,7 +128,7 @@ fn main() -> ExitCode {
             recovery::run(&from, dry_run, json, config, *settings)
         }
         Command::Config { .. } => {
-            say(DEFAULT_FILE);
+            print_output(DEFAULT_FILE);
             Ok(())
         }
     };

@@ -34,9 +34,9 @@ pub fn run(
     let entered = runtime.enter();
     let traces =
         settings.otlp_endpoint.as_deref().map(Traces::start).transpose().map_err(ServerError::Traces)?;
-    let (traces, gathering) = traces.unzip();
+    let (traces, trace_layer) = traces.unzip();
     let filter = format!("info,{}", quorate_consensus::LOG_FILTER);
-    logging::install_with(gathering, settings.log_json.unwrap_or(false), &filter);
+    logging::install_with(trace_layer, settings.log_json.unwrap_or(false), &filter);
     for line in ignored {
         tracing::warn!("zoo.cfg: {line}");
     }

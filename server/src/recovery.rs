@@ -7,7 +7,7 @@ use quorate_core::id::MemberId;
 
 use crate::config::{Config, Settings};
 use crate::error::ServerError;
-use crate::stdout::say;
+use crate::stdout::print_output;
 use quorate_consensus::recover::{Reach, survivor};
 use quorate_consensus::restore;
 use quorate_runtime::environment::Environment;
@@ -45,8 +45,8 @@ pub fn run(
         }
     };
     match json {
-        true => say(&format!("{}\n", document(&reach, made))),
-        false => say(&in_words(&reach, made)),
+        true => print_output(&format!("{}\n", document(&reach, made))),
+        false => print_output(&to_text(&reach, made)),
     }
     Ok(())
 }
@@ -68,7 +68,7 @@ fn document(reach: &Reach, made: Option<(&Config, u64)>) -> serde_json::Value {
     document
 }
 
-fn in_words(reach: &Reach, made: Option<(&Config, u64)>) -> String {
+fn to_text(reach: &Reach, made: Option<(&Config, u64)>) -> String {
     let Reach { member, cluster, term, index, unconfirmed, zxid, time } = reach;
     let time = time.in_utc();
     let mut text = format!(

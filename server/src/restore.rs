@@ -7,7 +7,7 @@ use quorate_runtime::logging;
 
 use crate::config::Settings;
 use crate::error::ServerError;
-use crate::stdout::say;
+use crate::stdout::print_output;
 
 /// Creates a data directory from a snapshot file, and prints the result as text or JSON.
 pub fn run(
@@ -28,10 +28,10 @@ pub fn run(
         let document = serde_json::json!({
             "data_dir": config.replica.data_dir, "member": member.0, "znodes": restored.znodes, "zxid": restored.zxid,
         });
-        say(&format!("{document}\n"));
+        print_output(&format!("{document}\n"));
         return Ok(());
     }
-    say(&format!(
+    print_output(&format!(
         "Restored {} znodes into {data_dir} for member {member}; transaction ids continue from {}.\n\
          Start the member: quorated serve --member-id {member} --data-dir {data_dir} …\n\
          This is a new single-member cluster. To add members: quorate cluster add ID --peer H:P --client H:P, then promote them.\n",

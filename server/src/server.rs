@@ -24,7 +24,7 @@ use tokio::sync::{oneshot, watch};
 use crate::config::Config;
 use crate::error::ServerError;
 use crate::frontends::Frontends;
-use crate::listeners::{Gates, Listeners};
+use crate::listeners::{Acceptors, Listeners};
 use crate::member::{self, Member, Platform};
 use crate::systemd;
 
@@ -42,14 +42,14 @@ pub async fn serve(
 ) -> Result<(), ServerError> {
     tokio::pin!(shutdown);
     let metrics = Metrics::new();
-    let gates = Gates::new(&config, &metrics, &environment)?;
-    let listeners = Listeners::bind(&config, &gates).await?;
+    let acceptors = Acceptors::new(&config, &metrics, &environment)?;
+    let listeners = Listeners::bind(&config, &acceptors).await?;
     check_audit_log(&config)?;
     let _lock = lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?;
-    let _renewal = gates.renewal();
+    let _renewal = acceptors.renewal();
     let mut platform = Platform {
         environment: environment.clone(),
-        transport: Arc::new(FrameTransport::new(gates.dialer(config.tls.members))),
+        transport: Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members))),
         switch: PeerSwitch::default(),
         disk: Disk::machine(),
         observer: None,
@@ -67,7 +67,7 @@ pub async fn serve(
     let mut member = Member::start(&config, &platform, founded, metrics).await?;
     let administration = Administration { access: config.admin_access, audit, xds };
     member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
-    member.tasks.extend(spawn_host_tasks(&config, &member.backend, &gates, ready));
+    member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, ready));
     log_start(&config, &member);
 
     let outcome = tokio::select! {
@@ -106,7 +106,7 @@ fn open_audit_log(
 fn spawn_host_tasks(
     config: &Config,
     backend: &Backend,
-    gates: &Gates,
+    acceptors: &Acceptors,
     ready: oneshot::Sender<()>,
 ) -> [TaskGuard; 6] {
     let Backend { coordinator, discovery, links, admin, monitor, .. } = backend.clone();
@@ -114,9 +114,9 @@ fn spawn_host_tasks(
     let data_dir = config.replica.data_dir.clone();
     [
         TaskGuard::spawn("resource guard", admin.run_room_guard(data_dir, config.disk_reserve_bytes)),
-        TaskGuard::spawn("monitor", monitor.run_monitor(gates.certificates.clone())),
+        TaskGuard::spawn("monitor", monitor.run_monitor(acceptors.certificates.clone())),
         TaskGuard::spawn("health checks", discovery.run_checks(prober)),
-        TaskGuard::spawn("links", links.run_links(LinkDialer::new(gates.certificates.clone()))),
+        TaskGuard::spawn("links", links.run_links(LinkDialer::new(acceptors.certificates.clone()))),
         TaskGuard::spawn("ready", async move {
             coordinator.until_current().await;
             // The caller may not be waiting.

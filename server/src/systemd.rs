@@ -11,26 +11,26 @@ use tokio::time::sleep;
 use quorate_frontends::http::Door;
 
 /// How often the status line is refreshed.
-const LOOK: Duration = Duration::from_secs(2);
+const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports readiness, then keeps the status line current until the future is dropped. Returns immediately if
 /// systemd did not start this process.
-pub async fn report(door: Door) {
+pub async fn report(frontend: Door) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }
-    let mut told = String::new();
+    let mut reported = String::new();
     send(&[NotifyState::Ready]);
     loop {
-        let status = match door.readiness() {
+        let status = match frontend.readiness() {
             Ok(()) => "serving clients".to_owned(),
             Err(reason) => reason,
         };
-        if status != told {
+        if status != reported {
             send(&[NotifyState::Status(&status)]);
-            told = status;
+            reported = status;
         }
-        sleep(LOOK).await;
+        sleep(STATUS_INTERVAL).await;
     }
 }
 

@@ -23,9 +23,9 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("server/ is in the workspace").into()
 }
 
-fn files_below(folder: &Path, ending: &str) -> Vec<PathBuf> {
+fn files_below(directory: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    let Ok(entries) = fs::read_dir(folder) else { return found };
+    let Ok(entries) = fs::read_dir(directory) else { return found };
     for entry in entries {
         let path = entry.expect("a readable directory").path();
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -133,14 +133,14 @@ fn links_in_documents_resolve() {
     let mut broken = Vec::new();
     for path in files_below(&root(), ".md") {
         let text = read(&path);
-        let folder = path.parent().expect("a file has a parent directory");
+        let directory = path.parent().expect("a file has a parent directory");
         for piece in text.split("](").skip(1) {
             let target = piece.split(')').next().unwrap_or_default();
             if target.starts_with("http") || target.starts_with('#') || target.is_empty() {
                 continue;
             }
             let file = target.split('#').next().unwrap_or_default();
-            if !folder.join(file).exists() {
+            if !directory.join(file).exists() {
                 broken.push(format!("{}: {target}", path.display()));
             }
         }

@@ -34,7 +34,7 @@ const KNOWN: [(&str, &str); 29] = [
 ];
 
 /// Returns the warning to log for an ignored key.
-pub fn about(key: &str) -> String {
+pub fn warning_for(key: &str) -> String {
     if let Some(id) = key.strip_prefix("server.") {
         return format!(
             "{key} is an observer and is not an initial member; add it with quorate cluster add {id}"

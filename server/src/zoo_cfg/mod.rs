@@ -27,7 +27,7 @@ const CLUSTER: &str = "zookeeper";
 /// The subdirectory of `dataDir` that holds Quorate's data, next to ZooKeeper's own files.
 const DATA: &str = "quorate";
 /// The wildcard address that covers both IPv4 and IPv6.
-const ANYWHERE: &str = "[::]";
+const WILDCARD_ADDRESS: &str = "[::]";
 /// The key that names the file to which ZooKeeper moves the `server.N` lines when dynamic reconfiguration is
 /// used.
 const DYNAMIC: &str = "dynamicConfigFile";
@@ -45,7 +45,7 @@ pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), 
     let (base, ignored) =
         parse(&text, open).map_err(|reason| ConfigError::Malformed { path: path.into(), reason })?;
     let (settings, ignored) = complete(settings, base, ignored);
-    Ok((settings, ignored.iter().map(|key| ignored_keys::about(key)).collect()))
+    Ok((settings, ignored.iter().map(|key| ignored_keys::warning_for(key)).collect()))
 }
 
 fn open(path: &Path) -> io::Result<String> {
@@ -109,17 +109,19 @@ pub fn parse(
     if own.is_none() && !servers.is_empty() {
         return Err(format!("there is no server.{} line for the id in myid", member.unwrap_or(0)));
     }
-    let own_door = own.as_ref().and_then(|own| own.door.clone());
-    let (own_address, own_port) = own_door.map_or((None, None), |(address, port)| (address, Some(port)));
+    let own_client = own.as_ref().and_then(|own| own.zookeeper.clone());
+    let (own_address, own_port) = own_client.map_or((None, None), |(address, port)| (address, Some(port)));
     let port = file.take("clientPort").or(own_port);
-    let address = file.take("clientPortAddress").or(own_address).map_or_else(|| ANYWHERE.into(), bracketed);
+    let address =
+        file.take("clientPortAddress").or(own_address).map_or_else(|| WILDCARD_ADDRESS.into(), bracketed);
     let admin: Option<u16> = file.number("admin.serverPort")?;
     // The HTTP port cannot be disabled, so use an ephemeral port if the admin server is off.
     let is_admin_off =
         file.take("admin.enableServer").is_some_and(|value| value.eq_ignore_ascii_case("false"));
     let admin = if is_admin_off { Some(0) } else { admin };
     let secure = file.take("secureClientPort");
-    let secure_address = file.take("secureClientPortAddress").map_or_else(|| ANYWHERE.into(), bracketed);
+    let secure_address =
+        file.take("secureClientPortAddress").map_or_else(|| WILDCARD_ADDRESS.into(), bracketed);
     // A PEM key store holds the key and the certificates in one file.
     let key_store = file.take(KEY_STORE).map(PathBuf::from);
     let client_auth = match file.take("ssl.clientAuth").as_deref() {
@@ -130,13 +132,14 @@ pub fn parse(
         Some(other) => return Err(format!("ssl.clientAuth = {other:?} is not none, want or need")),
     };
     let reconfig = file.take("reconfigEnabled").map(|value| value.eq_ignore_ascii_case("true"));
-    let founders = servers.iter().map(|(id, server)| format!("{id}={}/{}", server.peer, server.client));
+    let initial_members =
+        servers.iter().map(|(id, server)| format!("{id}={}/{}", server.peer, server.client));
     let connections: Option<usize> = file.number("maxClientCnxns")?;
     let super_digest = file.take("superDigest");
     let settings = Settings {
         member_id: member,
         data_dir: Some(data_dir.join(DATA)),
-        initial_cluster: (!servers.is_empty()).then(|| founders.collect::<Vec<_>>().join(",")),
+        initial_cluster: (!servers.is_empty()).then(|| initial_members.collect::<Vec<_>>().join(",")),
         cluster_name: Some(CLUSTER.into()),
         peer_listen: own.as_ref().map(|own| own.peer.clone()),
         client_listen: own.as_ref().map(|own| own.client.clone()),
@@ -179,7 +182,7 @@ struct Server {
     peer: String,
     client: String,
     /// The optional address and the port for ZooKeeper clients.
-    door: Option<(Option<String>, String)>,
+    zookeeper: Option<(Option<String>, String)>,
 }
 
 impl File {
@@ -238,16 +241,16 @@ impl File {
                 continue;
             }
             self.take(&key);
-            let door = clients.map(|clients| match clients.rsplit_once(':') {
+            let zookeeper = clients.map(|clients| match clients.rsplit_once(':') {
                 Some((address, port)) => (Some(address.trim().to_owned()), port.trim().to_owned()),
                 None => (None, clients.trim().to_owned()),
             });
             let is_one = clients.is_none_or(|clients| !clients.contains(';'));
-            if !is_one || door.as_ref().is_some_and(|(_, port)| port.parse::<u16>().is_err()) {
+            if !is_one || zookeeper.as_ref().is_some_and(|(_, port)| port.parse::<u16>().is_err()) {
                 return Err(bad());
             }
             let (peer, client) = (format!("{host}:{first}"), format!("{host}:{second}"));
-            servers.insert(id, Server { peer, client, door });
+            servers.insert(id, Server { peer, client, zookeeper });
         }
         Ok(servers)
     }
@@ -266,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_usual_file_becomes_settings() {
+    fn a_typical_file_is_converted_to_settings() {
         let text = "# three servers\ntickTime=1000\ndataDir=/data/zk\nclientPort=2181\ninitLimit=5\nsyncLimit=2\n\
                     maxClientCnxns=0\nadmin.enableServer=false\nadmin.serverPort=8080\nautopurge.purgeInterval=1\n\
                     server.1=a:2888:3888\nserver.2=b:2888:3888:participant;2181\nserver.3=c:2888:3888:observer\n";
@@ -287,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secure_port_takes_pem_stores() {
+    fn a_secure_port_uses_pem_stores() {
         let text = "dataDir=/d\nclientPort=2181\nsecureClientPort=2281\nreconfigEnabled=true\n\
                     ssl.keyStore.location=/tls/member.pem\nssl.trustStore.location=/tls/ca.pem\nssl.clientAuth=want\n";
         let (settings, ignored) = parse(text, files(&[])).expect("parses");
@@ -301,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn stores_without_a_secure_port_are_left_aside_by_name() {
+    fn stores_without_a_secure_port_are_reported_as_ignored() {
         let text = "dataDir=/d\nclientPort=2181\nssl.keyStore.location=/tls/own.pem\n\
                     ssl.trustStore.location=/tls/ca.pem\n";
         let with = |settings: Settings| {
@@ -320,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn one_server_alone_needs_no_id() {
+    fn a_standalone_server_needs_no_myid() {
         let (settings, ignored) = parse("dataDir=/d\nclientPort=2181\n", files(&[])).expect("parses");
         assert_eq!((settings.member_id, settings.initial_cluster.clone()), (Some(1), None));
         assert!(ignored.is_empty());
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ensemble_whose_members_are_in_a_file_of_their_own_is_one_cluster() {
+    fn members_are_read_from_the_dynamic_config_file() {
         // ZooKeeper leaves these two files after a reconfig. The `version` line appears if an operator copied
         // the file from /zookeeper/config.
         let text = "dataDir=/d\nreconfigEnabled=true\ndynamicConfigFile=conf/zoo.cfg.dynamic.100000000\n";
@@ -346,10 +349,10 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_an_ensemble_that_nothing_names_founds_none_of_its_own() {
+    fn a_myid_without_server_lines_is_rejected() {
         let text = "dataDir=/d\nclientPort=2181\n";
-        let refused = parse(text, files(&[("/d/myid", "3\n")])).expect_err("the file is invalid");
-        assert!(refused.contains("/d/myid") && refused.contains("dynamicConfigFile"), "{refused}");
+        let rejected = parse(text, files(&[("/d/myid", "3\n")])).expect_err("the file is invalid");
+        assert!(rejected.contains("/d/myid") && rejected.contains("dynamicConfigFile"), "{rejected}");
         let (alone, _) = parse(text, files(&[("/d/myid", "1\n")])).expect("a standalone server");
         assert_eq!(alone.member_id, Some(1));
         let unreadable = |_: &Path| Err(io::ErrorKind::PermissionDenied.into());
@@ -357,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_mean_what_they_mean_to_zookeeper() {
+    fn keys_are_interpreted_as_in_zookeeper() {
         let text = "dataDir=/d\nclientPort=2181\nclientPortAddress=::1\nsecureClientPort=2281\n\
                     ssl.keyStore.location=/own.pem\nDigestAuthenticationProvider.superDigest=super:x\n";
         let (settings, _) = parse(text, files(&[])).expect("parses");
@@ -378,14 +381,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
-        let refused = |text: &str| parse(text, files(&[])).expect_err("the file is invalid");
-        assert!(refused("clientPort=2181").contains("dataDir"));
-        assert!(refused("dataDir=/d\ntickTime=soon").contains("tickTime"));
-        assert!(refused("dataDir=/d\nserver.1=a:x:y").contains("server.1"));
-        assert!(refused("dataDir=/d\nserver.1=a:1:2").contains("myid"));
-        assert!(refused("dataDir").contains("dataDir"));
-        assert!(refused("dataDir=/d\nserver.1=a:1:2;b:2181;b:2281").contains("server.1"));
-        assert!(refused("dataDir=/d\ndynamicConfigFile=f\nserver.1=a:1:2").contains("server.1"));
+    fn errors_name_the_invalid_key() {
+        let rejected = |text: &str| parse(text, files(&[])).expect_err("the file is invalid");
+        assert!(rejected("clientPort=2181").contains("dataDir"));
+        assert!(rejected("dataDir=/d\ntickTime=soon").contains("tickTime"));
+        assert!(rejected("dataDir=/d\nserver.1=a:x:y").contains("server.1"));
+        assert!(rejected("dataDir=/d\nserver.1=a:1:2").contains("myid"));
+        assert!(rejected("dataDir").contains("dataDir"));
+        assert!(rejected("dataDir=/d\nserver.1=a:1:2;b:2181;b:2281").contains("server.1"));
+        assert!(rejected("dataDir=/d\ndynamicConfigFile=f\nserver.1=a:1:2").contains("server.1"));
     }
 }

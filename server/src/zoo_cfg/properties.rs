@@ -9,7 +9,7 @@ use std::str::Chars;
 /// Parses text with `\n` line endings into keys and values. If a key occurs twice, the last value wins.
 pub fn parse(text: &str) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let mut lines = text.split('\n').map(without_blanks);
+    let mut lines = text.split('\n').map(trim_blanks);
     while let Some(line) = lines.next() {
         if line.is_empty() || line.starts_with(['#', '!']) {
             continue;
@@ -29,7 +29,7 @@ fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\x0c')
 }
 
-fn without_blanks(line: &str) -> &str {
+fn trim_blanks(line: &str) -> &str {
     line.trim_start_matches(is_blank)
 }
 

@@ -31,16 +31,16 @@ use tokio_rustls::TlsConnector;
 use crate::ports::free_port;
 
 /// The upper bound on any wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// An XSS payload, which the console must treat as plain text.
-const HOSTILE: &str = "<img src=x onerror=alert(1)>";
+const XSS_PAYLOAD: &str = "<img src=x onerror=alert(1)>";
 
 /// A single-member cluster with the console enabled.
 pub struct Member {
     clients: u16,
     pub console: u16,
     running: JoinHandle<()>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 impl Drop for Member {
@@ -50,11 +50,11 @@ impl Drop for Member {
 }
 
 pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let (clients, console) = (free_port(), free_port());
     let mut settings = Settings {
         member_id: Some(1),
-        data_dir: Some(folder.path().join("data")),
+        data_dir: Some(directory.path().join("data")),
         client_listen: Some(format!("127.0.0.1:{clients}")),
         peer_listen: Some("127.0.0.1:0".into()),
         http_listen: Some("127.0.0.1:0".into()),
@@ -68,18 +68,18 @@ pub async fn start(change: impl FnOnce(&mut Settings)) -> Member {
         let outcome = serve(config, Environment::system(), std::future::pending(), ready).await;
         panic!("the member exited: {outcome:?}");
     });
-    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
-    Member { clients, console, running, _folder: folder }
+    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
+    Member { clients, console, running, _directory: directory }
 }
 
 /// An HTTP response. `head` holds the status line and headers in lower case.
-pub struct Answer {
+pub struct Response {
     pub status: u16,
     pub head: String,
     pub body: String,
 }
 
-impl Answer {
+impl Response {
     pub fn json(&self) -> Value {
         assert_eq!(self.status, 200, "{}", self.body);
         serde_json::from_str(&self.body).expect("JSON")
@@ -87,35 +87,35 @@ impl Answer {
 }
 
 /// Sends a raw HTTP request and reads the response until the member closes the connection.
-async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> io::Result<Answer> {
-    let asking = async {
+async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> io::Result<Response> {
+    let client_side = async {
         stream.write_all(request.as_bytes()).await?;
-        let mut answer = Vec::new();
-        match stream.read_to_end(&mut answer).await {
-            Err(error) if answer.is_empty() => Err(error),
+        let mut response = Vec::new();
+        match stream.read_to_end(&mut response).await {
+            Err(error) if response.is_empty() => Err(error),
             // A member that rejects a connection does not read the request, so a reset follows the response.
-            _ => Ok(answer),
+            _ => Ok(response),
         }
     };
-    let answer = timeout(PATIENCE, asking).await.expect("no timeout")?;
-    let answer = String::from_utf8(answer).expect("text");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a header section");
+    let response = timeout(WAIT_TIMEOUT, client_side).await.expect("no timeout")?;
+    let response = String::from_utf8(response).expect("text");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a header section");
     let status = head.split(' ').nth(1).expect("a status").parse().expect("a number");
-    Ok(Answer { status, head: head.to_ascii_lowercase(), body: body.into() })
+    Ok(Response { status, head: head.to_ascii_lowercase(), body: body.into() })
 }
 
 impl Member {
     /// Sends a raw HTTP request to the console and returns the response.
-    pub async fn send(&self, request: &str) -> Answer {
+    pub async fn send(&self, request: &str) -> Response {
         let stream = TcpStream::connect(("127.0.0.1", self.console)).await.expect("the port is open");
         exchange(stream, request).await.expect("a response")
     }
 
-    async fn request(&self, method: &str, host: &str, path: &str) -> Answer {
+    async fn request(&self, method: &str, host: &str, path: &str) -> Response {
         self.send(&format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")).await
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> Response {
         self.request("GET", &format!("127.0.0.1:{}", self.console), path).await
     }
 
@@ -142,13 +142,17 @@ fn escaped(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn it_answers_to_no_name_that_a_web_page_can_have() {
+async fn unknown_host_headers_are_rejected() {
     let member = start(|settings| settings.console_hosts = Some("quorate.example.org".into())).await;
     for path in ["/", "/console.js", "/api/cluster", "/api/value?path=/", "/nothing"] {
         for host in ["evil.example", "127.0.0.1.evil.example", "localhost.evil.example:80"] {
-            let answer = member.request("GET", host, path).await;
-            assert_eq!(answer.status, 421, "{host} {path}: {}", answer.body);
-            assert!(answer.body.contains("console_hosts") && answer.body.contains(host), "{}", answer.body);
+            let response = member.request("GET", host, path).await;
+            assert_eq!(response.status, 421, "{host} {path}: {}", response.body);
+            assert!(
+                response.body.contains("console_hosts") && response.body.contains(host),
+                "{}",
+                response.body
+            );
         }
     }
     for host in ["localhost", "127.0.0.1", "[::1]:7485", "quorate.example.org"] {
@@ -159,15 +163,15 @@ async fn it_answers_to_no_name_that_a_web_page_can_have() {
 }
 
 #[tokio::test]
-async fn it_only_reads_unless_it_is_told_otherwise() {
+async fn the_console_is_read_only_by_default() {
     let member = start(|_| {}).await;
     for method in ["POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "WHATEVER"] {
         for path in ["/", "/api/cluster", "/api/value?path=/"] {
-            let answer = member.request(method, "localhost", path).await;
+            let response = member.request(method, "localhost", path).await;
             assert!(
-                answer.status == 405 && answer.body.contains("only reads"),
+                response.status == 405 && response.body.contains("only reads"),
                 "{method} {path}: {}",
-                answer.body
+                response.body
             );
         }
     }
@@ -175,9 +179,9 @@ async fn it_only_reads_unless_it_is_told_otherwise() {
 }
 
 #[tokio::test]
-async fn every_answer_tells_the_browser_to_load_nothing_from_elsewhere() {
+async fn every_response_has_security_headers() {
     let member = start(|_| {}).await;
-    let answers = [
+    let responses = [
         member.get("/").await,
         member.get("/console.js").await,
         member.get("/api/cluster").await,
@@ -186,7 +190,7 @@ async fn every_answer_tells_the_browser_to_load_nothing_from_elsewhere() {
         member.request("POST", "localhost", "/").await,
         member.request("GET", "evil.example", "/").await,
     ];
-    for Answer { status, head, .. } in answers {
+    for Response { status, head, .. } in responses {
         for header in [
             "content-security-policy: default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' \
              data:; form-action 'none'; frame-ancestors 'none'; base-uri 'none'",
@@ -200,13 +204,13 @@ async fn every_answer_tells_the_browser_to_load_nothing_from_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_value_leaves_as_plain_text_whatever_it_holds() {
+async fn values_are_always_served_as_plain_text() {
     let member = start(|_| {}).await;
-    let path = format!("/{}", HOSTILE.replace('/', "-"));
-    member.create(&path, HOSTILE, None, CreateMode::Persistent).await;
+    let path = format!("/{}", XSS_PAYLOAD.replace('/', "-"));
+    member.create(&path, XSS_PAYLOAD, None, CreateMode::Persistent).await;
     let value = member.get(&format!("/api/value?path={}", escaped(&path))).await;
     assert!(value.head.contains("content-type: text/plain"), "{}", value.head);
-    assert_eq!((value.status, value.body.as_str()), (200, HOSTILE));
+    assert_eq!((value.status, value.body.as_str()), (200, XSS_PAYLOAD));
     let children = member.get("/api/children?path=/").await;
     assert!(children.head.contains("content-type: application/json"), "{}", children.head);
     let children = children.json();
@@ -220,7 +224,7 @@ async fn a_value_leaves_as_plain_text_whatever_it_holds() {
 }
 
 #[tokio::test]
-async fn wrong_questions_are_refused_by_what_is_wrong() {
+async fn errors_name_the_invalid_parameter() {
     let member = start(|_| {}).await;
     let deep = format!("/api/node?path=/{}", "x/".repeat(3000));
     for (path, status, word) in [
@@ -232,18 +236,18 @@ async fn wrong_questions_are_refused_by_what_is_wrong() {
         ("/api/sessions?after=12", 400, "after"),
         ("/api/nothing", 404, "no such page"),
     ] {
-        let answer = member.get(path).await;
+        let response = member.get(path).await;
         assert!(
-            answer.status == status && answer.body.contains(word),
+            response.status == status && response.body.contains(word),
             "{path}: {} {}",
-            answer.status,
-            answer.body
+            response.status,
+            response.body
         );
     }
 }
 
 #[tokio::test]
-async fn children_come_in_pages() {
+async fn children_are_paginated() {
     let member = start(|_| {}).await;
     member.create("/many", "", None, CreateMode::Persistent).await;
     for index in 0..201 {
@@ -257,12 +261,12 @@ async fn children_come_in_pages() {
 }
 
 #[tokio::test]
-async fn a_member_that_waits_for_the_others_says_so() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+async fn the_api_returns_503_during_bootstrap() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let console = free_port();
     let settings = Settings {
         member_id: Some(1),
-        data_dir: Some(folder.path().join("data")),
+        data_dir: Some(directory.path().join("data")),
         // Nothing listens at member 2's address, so bootstrap never finishes.
         initial_cluster: Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2".into()),
         client_listen: Some("127.0.0.1:0".into()),
@@ -273,32 +277,32 @@ async fn a_member_that_waits_for_the_others_says_so() {
     };
     let config = settings.into_config().expect("valid settings");
     let (ready, _) = oneshot::channel();
-    let asking = async {
+    let client_side = async {
         let started = Instant::now();
         let stream = loop {
             match TcpStream::connect(("127.0.0.1", console)).await {
                 Ok(stream) => break stream,
-                Err(error) => assert!(started.elapsed() < PATIENCE, "the port stays closed: {error}"),
+                Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "the port stays closed: {error}"),
             }
             sleep(Duration::from_millis(10)).await;
         };
         let request = "GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        let answer = exchange(stream, request).await.expect("a response");
+        let response = exchange(stream, request).await.expect("a response");
         assert!(
-            answer.status == 503 && answer.body.contains("not part of its cluster yet"),
+            response.status == 503 && response.body.contains("not part of its cluster yet"),
             "{}",
-            answer.body
+            response.body
         );
     };
     tokio::select! {
         outcome = serve(config, Environment::system(), std::future::pending(), ready) => panic!("{outcome:?}"),
-        () = asking => {}
+        () = client_side => {}
     }
 }
 
 /// Any client that may create nodes can give a lock's node this many children.
 #[tokio::test]
-async fn a_lock_with_very_many_children_keeps_no_other_from_being_shown() {
+async fn a_lock_with_many_children_does_not_hide_other_locks() {
     let member = start(|_| {}).await;
     let mut locks = LocksClient::connect(member.address()).await.expect("the port is open");
     for path in ["/a", "/b"] {
@@ -322,26 +326,26 @@ async fn a_lock_with_very_many_children_keeps_no_other_from_being_shown() {
 
 /// The console shows no more than an unauthenticated gRPC client could read.
 #[tokio::test]
-async fn acls_and_roles_judge_what_is_shown() {
+async fn acls_and_roles_restrict_what_is_shown() {
     let member = start(|settings| settings.admin_access = Some(AdminAccess::Roles)).await;
     let entry = |scheme: &str, id: &str| AclEntry { permissions: 31, scheme: scheme.into(), id: id.into() };
     let of_ann = || Some(Acl { entries: vec![entry("digest", "ann:D/InIHSb7yEEbrWz8b9l71RjZJU=")] });
     member.create("/closed", "secret", of_ann(), CreateMode::Persistent).await;
     for path in ["/api/value?path=/closed", "/api/node?path=/closed", "/api/children?path=/closed"] {
-        let answer = member.get(path).await;
-        assert!(answer.status == 403 && !answer.body.contains("secret"), "{path}: {}", answer.body);
+        let response = member.get(path).await;
+        assert!(response.status == 403 && !response.body.contains("secret"), "{path}: {}", response.body);
     }
     let root = member.get("/api/children?path=/").await.json();
     let closed = root["children"].as_array().expect("a list").iter().find(|child| child["name"] == "closed");
     assert_eq!(closed.expect("the parent is readable, so the name is listed")["stat"], Value::Null);
     for (path, role) in [("/api/cluster", "reader"), ("/api/sessions", "operator")] {
-        let answer = member.get(path).await;
+        let response = member.get(path).await;
         assert!(
-            answer.status == 403
-                && answer.body.contains(&format!("the role {role}"))
-                && answer.body.contains("You are ip:127.0.0.1"),
+            response.status == 403
+                && response.body.contains(&format!("the role {role}"))
+                && response.body.contains("You are ip:127.0.0.1"),
             "{path}: {}",
-            answer.body
+            response.body
         );
     }
 }
@@ -353,7 +357,7 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     assert!(cluster["leader"] == 1 && cluster["members"][0]["is_up"] == true, "{cluster}");
 
     let mut registry = RegistryClient::connect(member.address()).await.expect("the port is open");
-    let metadata = [("team".to_owned(), HOSTILE.to_owned())].into();
+    let metadata = [("team".to_owned(), XSS_PAYLOAD.to_owned())].into();
     let instance = Instance {
         id: "a-1".into(),
         address: "10.0.0.1".into(),
@@ -369,7 +373,7 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     assert!(services["services"][0]["statuses"]["passing"] == 1, "{services}");
     let billing = member.get("/api/service?namespace=default&service=billing").await.json();
     let shown = &billing["instances"][0];
-    assert!(shown["weight"] == 3 && shown["metadata"]["team"] == HOSTILE, "{billing}");
+    assert!(shown["weight"] == 3 && shown["metadata"]["team"] == XSS_PAYLOAD, "{billing}");
 
     let mut locks = LocksClient::connect(member.address()).await.expect("the port is open");
     let acquire = |data: &str| AcquireRequest {
@@ -389,7 +393,7 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
         if now["waiting"] == 1 {
             break now;
         }
-        assert!(started.elapsed() < PATIENCE, "the lock has no waiter: {now}");
+        assert!(started.elapsed() < WAIT_TIMEOUT, "the lock has no waiter: {now}");
         sleep(Duration::from_millis(20)).await;
     };
     waiting.abort();
@@ -399,11 +403,11 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     assert_eq!(lock["queue"][1]["told"], "bob");
 }
 
-/// Returns a TLS connector that trusts the CA `believed` and presents the client certificate `own`, if given.
-fn connector(believed: &Pair, own: Option<&Pair>) -> TlsConnector {
+/// Returns a TLS connector that trusts the CA `trusted_ca` and presents the client certificate `own`, if given.
+fn connector(trusted_ca: &Pair, own: Option<&Pair>) -> TlsConnector {
     let certificate = |pair: &Pair| CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("PEM");
     let mut roots = RootCertStore::empty();
-    roots.add(certificate(believed)).expect("a CA");
+    roots.add(certificate(trusted_ca)).expect("a CA");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.expect("supported TLS versions").with_root_certificates(roots);
@@ -420,13 +424,13 @@ fn connector(believed: &Pair, own: Option<&Pair>) -> TlsConnector {
 }
 
 #[tokio::test]
-async fn where_clients_need_certificates_so_do_people_and_these_say_who_they_are() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (authority, believed) = Authority::create("tests", 1).expect("a CA");
+async fn console_users_authenticate_with_client_certificates() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (authority, trusted_ca) = Authority::create("tests", 1).expect("a CA");
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).expect("a file");
         Some(path)
     };
@@ -434,7 +438,7 @@ async fn where_clients_need_certificates_so_do_people_and_these_say_who_they_are
         settings.client_tls = Some(TlsMode::Required);
         settings.tls_certificate = write("own.pem", &own.certificate);
         settings.tls_key = write("own-key.pem", &own.key);
-        settings.tls_client_ca = write("ca.pem", &believed.certificate);
+        settings.tls_client_ca = write("ca.pem", &trusted_ca.certificate);
         settings.admin_access = Some(AdminAccess::Roles);
         settings.super_identities = Some("x509:CN=ann".into());
     })
@@ -444,7 +448,7 @@ async fn where_clients_need_certificates_so_do_people_and_these_say_who_they_are
     let cluster = async |own: Option<&Pair>| {
         let stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("the port is open");
         let name = ServerName::try_from("127.0.0.1").expect("an address");
-        let stream = connector(&believed, own).connect(name, stream).await?;
+        let stream = connector(&trusted_ca, own).connect(name, stream).await?;
         exchange(stream, "GET /api/cluster HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n").await
     };
     let certify = |name: &str| authority.issue(&Owner::Client(name.into()), 1).expect("issued");

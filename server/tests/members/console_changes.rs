@@ -12,21 +12,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use crate::console::{Answer, Member, start};
+use crate::console::{Member, Response, start};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The headers that a browser sends with requests from the console's own script.
-const OWN: &str = "Sec-Fetch-Site: same-origin\r\nX-Quorate-Console: 1\r\n";
+const SAME_ORIGIN_HEADERS: &str = "Sec-Fetch-Site: same-origin\r\nX-Quorate-Console: 1\r\n";
 
 impl Member {
-    async fn ask_with(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
+    async fn request_with(&self, method: &str, path: &str, headers: &str, body: &str) -> Response {
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{headers}");
         self.send(&format!("{head}Content-Length: {length}\r\n\r\n{body}")).await
     }
 
-    async fn change(&self, method: &str, path: &str, body: &str) -> Answer {
-        self.ask_with(method, path, OWN, body).await
+    async fn change(&self, method: &str, path: &str, body: &str) -> Response {
+        self.request_with(method, path, SAME_ORIGIN_HEADERS, body).await
     }
 }
 
@@ -40,7 +40,7 @@ fn text_of(list: &Value, field: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_foreign_page_changes_nothing() {
+async fn cross_site_requests_are_rejected() {
     let member = open().await;
     let cross = "Sec-Fetch-Site: cross-site\r\nX-Quorate-Console: 1\r\n";
     let neighbour = "Sec-Fetch-Site: same-site\r\nX-Quorate-Console: 1\r\n";
@@ -48,23 +48,23 @@ async fn a_foreign_page_changes_nothing() {
         for (method, path) in
             [("POST", "/api/node?path=/a"), ("POST", "/api/login"), ("DELETE", "/api/session?id=0x1")]
         {
-            let answer = member.ask_with(method, path, headers, "a:b").await;
+            let response = member.request_with(method, path, headers, "a:b").await;
             assert!(
-                answer.status == 403 && answer.body.contains("own page"),
+                response.status == 403 && response.body.contains("own page"),
                 "{headers}{path}: {}",
-                answer.body
+                response.body
             );
         }
     }
     assert_eq!(member.get("/api/node?path=/a").await.status, 404);
     assert_eq!(member.change("POST", "/api/node?path=/a", "1").await.status, 200);
     let only_reads = start(|_| {}).await;
-    let answer = only_reads.change("POST", "/api/node?path=/a", "1").await;
-    assert!(answer.status == 405 && answer.body.contains("console_writes"), "{}", answer.body);
+    let response = only_reads.change("POST", "/api/node?path=/a", "1").await;
+    assert!(response.status == 405 && response.body.contains("console_writes"), "{}", response.body);
 }
 
 #[tokio::test]
-async fn nobody_overwrites_what_they_have_not_seen() {
+async fn changes_to_an_outdated_version_are_rejected() {
     let member = open().await;
     assert_eq!(member.change("POST", "/api/node?path=/a", "one").await.status, 200);
     assert_eq!(member.change("PUT", "/api/value?path=/a&version=0", "two").await.status, 200);
@@ -73,12 +73,12 @@ async fn nobody_overwrites_what_they_have_not_seen() {
         ("POST", "/api/node?path=/a", "there is a node /a already"),
         ("DELETE", "/api/node?path=/a&version=0", "somebody else has changed it"),
     ] {
-        let answer = member.change(method, path, "three").await;
+        let response = member.change(method, path, "three").await;
         assert!(
-            answer.status == 409 && answer.body.contains(word),
+            response.status == 409 && response.body.contains(word),
             "{method}: {} {}",
-            answer.status,
-            answer.body
+            response.status,
+            response.body
         );
     }
     assert_eq!(member.get("/api/value?path=/a").await.body, "two");
@@ -92,7 +92,7 @@ async fn nobody_overwrites_what_they_have_not_seen() {
 }
 
 #[tokio::test]
-async fn a_name_with_its_password_has_its_rights_until_it_leaves() {
+async fn a_login_grants_its_permissions_until_logout() {
     let member = start(|settings| settings.admin_access = Some(AdminAccess::Roles)).await;
     // ann:secret
     let entry = AclEntry {
@@ -101,12 +101,12 @@ async fn a_name_with_its_password_has_its_rights_until_it_leaves() {
         id: quorate_core::acl::digest_id(b"ann:secret").expect("an id"),
     };
     member.create("/closed", "hers", Some(Acl { entries: vec![entry] }), CreateMode::Persistent).await;
-    let value = async |cookie: &str| member.ask_with("GET", "/api/value?path=/closed", cookie, "").await;
+    let value = async |cookie: &str| member.request_with("GET", "/api/value?path=/closed", cookie, "").await;
     assert_eq!(value("").await.status, 403);
     let log_in = async |credential: &str| {
-        let greeting = member.change("POST", "/api/login", credential).await;
-        assert_eq!(greeting.status, 204, "{}", greeting.body);
-        let (_, cookie) = greeting.head.split_once("set-cookie: ").expect("a cookie");
+        let login = member.change("POST", "/api/login", credential).await;
+        assert_eq!(login.status, 204, "{}", login.body);
+        let (_, cookie) = login.head.split_once("set-cookie: ").expect("a cookie");
         let cookie = cookie.lines().next().expect("a line");
         assert!(cookie.ends_with("; path=/; httponly; samesite=strict"), "{cookie}");
         format!("Cookie: {}\r\n", cookie.split(';').next().expect("a part"))
@@ -114,14 +114,14 @@ async fn a_name_with_its_password_has_its_rights_until_it_leaves() {
     let ann = log_in("ann:secret").await;
     assert_eq!(value(&ann).await.body, "hers");
     assert_eq!(value(&log_in("ann:guessed").await).await.status, 403);
-    let named = member.ask_with("GET", "/api/me", &ann, "").await.json();
+    let named = member.request_with("GET", "/api/me", &ann, "").await.json();
     assert!(named["names"][1].as_str().is_some_and(|name| name.starts_with("digest:ann:")), "{named}");
-    member.ask_with("DELETE", "/api/login", &format!("{OWN}{ann}"), "").await;
+    member.request_with("DELETE", "/api/login", &format!("{SAME_ORIGIN_HEADERS}{ann}"), "").await;
     assert_eq!(value(&ann).await.status, 403);
 }
 
 #[tokio::test]
-async fn what_was_changed_below_a_node_is_found_again() {
+async fn history_and_search_cover_a_subtree() {
     let member = open().await;
     for path in ["/config", "/config/billing"] {
         member.change("POST", &format!("/api/node?path={path}"), "limit = 1").await.json();
@@ -146,7 +146,7 @@ async fn what_was_changed_below_a_node_is_found_again() {
 }
 
 #[tokio::test]
-async fn a_subtree_comes_back_from_its_file_whole() {
+async fn a_subtree_survives_export_and_import() {
     let member = open().await;
     for (path, value) in [("/a", "1"), ("/a/b", "ü \u{0}"), ("/a/b/c", "")] {
         member.change("POST", &format!("/api/node?path={path}"), value).await.json();
@@ -175,13 +175,13 @@ async fn a_subtree_comes_back_from_its_file_whole() {
         (r#"{"nodes":[{"path":"a"}]}"#, "slash"),
         (r#"{"nodes":[{"path":"","valeu":""}]}"#, "valeu"),
     ] {
-        let answer = member.change("POST", "/api/subtree?path=/a", bad).await;
-        assert!(answer.status == 400 && answer.body.contains(word), "{bad}: {}", answer.body);
+        let response = member.change("POST", "/api/subtree?path=/a", bad).await;
+        assert!(response.status == 400 && response.body.contains(word), "{bad}: {}", response.body);
     }
 }
 
 #[tokio::test]
-async fn a_setting_goes_back_to_an_earlier_revision() {
+async fn a_setting_can_be_rolled_back() {
     let member = open().await;
     let put = async |revision: u32, value: &str| {
         member.change("PUT", &format!("/api/setting?name=orders.timeout&revision={revision}"), value).await
@@ -200,7 +200,7 @@ async fn a_setting_goes_back_to_an_earlier_revision() {
 }
 
 #[tokio::test]
-async fn instances_drain_and_keys_are_found() {
+async fn instances_can_be_drained_and_keys_located() {
     let member = open().await;
     let mut registry = RegistryClient::connect(member.address()).await.expect("the port is open");
     for id in ["a", "b", "c"] {
@@ -234,7 +234,14 @@ async fn instances_drain_and_keys_are_found() {
     };
     let set = async |policy: &str| {
         let path = format!("/api/policy?{of}");
-        member.ask_with("PUT", &path, &format!("{OWN}Content-Type: application/json\r\n"), policy).await
+        member
+            .request_with(
+                "PUT",
+                &path,
+                &format!("{SAME_ORIGIN_HEADERS}Content-Type: application/json\r\n"),
+                policy,
+            )
+            .await
     };
     set(&policy(Value::Null, "ring-hash")).await.json();
     assert_eq!(set(&policy(Value::Null, "maglev")).await.status, 409);
@@ -269,7 +276,7 @@ async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
         if sessions["sessions"][0]["silent_ms"].is_u64() {
             break sessions;
         }
-        assert!(began.elapsed() < PATIENCE, "the leader reports no idle time: {sessions}");
+        assert!(began.elapsed() < WAIT_TIMEOUT, "the leader reports no idle time: {sessions}");
         sleep(Duration::from_millis(20)).await;
     };
     assert_eq!(sessions["sessions"][0]["locks"], 1, "{sessions}");
@@ -283,7 +290,7 @@ async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
 
 /// Requests server-sent events, as a browser's `EventSource` does.
 #[tokio::test]
-async fn an_answer_that_is_followed_comes_again_when_it_differs() {
+async fn an_event_stream_resends_a_response_when_it_changes() {
     let member = open().await;
     let follow = async |path: &str| {
         let mut stream = TcpStream::connect(("127.0.0.1", member.console)).await.expect("the port is open");
@@ -291,21 +298,22 @@ async fn an_answer_that_is_followed_comes_again_when_it_differs() {
         stream.write_all(request.as_bytes()).await.expect("sent");
         stream
     };
-    let hear = async |stream: &mut TcpStream, wanted: &str| {
-        let mut heard = String::new();
-        while !heard.contains(wanted) {
+    let receive_next = async |stream: &mut TcpStream, expected: &str| {
+        let mut text_so_far = String::new();
+        while !text_so_far.contains(expected) {
             let mut part = [0; 4096];
-            let length = timeout(PATIENCE, stream.read(&mut part)).await.expect("no timeout").expect("open");
-            assert!(length > 0, "the stream ended: {heard}");
-            heard += &String::from_utf8_lossy(&part[..length]);
+            let length =
+                timeout(WAIT_TIMEOUT, stream.read(&mut part)).await.expect("no timeout").expect("open");
+            assert!(length > 0, "the stream ended: {text_so_far}");
+            text_so_far += &String::from_utf8_lossy(&part[..length]);
         }
-        heard
+        text_so_far
     };
     let mut stream = follow("/api/children?path=/").await;
-    let first = hear(&mut stream, "data: {").await;
+    let first = receive_next(&mut stream, "data: {").await;
     assert!(first.contains("text/event-stream") && first.contains("content-security-policy"), "{first}");
     member.change("POST", "/api/node?path=/new", "").await.json();
-    hear(&mut stream, "\"new\"").await;
-    let mut refused = follow("/api/children?path=/nothing").await;
-    hear(&mut refused, "HTTP/1.1 404").await;
+    receive_next(&mut stream, "\"new\"").await;
+    let mut rejected = follow("/api/children?path=/nothing").await;
+    receive_next(&mut rejected, "HTTP/1.1 404").await;
 }

@@ -24,7 +24,7 @@ use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 /// The upper bound on any wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn create(path: &str) -> Operation {
     Operation::Create(Create {
@@ -36,21 +36,22 @@ fn create(path: &str) -> Operation {
 }
 
 /// Starts three members without client frontends. Also returns the tasks that serve their peer ports.
-async fn cluster(folder: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
+async fn cluster(directory: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
     let mut listeners = Vec::new();
     for _ in 0..3 {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("a port"));
     }
     let ports = listeners.iter().map(|listener| listener.local_addr().expect("an address").port());
     let ports: Vec<u16> = ports.collect();
-    let founders = (1..=3).zip(&ports).map(|(id, port)| format!("{id}=127.0.0.1:{port}/127.0.0.1:{id}"));
-    let founders: Vec<String> = founders.collect();
-    let (mut starting, mut doors) = (Vec::new(), Vec::new());
+    let initial_members =
+        (1..=3).zip(&ports).map(|(id, port)| format!("{id}=127.0.0.1:{port}/127.0.0.1:{id}"));
+    let initial_members: Vec<String> = initial_members.collect();
+    let (mut starting, mut peer_tasks) = (Vec::new(), Vec::new());
     for (id, (listener, port)) in (1..).zip(listeners.into_iter().zip(&ports)) {
         let settings = Settings {
             member_id: Some(id),
-            data_dir: Some(folder.path().join(id.to_string())),
-            initial_cluster: Some(founders.join(",")),
+            data_dir: Some(directory.path().join(id.to_string())),
+            initial_cluster: Some(initial_members.join(",")),
             client_listen: Some(format!("127.0.0.1:{id}")),
             peer_listen: Some(format!("127.0.0.1:{port}")),
             ..Settings::default()
@@ -65,29 +66,29 @@ async fn cluster(folder: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
             observer: None,
         };
         let refusals = Refusals::new(&Metrics::new());
-        let gate = Gate::new(Port::Members, TlsMode::Off, None, refusals);
-        let peers = Arrivals::of_anybody(listener, gate);
-        doors.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
+        let acceptor = Gate::new(Port::Members, TlsMode::Off, None, refusals);
+        let peers = Arrivals::of_anybody(listener, acceptor);
+        peer_tasks.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
         starting.push(async move {
             let founded = bootstrap(&config, &platform).await.expect("bootstrap succeeds");
             Member::start(&config, &platform, founded, Metrics::new()).await.expect("the member starts")
         });
     }
-    let members = timeout(PATIENCE, futures_util::future::join_all(starting))
+    let members = timeout(WAIT_TIMEOUT, futures_util::future::join_all(starting))
         .await
         .expect("the cluster bootstraps in time");
-    (members, doors)
+    (members, peer_tasks)
 }
 
 #[tokio::test]
-async fn a_member_with_another_state_than_the_majority_stops_and_says_why() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (members, _doors) = cluster(&folder).await;
+async fn a_member_that_diverges_from_the_majority_stops() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (members, _listeners) = cluster(&directory).await;
     members[0].replica.read_barrier().await.expect("a quorum");
     let leading = members[0].replica.leadership().borrow().leader.expect("a quorum has a leader");
-    let leads = |rooms: &&Member| std::ptr::eq(*rooms, &members[leading.0 as usize - 1]);
+    let leads = |member: &&Member| std::ptr::eq(*member, &members[leading.0 as usize - 1]);
     let leader = &members[leading.0 as usize - 1];
-    let damaged = members.iter().find(|rooms| !leads(rooms)).expect("there are two followers");
+    let damaged = members.iter().find(|member| !leads(member)).expect("there are two followers");
 
     leader.coordinator.stop_damaged().await.expect("the digests are compared");
     assert!(
@@ -108,11 +109,11 @@ async fn a_member_with_another_state_than_the_majority_stops_and_says_why() {
             }
         }
     };
-    let reason = timeout(PATIENCE, reason).await.expect("the damaged member stops");
+    let reason = timeout(WAIT_TIMEOUT, reason).await.expect("the damaged member stops");
     assert!(reason.contains("digest"), "{reason}");
     let shown = leader.coordinator.metrics().show();
     assert!(shown.contains("quorate_digest_comparisons_total{outcome=\"different\"}"), "{shown}");
-    for other in members.iter().filter(|rooms| !std::ptr::eq(*rooms, damaged)) {
+    for other in members.iter().filter(|member| !std::ptr::eq(*member, damaged)) {
         assert!(timeout(Duration::from_millis(200), other.replica.failed()).await.is_err());
     }
     let written = leader.coordinator.write(Vec::new(), create("/after"), None).await;

@@ -21,31 +21,31 @@ fn free_mb() -> u64 {
 }
 
 #[test]
-fn below_the_reserve_growth_is_refused_and_reads_and_deletes_go_on() {
+fn below_the_reserve_only_writes_that_grow_the_tree_are_rejected() {
     // Keep the free space below the reserve but above a quarter of it, even if other processes use the disk.
     let reserve = (free_mb() * 2).to_string();
     let member = Member::start(&[("--disk-reserve-mb", &reserve)]);
 
     let (mut wire, _) = member.session();
-    wire.ask(1, CREATE, &create("/more", b"data", 0));
+    wire.send_request(1, CREATE, &create("/more", b"data", 0));
     assert_eq!(wire.receive().expect("a response").error, THROTTLED);
     let mut delete = (5_i32.to_be_bytes()).to_vec();
     delete.extend_from_slice(b"/more");
     delete.extend_from_slice(&(-1_i32).to_be_bytes());
-    wire.ask(2, DELETE, &delete);
+    wire.send_request(2, DELETE, &delete);
     assert_eq!(
         wire.receive().expect("a response").error,
         NO_NODE,
         "the delete must be applied, not throttled"
     );
-    wire.ask(3, EXISTS, &read("/zookeeper", false));
+    wire.send_request(3, EXISTS, &read("/zookeeper", false));
     assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 #[test]
-fn below_a_quarter_of_the_reserve_readiness_says_so_for_as_long_as_that_leader_leads() {
+fn readiness_reports_a_full_disk_only_for_the_current_leader() {
     let reserve = (free_mb() * 100).to_string();
-    let members = Member::start_ill_pair(&[("--disk-reserve-mb", &reserve)]);
+    let members = Member::spawn_pair(&[("--disk-reserve-mb", &reserve)]);
     let blamed = |member: &Member| {
         let page = member.page("/readyz");
         [1, 2].into_iter().find(|leader| page.contains(&format!("free space on the leader, {leader},")))
@@ -62,8 +62,8 @@ fn below_a_quarter_of_the_reserve_readiness_says_so_for_as_long_as_that_leader_l
 }
 
 #[tokio::test]
-async fn a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some() {
-    if !is_isolated("disk_reserve::a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some") {
+async fn a_retry_succeeds_after_disk_space_is_freed_in_namespace() {
+    if !is_isolated("disk_reserve::a_retry_succeeds_after_disk_space_is_freed_in_namespace") {
         return;
     }
     // Mount a 100 MB disk. The ballast file will leave less than the reserve free, but more than a quarter of
@@ -73,12 +73,12 @@ async fn a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some() {
     run("mount", &["-t", "tmpfs", "-o", "size=100m", "tmpfs", disk.to_str().expect("a UTF-8 path")]);
     let member = Member::start(&[("--disk-reserve-mb", "50")]);
     let (mut wire, _) = member.session();
-    wire.ask(1, CREATE, &create("/lock", b"", 0));
+    wire.send_request(1, CREATE, &create("/lock", b"", 0));
     assert_eq!(wire.receive().expect("a response").error, 0);
     let ballast = disk.join("ballast");
     std::fs::write(&ballast, vec![0; 60 << 20]).expect("written");
     for xid in 2.. {
-        wire.ask(xid, CREATE, &create(&format!("/{xid}"), b"", 0));
+        wire.send_request(xid, CREATE, &create(&format!("/{xid}"), b"", 0));
         if wire.receive().expect("a response").error == THROTTLED {
             break;
         }
@@ -87,8 +87,8 @@ async fn a_call_that_found_no_room_is_done_by_its_retry_once_there_is_some() {
     let locks = LocksClient::new(connect(&member).await);
     let request_id = request_id();
     let call = AcquireRequest { path: "/lock".into(), ttl_ms: 40_000, request_id, ..Default::default() };
-    let refused = locks.clone().acquire(call.clone()).await.expect_err("the disk is below its reserve");
-    assert!(refused.message().contains("disk_reserve_mb"), "{refused}");
+    let rejected = locks.clone().acquire(call.clone()).await.expect_err("the disk is below its reserve");
+    assert!(rejected.message().contains("disk_reserve_mb"), "{rejected}");
 
     std::fs::remove_file(&ballast).expect("removed");
     until("the retry succeeds", || async { locks.clone().acquire(call.clone()).await.is_ok() }).await;

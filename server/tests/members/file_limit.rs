@@ -11,29 +11,33 @@ const CREATE: i32 = 1;
 const FILES: usize = 200;
 
 #[test]
-fn a_member_at_its_file_limit_refuses_politely_and_goes_on() {
+fn a_member_at_its_file_limit_rejects_clients_and_keeps_serving() {
     let member = Member::start_with_files(FILES, &[("--checkpoint-log-mb", "1")]);
     let (mut wire, _) = member.session();
     let mut idle: Vec<TcpStream> = Vec::new();
-    let mut turned_away = 0;
-    for port in [member.door, member.client_door()] {
+    let mut rejected_count = 0;
+    for port in [member.zookeeper_port, member.client_port()] {
         for _ in 0..FILES {
             let mut stream =
                 TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts the connection");
             stream.set_read_timeout(Some(Duration::from_millis(5))).expect("a live socket");
             // A read times out on an accepted connection, and returns EOF on a rejected one.
             match stream.read(&mut [0; 64]) {
-                Ok(0) => turned_away += 1,
+                Ok(0) => rejected_count += 1,
                 _ => idle.push(stream),
             }
         }
     }
-    assert!(turned_away > FILES && idle.len() > FILES / 2, "{turned_away} rejected, {} accepted", idle.len());
+    assert!(
+        rejected_count > FILES && idle.len() > FILES / 2,
+        "{rejected_count} rejected, {} accepted",
+        idle.len()
+    );
 
     // Write enough data to trigger several checkpoints.
     let value = vec![b'x'; 500_000];
     for number in 0..12 {
-        wire.ask(number + 1, CREATE, &create(&format!("/n{number}"), &value, 0));
+        wire.send_request(number + 1, CREATE, &create(&format!("/n{number}"), &value, 0));
         assert_eq!(wire.receive().expect("a response").error, 0);
     }
     drop(idle);

@@ -22,18 +22,18 @@ const NAME: &str = "founding";
 
 /// A fake transport on which every peer sends the same `Hello`, or is unreachable if it is `None`.
 #[derive(Debug)]
-struct Others(Option<Hello>);
+struct FakePeers(Option<Hello>);
 
-impl PeerTransport for Others {
+impl PeerTransport for FakePeers {
     fn call(&self, _: &str, request: Bytes, _: Duration) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let answer = self.0.clone().ok_or_else(|| PeerError::Unreachable("connection refused".into()));
+        let response = self.0.clone().ok_or_else(|| PeerError::Unreachable("connection refused".into()));
         async move {
             let (Envelope { cluster, from, to }, request) = decode::<PeerRequest>(&request)?;
             if let PeerRequest::Greet(_) = request {
                 // Release 0.1.0 does not know the handshake request.
                 return Err(PeerError::Refused(format!("{MALFORMED}: unknown variant")));
             }
-            Ok(encode(&Envelope { cluster, from: to, to: from }, &PeerResponse::Hello(answer?)))
+            Ok(encode(&Envelope { cluster, from: to, to: from }, &PeerResponse::Hello(response?)))
         }
         .boxed()
     }
@@ -44,10 +44,10 @@ impl PeerTransport for Others {
 }
 
 /// Returns peers that have recorded a different incarnation id for member 1. Member 4 is a learner.
-fn members() -> Others {
+fn members() -> FakePeers {
     let births = BTreeMap::from([(1, 11), (2, 22), (3, 33)]);
     let members = BTreeMap::from([(1, true), (2, true), (3, true), (4, false)]);
-    Others(Some(Hello::Member { births, members }))
+    FakePeers(Some(Hello::Member { births, members }))
 }
 
 fn config(member: u64, join: bool) -> Config {
@@ -69,11 +69,11 @@ async fn start(
     files: &MemoryFiles,
     switch: &PeerSwitch,
     config: &Config,
-    others: Others,
+    peers: FakePeers,
 ) -> Result<Founded, FoundingError> {
-    let world = Environment::system();
-    let others = std::sync::Arc::new(others);
-    let starting = found_or_join(config, &world, others, switch, files);
+    let environment = Environment::system();
+    let peers = std::sync::Arc::new(peers);
+    let starting = found_or_join(config, &environment, peers, switch, files);
     tokio::time::timeout(Duration::from_secs(30), starting).await.expect("bootstrap finishes in time")
 }
 
@@ -82,19 +82,19 @@ fn is_lost<T>(outcome: &Result<T, FoundingError>) -> bool {
 }
 
 #[tokio::test]
-async fn a_disk_that_was_refused_is_refused_again_whoever_answers() {
+async fn a_lost_disk_stays_rejected_whatever_peers_respond() {
     let (files, switch) = (MemoryFiles::new(), PeerSwitch::default());
     assert!(is_lost(&start(&files, &switch, &config(1, false), members()).await.map(drop)));
     assert!(switch.current().is_err(), "a rejected member must not respond to peers");
-    assert!(is_lost(&start(&files, &switch, &config(1, false), Others(None)).await.map(drop)));
+    assert!(is_lost(&start(&files, &switch, &config(1, false), FakePeers(None)).await.map(drop)));
     // The other initial members have also lost their disks.
-    let founders = || Others(Some(Hello::Founding { birth: 7, births: BTreeMap::from([(1, 7)]) }));
-    assert!(is_lost(&start(&files, &switch, &config(1, false), founders()).await.map(drop)));
+    let initial_members = || FakePeers(Some(Hello::Founding { birth: 7, births: BTreeMap::from([(1, 7)]) }));
+    assert!(is_lost(&start(&files, &switch, &config(1, false), initial_members()).await.map(drop)));
     assert!(switch.current().is_err(), "a rejected member must not respond to peers");
 }
 
 #[tokio::test]
-async fn a_new_disk_may_have_its_lost_and_found_and_nothing_else() {
+async fn a_new_data_directory_may_contain_only_lost_and_found() {
     for (name, is_taken) in [("lost+found", true), ("photos", false)] {
         let (files, switch) = (MemoryFiles::new(), PeerSwitch::default());
         files.create_directory(Path::new("/data")).expect("created");
@@ -105,10 +105,11 @@ async fn a_new_disk_may_have_its_lost_and_found_and_nothing_else() {
 }
 
 #[tokio::test]
-async fn what_the_refusal_advises_works_on_the_same_directory() {
+async fn a_rejected_directory_can_join_with_a_new_id() {
     let (files, switch) = (MemoryFiles::new(), PeerSwitch::default());
-    let refusal = start(&files, &switch, &config(1, false), members()).await.expect_err("its disk was lost");
-    assert!(refusal.to_string().contains("member_id = 5, join = true"), "{refusal}");
+    let rejection =
+        start(&files, &switch, &config(1, false), members()).await.expect_err("its disk was lost");
+    assert!(rejection.to_string().contains("member_id = 5, join = true"), "{rejection}");
     let founded = start(&files, &switch, &config(4, true), members()).await.expect("a learner");
     assert!(founded.is_new);
     assert_eq!(founded.births.len(), 3, "incarnation ids of the initial members: {:?}", founded.births);

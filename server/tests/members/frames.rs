@@ -24,7 +24,7 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// The upper bound on any wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A peer handler that echoes requests. It never responds to "wait", and rejects "no".
 #[derive(Debug, Default)]
@@ -59,112 +59,112 @@ impl PeerHandler for Echo {
     }
 
     fn stream(&self, _kind: StreamKind, input: Inbound) -> Inbound {
-        let answers = input.map(|message| match message {
+        let responses = input.map(|message| match message {
             Ok(message) if &message[..] == b"no" => {
                 Err(PeerError::Refused("rejected for the test".to_owned()))
             }
             message => message,
         });
-        Box::pin(answers)
+        Box::pin(responses)
     }
 }
 
 /// The protocol served on a peer port.
 #[derive(Clone, Copy)]
-enum Speaks {
+enum PeerProtocol {
     Frames,
     /// gRPC only, as in release 0.1.0.
     Grpc,
 }
 
-async fn open(address: &str, speaks: Speaks) -> (String, Arc<AtomicUsize>, TaskGuard) {
+async fn open(address: &str, protocol: PeerProtocol) -> (String, Arc<AtomicUsize>, TaskGuard) {
     let listener = TcpListener::bind(address).await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let gate = Gate::new(Port::Members, TlsMode::Off, None, Refusals::new(&Metrics::new()));
-    let arrivals = Arrivals::of_anybody(listener, gate);
+    let acceptor = Gate::new(Port::Members, TlsMode::Off, None, Refusals::new(&Metrics::new()));
+    let arrivals = Arrivals::of_anybody(listener, acceptor);
     let (switch, echo) = (PeerSwitch::default(), Echo::default());
     let waiting = echo.waiting.clone();
     switch.set(Arc::new(echo));
-    let door = match speaks {
-        Speaks::Frames => TaskGuard::spawn("members", peer_port::serve(arrivals, switch)),
-        Speaks::Grpc => {
+    let listener_task = match protocol {
+        PeerProtocol::Frames => TaskGuard::spawn("members", peer_port::serve(arrivals, switch)),
+        PeerProtocol::Grpc => {
             TaskGuard::spawn("members", grpc::serve_peers(arrivals.into_stream(), peer_server(switch)))
         }
     };
-    (address, waiting, door)
+    (address, waiting, listener_task)
 }
 
-async fn ask(transport: &FrameTransport, address: &str, question: &'static str) -> Result<Bytes, PeerError> {
-    transport.call(address, Bytes::from_static(question.as_bytes()), PATIENCE).await
+async fn call(transport: &FrameTransport, address: &str, request: &'static str) -> Result<Bytes, PeerError> {
+    transport.call(address, Bytes::from_static(request.as_bytes()), WAIT_TIMEOUT).await
 }
 
 async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let looking = async {
+    let polling = async {
         while !holds() {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("{what}: not within {PATIENCE:?}"));
+    timeout(WAIT_TIMEOUT, polling).await.unwrap_or_else(|_| panic!("{what}: not within {WAIT_TIMEOUT:?}"));
 }
 
 #[tokio::test]
-async fn calls_and_streams_work_whatever_the_other_member_speaks() {
-    for speaks in [Speaks::Frames, Speaks::Grpc] {
-        let (address, _, _door) = open("127.0.0.1:0", speaks).await;
+async fn calls_and_streams_work_over_frames_and_grpc() {
+    for protocol in [PeerProtocol::Frames, PeerProtocol::Grpc] {
+        let (address, _, _listener) = open("127.0.0.1:0", protocol).await;
         let transport = FrameTransport::default();
-        assert_eq!(ask(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
-        let refused = Err(PeerError::Refused("rejected for the test".to_owned()));
-        assert_eq!(ask(&transport, &address, "no").await, refused);
-        assert_eq!(ask(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
+        assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
+        let rejected = Err(PeerError::Refused("rejected for the test".to_owned()));
+        assert_eq!(call(&transport, &address, "no").await, rejected);
+        assert_eq!(call(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
 
         let large = Bytes::from(vec![7; 5 << 20]);
         let (sender, receiver) = mpsc::channel(4);
         let input = Box::pin(ReceiverStream::new(receiver));
         let opened = transport.stream(&address, StreamKind::Append, input).await;
-        let mut answers = opened.expect("an open stream");
+        let mut responses = opened.expect("an open stream");
         for message in [Bytes::from_static(b"one"), large, Bytes::new()] {
             sender.send(message.clone()).await.expect("the stream is open");
-            assert_eq!(answers.next().await, Some(Ok(message)));
+            assert_eq!(responses.next().await, Some(Ok(message)));
         }
         drop(sender);
-        assert_eq!(answers.next().await, None, "the stream ends when its sender is dropped");
+        assert_eq!(responses.next().await, None, "the stream ends when its sender is dropped");
 
         let input =
             futures_util::stream::iter(["one", "no", "two"]).map(|text| Bytes::from_static(text.as_bytes()));
         let opened = transport.stream(&address, StreamKind::Propose, Box::pin(input)).await;
-        let answers: Vec<_> = opened.expect("an open stream").collect().await;
-        assert_eq!(answers, [Ok(Bytes::from_static(b"one")), refused]);
+        let responses: Vec<_> = opened.expect("an open stream").collect().await;
+        assert_eq!(responses, [Ok(Bytes::from_static(b"one")), rejected]);
     }
 }
 
 #[tokio::test]
-async fn a_call_without_an_answer_delays_no_other_and_ends_with_its_caller() {
-    let (address, waiting, _door) = open("127.0.0.1:0", Speaks::Frames).await;
+async fn a_pending_call_blocks_no_other_and_is_cancelled_with_its_caller() {
+    let (address, waiting, _listener) = open("127.0.0.1:0", PeerProtocol::Frames).await;
     let transport = FrameTransport::default();
-    let unanswered = ask(&transport, &address, "wait");
+    let pending_call = call(&transport, &address, "wait");
     tokio::select! {
-        answer = unanswered => panic!("{answer:?}"),
+        response = pending_call => panic!("{response:?}"),
         () = wait_until("the call arrives", || waiting.load(Ordering::SeqCst) == 1) => {}
     }
     wait_until("the member cancels the call", || waiting.load(Ordering::SeqCst) == 0).await;
     let brief = Duration::from_millis(50);
     let late = transport.call(&address, Bytes::from_static(b"wait"), brief).await;
     assert_eq!(late, Err(PeerError::Timeout(brief)));
-    assert_eq!(ask(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
+    assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
 }
 
 #[tokio::test]
-async fn a_members_end_ends_its_streams_and_the_next_start_answers_the_first_call() {
-    let (address, _, door) = open("127.0.0.1:0", Speaks::Frames).await;
+async fn a_peer_restart_ends_streams_and_the_next_call_succeeds() {
+    let (address, _, listener_task) = open("127.0.0.1:0", PeerProtocol::Frames).await;
     let transport = FrameTransport::default();
-    assert_eq!(ask(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
+    assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
     let silent = Box::pin(futures_util::stream::pending());
     let opened = transport.stream(&address, StreamKind::Append, silent).await;
-    let mut answers = opened.expect("an open stream");
-    drop(door);
-    let end = timeout(PATIENCE, answers.next()).await.expect("the stream ends");
+    let mut responses = opened.expect("an open stream");
+    drop(listener_task);
+    let end = timeout(WAIT_TIMEOUT, responses.next()).await.expect("the stream ends");
     assert!(matches!(end, Some(Err(PeerError::Unreachable(_)))), "{end:?}");
 
-    let (_, _, _door) = open(&address, Speaks::Frames).await;
-    assert_eq!(ask(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
+    let (_, _, _listener) = open(&address, PeerProtocol::Frames).await;
+    assert_eq!(call(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
 }

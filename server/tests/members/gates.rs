@@ -22,11 +22,11 @@ use tokio::time::timeout;
 use tower::Service;
 
 /// The upper bound on any wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One host's certificate files and the certificates loaded from them.
 struct Machine {
-    folder: TempDir,
+    directory: TempDir,
     certificates: Certificates,
     metrics: Metrics,
 }
@@ -40,17 +40,17 @@ fn authority() -> (Authority, Pair) {
 }
 
 impl Machine {
-    fn new(believed: &Pair, own: &Pair) -> Machine {
-        let folder = tempfile::tempdir().expect("a temporary directory");
+    fn new(trusted_ca: &Pair, own: &Pair) -> Machine {
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| -> PathBuf {
-            let path = folder.path().join(name);
+            let path = directory.path().join(name);
             std::fs::write(&path, text).expect("a file");
             path
         };
         let files = TlsFiles {
             certificate: write("own.pem", &own.certificate),
             key: write("own-key.pem", &own.key),
-            authorities: Some(write("ca.pem", &believed.certificate)),
+            authorities: Some(write("ca.pem", &trusted_ca.certificate)),
             client_auth: ClientAuth::Need,
         };
         let uses = Uses { clients: true, members: Some(MemberNames::of_cluster("prod")) };
@@ -58,10 +58,10 @@ impl Machine {
         let certificates =
             Certificates::load(files, uses, CertificateMeters::new(&metrics), Environment::system())
                 .expect("valid certificate files");
-        Machine { folder, certificates, metrics }
+        Machine { directory, certificates, metrics }
     }
 
-    fn gate(&self, mode: TlsMode) -> Gate {
+    fn acceptor(&self, mode: TlsMode) -> Gate {
         Gate::new(Port::Members, mode, Some(self.certificates.clone()), Refusals::new(&self.metrics))
     }
 
@@ -70,23 +70,23 @@ impl Machine {
     }
 }
 
-/// Connects `dialer` to `gate` and exchanges one message. Returns the accepted socket, or `None` if the
+/// Connects `dialer` to `acceptor` and exchanges one message. Returns the accepted socket, or `None` if the
 /// exchange fails.
-async fn call(gate: &Gate, mut dialer: Dialer) -> Option<Socket> {
+async fn call(acceptor: &Gate, mut dialer: Dialer) -> Option<Socket> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address: SocketAddr = listener.local_addr().expect("an address");
     let calling = async {
         let mut socket =
             dialer.call(format!("http://{address}").parse().expect("a URI")).await.ok()?.into_inner();
         socket.write_all(b"hello").await.ok()?;
-        let mut answer = [0; 5];
-        socket.read_exact(&mut answer).await.ok()
+        let mut response = [0; 5];
+        socket.read_exact(&mut response).await.ok()
     };
-    let gate = gate.clone();
-    let answering = async move {
+    let acceptor = acceptor.clone();
+    let responding = async move {
         loop {
             let (stream, from) = listener.accept().await.expect("a connection");
-            if let Some(mut socket) = gate.admit(stream, from).await {
+            if let Some(mut socket) = acceptor.admit(stream, from).await {
                 let mut word = [0; 5];
                 if !socket.lacks_tls && socket.read_exact(&mut word).await.is_ok() {
                     socket.write_all(&word).await.expect("a response");
@@ -97,21 +97,21 @@ async fn call(gate: &Gate, mut dialer: Dialer) -> Option<Socket> {
     };
     let both = async {
         tokio::select! {
-            (called, socket) = async { tokio::join!(calling, answering) } => called.map(|_| socket),
+            (called, socket) = async { tokio::join!(calling, responding) } => called.map(|_| socket),
             () = tokio::time::sleep(Duration::from_secs(2)) => None,
         }
     };
-    timeout(PATIENCE, both).await.expect("no timeout")
+    timeout(WAIT_TIMEOUT, both).await.expect("no timeout")
 }
 
 /// Guards against unauthenticated peers joining, as in ZooKeeper's CVE-2018-8012 and CVE-2023-44981.
 #[tokio::test]
-async fn no_peer_is_admitted_without_proof() {
+async fn only_authenticated_peers_are_accepted() {
     let ((ours, ours_own), (foreign, _)) = (authority(), authority());
     let issue = |authority: &Authority, owner: Owner| authority.issue(&owner, 1).expect("a certificate");
-    let gate_of = Machine::new(&ours_own, &issue(&ours, member("prod", 1)));
-    let gate = gate_of.gate(TlsMode::Required);
-    for (own, is_let_in, who) in [
+    let acceptor_host = Machine::new(&ours_own, &issue(&ours, member("prod", 1)));
+    let acceptor = acceptor_host.acceptor(TlsMode::Required);
+    for (own, is_accepted, who) in [
         (issue(&ours, member("prod", 2)), true, "another member"),
         (issue(&ours, member("staging", 2)), false, "a member of another cluster"),
         (issue(&ours, Owner::Client("web".into())), false, "a client of the same CA"),
@@ -119,18 +119,18 @@ async fn no_peer_is_admitted_without_proof() {
         (issue(&foreign, member("prod", 2)), false, "a member certificate from an untrusted CA"),
     ] {
         let caller = Machine::new(&ours_own, &own);
-        let let_in = call(&gate, caller.dialer(TlsMode::Required)).await;
-        assert_eq!(let_in.is_some(), is_let_in, "{who}");
+        let accepted = call(&acceptor, caller.dialer(TlsMode::Required)).await;
+        assert_eq!(accepted.is_some(), is_accepted, "{who}");
     }
-    assert!(call(&gate, Dialer::default()).await.is_none(), "a plaintext peer was accepted");
+    assert!(call(&acceptor, Dialer::default()).await.is_none(), "a plaintext peer was accepted");
     // The dialing member also rejects a server whose certificate is not a member's.
     let impostor = Machine::new(&ours_own, &issue(&ours, Owner::Client("web".into())));
     let caller = Machine::new(&ours_own, &issue(&ours, member("prod", 2)));
-    assert!(call(&impostor.gate(TlsMode::Required), caller.dialer(TlsMode::Required)).await.is_none());
+    assert!(call(&impostor.acceptor(TlsMode::Required), caller.dialer(TlsMode::Required)).await.is_none());
 }
 
 #[tokio::test]
-async fn members_with_and_without_tls_meet_while_one_of_them_takes_both() {
+async fn tls_mode_both_interoperates_with_every_other_mode() {
     let (authority, own) = authority();
     let [one, two] =
         [1, 2].map(|id| Machine::new(&own, &authority.issue(&member("prod", id), 1).expect("a certificate")));
@@ -142,23 +142,26 @@ async fn members_with_and_without_tls_meet_while_one_of_them_takes_both() {
         (Both, Required, true),
         (Required, Both, true),
     ] {
-        let gate =
+        let acceptor =
             Gate::new(Port::Members, takes, Some(one.certificates.clone()), Refusals::new(&Metrics::new()));
-        assert_eq!(call(&gate, two.dialer(dials)).await.is_some(), meet, "{dials:?} dials {takes:?}");
+        assert_eq!(call(&acceptor, two.dialer(dials)).await.is_some(), meet, "{dials:?} dials {takes:?}");
     }
 }
 
 #[tokio::test]
-async fn renewed_files_are_taken_up_and_bad_ones_change_nothing() {
+async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
     let ((old, old_own), (new, new_own)) = (authority(), authority());
     let issue = |authority: &Authority, id| authority.issue(&member("prod", id), 1).expect("a certificate");
     let machine = Machine::new(&old_own, &issue(&old, 1));
-    let gate = machine.gate(TlsMode::Required);
+    let acceptor = machine.acceptor(TlsMode::Required);
     let newcomer = Machine::new(&new_own, &issue(&new, 2));
-    assert!(call(&gate, newcomer.dialer(TlsMode::Required)).await.is_none(), "the new CA is not trusted yet");
+    assert!(
+        call(&acceptor, newcomer.dialer(TlsMode::Required)).await.is_none(),
+        "the new CA is not trusted yet"
+    );
 
     let write =
-        |name: &str, text: &str| std::fs::write(machine.folder.path().join(name), text).expect("a file");
+        |name: &str, text: &str| std::fs::write(machine.directory.path().join(name), text).expect("a file");
     let next = issue(&new, 1);
     write("own.pem", &next.certificate);
     let error = machine.certificates.look().expect_err("the key does not match the certificate").to_string();
@@ -177,7 +180,7 @@ async fn renewed_files_are_taken_up_and_bad_ones_change_nothing() {
     assert!(problems.contains("an authority's certificate ends in 2"), "{problems}");
     let friend = Machine::new(&old_own, &issue(&old, 2));
     assert!(
-        call(&gate, friend.dialer(TlsMode::Required)).await.is_some(),
+        call(&acceptor, friend.dialer(TlsMode::Required)).await.is_some(),
         "the previous certificate must remain in use"
     );
 
@@ -186,11 +189,11 @@ async fn renewed_files_are_taken_up_and_bad_ones_change_nothing() {
     write("ca.pem", &new_own.certificate);
     machine.certificates.look().expect("valid certificate files");
     assert!(
-        call(&gate, newcomer.dialer(TlsMode::Required)).await.is_some(),
+        call(&acceptor, newcomer.dialer(TlsMode::Required)).await.is_some(),
         "the new certificate and CA must be in use"
     );
     assert!(
-        call(&gate, friend.dialer(TlsMode::Required)).await.is_none(),
+        call(&acceptor, friend.dialer(TlsMode::Required)).await.is_none(),
         "the old CA must no longer be trusted"
     );
 }

@@ -4,7 +4,7 @@
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::{Member, PATIENCE, create};
+use crate::support::{Member, WAIT_TIMEOUT, create};
 use prost::Message;
 use quorate_core::acl::digest_id;
 use quorate_core::error::ErrorKind;
@@ -34,7 +34,7 @@ const NOTICED: Duration = Duration::from_millis(500);
 const READ_GIVEN_UP: Duration = Duration::from_secs(12);
 
 pub async fn connect(member: &Member) -> Channel {
-    let address = format!("http://127.0.0.1:{}", member.client_door());
+    let address = format!("http://127.0.0.1:{}", member.client_port());
     let endpoint = Channel::from_shared(address).expect("an address");
     endpoint.connect().await.expect("the port is open")
 }
@@ -45,26 +45,29 @@ pub fn request_id() -> Option<v1::RequestId> {
     Some(v1::RequestId { issued_at_ms: now.as_millis() as i64, nonce: nonce.into() })
 }
 
-/// Polls until `holds` returns true. Panics after [`PATIENCE`].
+/// Polls until `holds` returns true. Panics after [`WAIT_TIMEOUT`].
 pub async fn until<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) {
-    let looking = async {
+    let polling = async {
         while !holds().await {
             sleep(Duration::from_millis(20)).await;
         }
     };
-    assert!(timeout(PATIENCE, looking).await.is_ok(), "timed out after {PATIENCE:?} waiting until {what}");
+    assert!(
+        timeout(WAIT_TIMEOUT, polling).await.is_ok(),
+        "timed out after {WAIT_TIMEOUT:?} waiting until {what}"
+    );
 }
 
-fn wanted(ttl_ms: u32, request_id: Option<v1::RequestId>) -> v1::AcquireRequest {
+fn acquire_request(ttl_ms: u32, request_id: Option<v1::RequestId>) -> v1::AcquireRequest {
     v1::AcquireRequest { path: LOCK.into(), ttl_ms, request_id, ..Default::default() }
 }
 
 async fn acquire(
     mut locks: LocksClient<Channel>,
-    wanted: v1::AcquireRequest,
+    request: v1::AcquireRequest,
 ) -> Result<Option<v1::Lease>, Status> {
-    let acquired = timeout(PATIENCE, locks.acquire(wanted)).await.expect("a response in time");
-    acquired.map(|answer| answer.into_inner().lease)
+    let acquired = timeout(WAIT_TIMEOUT, locks.acquire(request)).await.expect("a response in time");
+    acquired.map(|response| response.into_inner().lease)
 }
 
 async fn holder(locks: &LocksClient<Channel>) -> Option<v1::Holder> {
@@ -88,17 +91,17 @@ async fn extend(locks: &LocksClient<Channel>, lease: Option<v1::Lease>) {
 }
 
 #[tokio::test]
-async fn a_retry_on_another_member_gets_the_lease_of_a_call_that_still_waits() {
+async fn a_retry_on_another_member_takes_over_a_waiting_acquire() {
     let [a, b] = Member::start_pair(&[]);
     let (at_a, at_b) = (LocksClient::new(connect(&a).await), LocksClient::new(connect(&b).await));
-    let held = acquire(at_b.clone(), wanted(TTL_MS, None)).await.expect("the lock is free");
-    let call = wanted(TTL_MS, request_id());
+    let held = acquire(at_b.clone(), acquire_request(TTL_MS, None)).await.expect("the lock is free");
+    let call = acquire_request(TTL_MS, request_id());
     let first = tokio::spawn(acquire(at_a.clone(), call.clone()));
     waiting(&at_b, 1).await;
 
     let retry = tokio::spawn(acquire(at_b.clone(), call));
-    let ended = first.await.expect("no panic").expect_err("the retry takes over the session");
-    assert_eq!(error_from_status(&ended).kind, ErrorKind::SessionMoved);
+    let error = first.await.expect("no panic").expect_err("the retry takes over the session");
+    assert_eq!(error_from_status(&error).kind, ErrorKind::SessionMoved);
     sleep(NOTICED).await;
     waiting(&at_b, 1).await;
     release(&at_b, held).await;
@@ -109,10 +112,10 @@ async fn a_retry_on_another_member_gets_the_lease_of_a_call_that_still_waits() {
 }
 
 #[tokio::test]
-async fn a_cancelled_call_keeps_its_place_for_its_retry_and_no_longer_than_its_time() {
+async fn a_cancelled_acquire_stays_queued_for_a_retry_until_its_ttl() {
     let member = Member::start(&[]);
     let locks = LocksClient::new(connect(&member).await);
-    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("the lock is free");
+    let held = acquire(locks.clone(), acquire_request(TTL_MS, None)).await.expect("the lock is free");
     let give_up = async |call: v1::AcquireRequest| {
         let first = tokio::spawn(acquire(locks.clone(), call));
         waiting(&locks, 1).await;
@@ -120,7 +123,7 @@ async fn a_cancelled_call_keeps_its_place_for_its_retry_and_no_longer_than_its_t
         sleep(NOTICED).await;
     };
 
-    let call = wanted(TTL_MS, request_id());
+    let call = acquire_request(TTL_MS, request_id());
     give_up(call.clone()).await;
     waiting(&locks, 1).await;
     let retry = tokio::spawn(acquire(locks.clone(), call));
@@ -131,12 +134,12 @@ async fn a_cancelled_call_keeps_its_place_for_its_retry_and_no_longer_than_its_t
     extend(&locks, held.clone()).await;
 
     // A cancelled call that is never retried blocks the queue only until its TTL expires.
-    give_up(wanted(TTL_MIN_MS, request_id())).await;
+    give_up(acquire_request(TTL_MIN_MS, request_id())).await;
     release(&locks, held).await;
-    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("granted");
+    let held = acquire(locks.clone(), acquire_request(TTL_MS, None)).await.expect("granted");
 
     // A call without a request id cannot be retried, so it leaves the queue immediately.
-    give_up(wanted(TTL_MS, None)).await;
+    give_up(acquire_request(TTL_MS, None)).await;
     let gone = tokio::time::Instant::now();
     waiting(&locks, 0).await;
     assert!(gone.elapsed() < Duration::from_millis(TTL_MS.into()) / 2);
@@ -144,18 +147,19 @@ async fn a_cancelled_call_keeps_its_place_for_its_retry_and_no_longer_than_its_t
 }
 
 #[tokio::test]
-async fn whose_wait_is_over_is_not_in_the_queue_any_more() {
+async fn a_timed_out_acquire_leaves_the_queue() {
     let member = Member::start(&[]);
     let locks = LocksClient::new(connect(&member).await);
-    let only_try = |request_id| v1::AcquireRequest { wait_ms: Some(0), ..wanted(TTL_MS, request_id) };
+    let only_try =
+        |request_id| v1::AcquireRequest { wait_ms: Some(0), ..acquire_request(TTL_MS, request_id) };
     let held = acquire(locks.clone(), only_try(None)).await.expect("the lock is free");
     for request_id in [None, request_id()] {
         let call = only_try(request_id.clone());
-        let refused = acquire(locks.clone(), call.clone()).await.expect_err("the lock is held");
-        let kind = error_from_status(&refused).kind;
-        assert_eq!((refused.code(), kind), (Code::Aborted, ErrorKind::NodeExists));
+        let rejected = acquire(locks.clone(), call.clone()).await.expect_err("the lock is held");
+        let kind = error_from_status(&rejected).kind;
+        assert_eq!((rejected.code(), kind), (Code::Aborted, ErrorKind::NodeExists));
         // The Python and Java gRPC helpers reject status details whose code differs from the status code.
-        assert_eq!(code_in_details(&refused), Code::Aborted as i32);
+        assert_eq!(code_in_details(&rejected), Code::Aborted as i32);
         assert_eq!(holder(&locks).await.map(|holder| holder.waiting), Some(0));
         if request_id.is_some() {
             let over = acquire(locks.clone(), call).await.expect_err("the first attempt ended the session");
@@ -218,7 +222,7 @@ async fn is(registry: &RegistryClient<Channel>, health: Health, credentials: &[v
 }
 
 #[tokio::test]
-async fn a_registration_is_repeated_on_another_member_with_the_same_lease() {
+async fn a_registration_retried_on_another_member_gets_the_same_lease() {
     let [a, b] = Member::start_pair(&[]);
     let (at_a, at_b) = (RegistryClient::new(connect(&a).await), RegistryClient::new(connect(&b).await));
     let id = request_id();
@@ -234,7 +238,7 @@ async fn a_registration_is_repeated_on_another_member_with_the_same_lease() {
 }
 
 #[tokio::test]
-async fn a_report_that_no_leader_took_is_written_once_there_is_one() {
+async fn a_report_made_without_a_quorum_is_written_after_recovery() {
     let [member, other] = Member::start_pair(&[]);
     let registry = RegistryClient::new(connect(&member).await);
     register(&registry, 0, None).await;
@@ -247,18 +251,19 @@ async fn a_report_that_no_leader_took_is_written_once_there_is_one() {
         let request = v1::DiscoverRequest { service, consistency, ..Default::default() };
         let found =
             registry.clone().discover(request).await.expect("any member serves this read").into_inner();
-        let is_told = |found: &v1::Instance| found.health() == Health::Critical && found.reason == "said so";
-        found.instances.iter().any(is_told)
+        let is_visible =
+            |found: &v1::Instance| found.health() == Health::Critical && found.reason == "said so";
+        found.instances.iter().any(is_visible)
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_report_counts_at_a_member_that_does_not_know_the_instance_yet() {
+async fn a_lagging_member_accepts_a_report_for_a_new_instance() {
     let members = Member::start_pair(&[]);
-    let doors = [connect(&members[0]).await, connect(&members[1]).await].map(RegistryClient::new);
+    let registries = [connect(&members[0]).await, connect(&members[1]).await].map(RegistryClient::new);
     for round in 0..10 {
-        let (here, there) = (&doors[round % 2], &doors[(round + 1) % 2]);
+        let (here, there) = (&registries[round % 2], &registries[(round + 1) % 2]);
         register(here, 0, None).await;
         assert_eq!(
             report(there, Health::Warning, &[]).await.expect("the report is accepted"),
@@ -272,7 +277,7 @@ async fn a_report_counts_at_a_member_that_does_not_know_the_instance_yet() {
 }
 
 #[tokio::test]
-async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_instance() {
+async fn an_unauthorized_report_does_not_replace_a_pending_one() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     let registry = RegistryClient::new(channel.clone());
@@ -280,8 +285,8 @@ async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_insta
     let credential = b"owner:secret";
     let entries = |id: String| {
         let owner = v1::AclEntry { permissions: 31, scheme: "digest".into(), id };
-        let others = v1::AclEntry { permissions: 1, scheme: "world".into(), id: "anyone".into() };
-        vec![owner, others]
+        let peers = v1::AclEntry { permissions: 1, scheme: "world".into(), id: "anyone".into() };
+        vec![owner, peers]
     };
     let acl = v1::Acl { entries: entries(digest_id(credential).expect("user:password")) };
     let path = "orders".parse::<ServiceName>().expect("valid").instance_path("a");
@@ -290,9 +295,9 @@ async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_insta
 
     let owner = [v1::Credential { scheme: "digest".into(), credential: credential.to_vec().into() }];
     report(&registry, Health::Critical, &owner).await.expect("the owner has permission");
-    let refused = report(&registry, Health::Warning, &[]).await.expect_err("other clients lack permission");
-    let kind = error_from_status(&refused).kind;
-    assert_eq!((refused.code(), kind), (Code::PermissionDenied, ErrorKind::NoAuth));
+    let rejected = report(&registry, Health::Warning, &[]).await.expect_err("other clients lack permission");
+    let kind = error_from_status(&rejected).kind;
+    assert_eq!((rejected.code(), kind), (Code::PermissionDenied, ErrorKind::NoAuth));
     until("the owner's report is visible", || is(&registry, Health::Critical, &owner)).await;
 
     // Calls that write immediately fail the same way, without exposing the index of the failed internal
@@ -304,9 +309,9 @@ async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_insta
         mode: Mode::Maintenance.into(),
         ..Default::default()
     };
-    let refused = registry.clone().set_mode(set.clone()).await.expect_err("other clients lack permission");
-    let refused = error_from_status(&refused);
-    assert_eq!((refused.kind, refused.operation), (ErrorKind::NoAuth, None));
+    let rejected = registry.clone().set_mode(set.clone()).await.expect_err("other clients lack permission");
+    let rejected = error_from_status(&rejected);
+    assert_eq!((rejected.kind, rejected.operation), (ErrorKind::NoAuth, None));
     let set = v1::SetModeRequest { credentials: owner.to_vec(), ..set };
     registry.clone().set_mode(set).await.expect("the owner has permission");
     let remove = v1::DeregisterRequest { service, instance_id, ..Default::default() };
@@ -318,12 +323,12 @@ async fn a_report_that_waits_is_displaced_by_nobody_who_may_not_change_the_insta
 
 async fn health(channel: &Channel, service: &str) -> ServingStatus {
     let request = HealthCheckRequest { service: service.into() };
-    let answer = HealthClient::new(channel.clone()).check(request).await;
-    answer.expect("every member responds").into_inner().status()
+    let response = HealthClient::new(channel.clone()).check(request).await;
+    response.expect("every member responds").into_inner().status()
 }
 
 #[tokio::test]
-async fn a_member_without_a_quorum_says_that_it_does_not_serve() {
+async fn a_member_without_a_quorum_reports_not_serving() {
     let [member, other] = Member::start_pair(&[]);
     let channel = connect(&member).await;
     let services = ["", "quorate.v1.Session", "quorate.v1.Locks", "quorate.v1.Registry"];
@@ -346,7 +351,7 @@ async fn a_member_without_a_quorum_says_that_it_does_not_serve() {
 }
 
 #[tokio::test]
-async fn a_member_says_that_it_does_not_serve_before_it_stops() {
+async fn a_member_reports_not_serving_before_it_stops() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     until("the member serves clients", || async { health(&channel, "").await == ServingStatus::Serving })
@@ -354,16 +359,16 @@ async fn a_member_says_that_it_does_not_serve_before_it_stops() {
     let request = HealthCheckRequest { service: String::new() };
     let watched = HealthClient::new(channel).watch(request).await.expect("watched");
     let mut watched = watched.into_inner();
-    let mut told = async || timeout(PATIENCE, watched.message()).await.expect("an update in time");
-    assert_eq!(told().await.expect("an update").expect("now").status(), ServingStatus::Serving);
+    let mut received = async || timeout(WAIT_TIMEOUT, watched.message()).await.expect("an update in time");
+    assert_eq!(received().await.expect("an update").expect("now").status(), ServingStatus::Serving);
     member.signal("TERM");
     assert_eq!(
-        told().await.expect("an update").expect("an update before the stream ends").status(),
+        received().await.expect("an update").expect("an update before the stream ends").status(),
         ServingStatus::NotServing
     );
 }
 
-/// Creates a node unless `path` is the root, and grants `permissions` on it to `world:anyone`.
+/// Creates a node unless `path` is the root, and grants `permissions` on it to `fixture:anyone`.
 async fn node(nodes: &ZnodesClient<Channel>, path: &str, permissions: u32) {
     let create = v1::CreateRequest { path: path.into(), ..Default::default() };
     if path != "/" {
@@ -375,18 +380,18 @@ async fn node(nodes: &ZnodesClient<Channel>, path: &str, permissions: u32) {
 }
 
 #[tokio::test]
-async fn a_stream_that_could_keep_nothing_registers_nothing() {
+async fn keep_without_a_ttl_registers_nothing() {
     let member = Member::start(&[]);
     let registry = RegistryClient::new(connect(&member).await);
     let request =
         v1::RegisterRequest { service: "orders".into(), instance: instance("a"), ..Default::default() };
-    let refused = registry.clone().keep(request).await.expect_err("without ttl_ms");
-    assert_eq!(error_from_status(&refused).kind, ErrorKind::BadArguments);
+    let rejected = registry.clone().keep(request).await.expect_err("without ttl_ms");
+    assert_eq!(error_from_status(&rejected).kind, ErrorKind::BadArguments);
     assert_eq!(instances(&registry, &[]).await, []);
 }
 
 #[tokio::test]
-async fn whoever_may_not_create_in_the_root_uses_what_stands_below_it() {
+async fn locks_and_the_registry_work_under_a_read_only_root() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     let (nodes, locks) = (ZnodesClient::new(channel.clone()), LocksClient::new(channel.clone()));
@@ -394,16 +399,16 @@ async fn whoever_may_not_create_in_the_root_uses_what_stands_below_it() {
     node(&nodes, "/quorate", 31).await;
     node(&nodes, "/", 1).await;
     register(&RegistryClient::new(channel), 0, None).await;
-    let at = |path: &str| v1::AcquireRequest { path: path.into(), ..wanted(TTL_MS, None) };
+    let at = |path: &str| v1::AcquireRequest { path: path.into(), ..acquire_request(TTL_MS, None) };
     acquire(locks.clone(), at("/app/locks/ledger")).await.expect("granted");
     for path in ["/other", "/other/ledger"] {
-        let refused = acquire(locks.clone(), at(path)).await.expect_err("the root is read-only");
-        assert_eq!(error_from_status(&refused).kind, ErrorKind::NoAuth, "{path}");
+        let rejected = acquire(locks.clone(), at(path)).await.expect_err("the root is read-only");
+        assert_eq!(error_from_status(&rejected).kind, ErrorKind::NoAuth, "{path}");
     }
 }
 
 #[tokio::test]
-async fn what_else_is_below_a_lock_neither_holds_it_nor_waits() {
+async fn unrelated_children_of_a_lock_are_not_contenders() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     let (nodes, locks) = (ZnodesClient::new(channel.clone()), LocksClient::new(channel));
@@ -411,25 +416,25 @@ async fn what_else_is_below_a_lock_neither_holds_it_nor_waits() {
         node(&nodes, path, 31).await;
     }
     assert_eq!(holder(&locks).await, None);
-    let held = acquire(locks.clone(), wanted(TTL_MS, None)).await.expect("the lock is free");
+    let held = acquire(locks.clone(), acquire_request(TTL_MS, None)).await.expect("the lock is free");
     let token = held.as_ref().map(|lease| lease.token);
     let found = holder(&locks).await.expect("held");
     assert_eq!((Some(found.token), found.waiting), (token, 0));
-    let second = tokio::spawn(acquire(locks.clone(), wanted(TTL_MS, None)));
+    let second = tokio::spawn(acquire(locks.clone(), acquire_request(TTL_MS, None)));
     waiting(&locks, 1).await;
     release(&locks, held).await;
     release(&locks, second.await.expect("no panic").expect("granted")).await;
 }
 
 #[tokio::test]
-async fn an_election_that_nobody_leads_has_no_leader() {
+async fn an_election_without_candidates_has_no_leader() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     let mut elections = ElectionsClient::new(channel.clone());
     let refused_at = async |elections: &mut ElectionsClient<Channel>| {
-        let asked = v1::LeaderRequest { path: "/election".into(), ..Default::default() };
-        let refused = elections.leader(asked).await.expect_err("the election has no leader");
-        assert_eq!((refused.code(), error_from_status(&refused).kind), (Code::NotFound, ErrorKind::NoNode));
+        let request = v1::LeaderRequest { path: "/election".into(), ..Default::default() };
+        let rejected = elections.leader(request).await.expect_err("the election has no leader");
+        assert_eq!((rejected.code(), error_from_status(&rejected).kind), (Code::NotFound, ErrorKind::NoNode));
     };
     refused_at(&mut elections).await;
     node(&ZnodesClient::new(channel), "/election", 31).await;
@@ -437,30 +442,30 @@ async fn an_election_that_nobody_leads_has_no_leader() {
 }
 
 #[tokio::test]
-async fn a_one_shot_watch_ends_behind_its_event() {
+async fn a_one_shot_watch_ends_after_its_event() {
     let member = Member::start(&[]);
     let nodes = ZnodesClient::new(connect(&member).await);
     node(&nodes, "/a", 31).await;
     let since = None;
     let kind = v1::WatchKind::Data.into();
-    let asked = v1::WatchRequest { path: "/a".into(), kind, since, ..Default::default() };
-    let mut watch = nodes.clone().watch(asked).await.expect("watched").into_inner();
+    let request = v1::WatchRequest { path: "/a".into(), kind, since, ..Default::default() };
+    let mut watch = nodes.clone().watch(request).await.expect("watched").into_inner();
     let mut events = 0;
     let started = watch.message().await.expect("an update").expect("a first message").news;
     assert!(matches!(started, Some(v1::watch_response::News::Started(_))), "{started:?}");
     let set = v1::SetRequest { path: "/a".into(), ..Default::default() };
     nodes.clone().set(set).await.expect("set");
     let ends = async {
-        while let Some(told) = watch.message().await.expect("an update") {
-            events += usize::from(matches!(told.news, Some(v1::watch_response::News::Event(_))));
+        while let Some(received) = watch.message().await.expect("an update") {
+            events += usize::from(matches!(received.news, Some(v1::watch_response::News::Event(_))));
         }
     };
-    timeout(PATIENCE, ends).await.expect("the stream ends");
+    timeout(WAIT_TIMEOUT, ends).await.expect("the stream ends");
     assert_eq!(events, 1);
 }
 
 #[tokio::test]
-async fn a_list_without_a_limit_is_whole_whatever_its_data_take() {
+async fn a_list_without_a_limit_is_complete_regardless_of_size() {
     let member = Member::start(&[]);
     let nodes = ZnodesClient::new(connect(&member).await);
     node(&nodes, "/large", 31).await;
@@ -470,8 +475,8 @@ async fn a_list_without_a_limit_is_whole_whatever_its_data_take() {
         nodes.clone().create(create).await.expect("created");
     }
     let list = async |limit| {
-        let asked = v1::ListRequest { path: "/large".into(), with_data: true, limit, ..Default::default() };
-        let mut pages = nodes.clone().list(asked).await.expect("listed").into_inner();
+        let request = v1::ListRequest { path: "/large".into(), with_data: true, limit, ..Default::default() };
+        let mut pages = nodes.clone().list(request).await.expect("listed").into_inner();
         let (mut children, mut more) = (0, false);
         while let Some(page) = pages.message().await.expect("a page") {
             children += page.children.len();
@@ -486,33 +491,33 @@ async fn a_list_without_a_limit_is_whole_whatever_its_data_take() {
 }
 
 #[tokio::test]
-async fn a_founder_that_waits_for_another_says_so_on_its_ports() {
-    let member = Member::start_half_a_pair();
+async fn a_bootstrapping_member_reports_that_it_is_waiting() {
+    let member = Member::start_first_of_two();
     let channel = connect(&member).await;
     until("the error names the missing member", || async {
         let get = v1::GetRequest { path: "/".into(), ..Default::default() };
-        let refusal =
+        let rejection =
             ZnodesClient::new(channel.clone()).get(get).await.expect_err("the cluster is not bootstrapped");
-        assert_eq!(refusal.code(), Code::Unavailable);
-        assert_eq!(error_from_status(&refusal).kind, ErrorKind::Unavailable);
-        refusal.message().contains("waiting for member 2")
+        assert_eq!(rejection.code(), Code::Unavailable);
+        assert_eq!(error_from_status(&rejection).kind, ErrorKind::Unavailable);
+        rejection.message().contains("waiting for member 2")
     })
     .await;
     let health = HealthClient::new(channel).check(HealthCheckRequest::default()).await.expect("a response");
     assert_eq!(health.into_inner().status(), ServingStatus::NotServing);
-    assert!(member.word("srvr").contains("not currently serving"));
+    assert!(member.four_letter_word("srvr").contains("not currently serving"));
 }
 
 #[test]
-fn a_founder_that_waits_for_another_stops_in_order_when_told() {
-    let member = Member::start_half_a_pair();
+fn a_bootstrapping_member_exits_cleanly_on_sigterm() {
+    let member = Member::start_first_of_two();
     member.signal("TERM");
-    assert_eq!(member.ended(), Some(0));
+    assert_eq!(member.wait_for_exit(), Some(0));
 }
 
 #[tokio::test]
-async fn a_client_that_came_before_the_cluster_was_founded_is_served_on_the_same_channel() {
-    let member = Member::start_half_a_pair();
+async fn a_channel_opened_during_bootstrap_is_served_afterwards() {
+    let member = Member::start_first_of_two();
     let channel = connect(&member).await;
     let mut health = HealthClient::new(channel.clone());
     let watching = health.watch(HealthCheckRequest::default()).await.expect("health is served");
@@ -520,18 +525,18 @@ async fn a_client_that_came_before_the_cluster_was_founded_is_served_on_the_same
     let status = statuses.message().await.expect("a status").expect("a status").status();
     assert_eq!(status, ServingStatus::NotServing);
 
-    let _other = member.start_other_half();
+    let _other = member.start_second_of_two();
     until("the member serves clients", || async {
         let root = v1::ExistsRequest { path: "/".into(), ..Default::default() };
         ZnodesClient::new(channel.clone()).exists(root).await.is_ok()
     })
     .await;
-    let last = timeout(PATIENCE, statuses.message()).await.expect("the health watch ends in time");
+    let last = timeout(WAIT_TIMEOUT, statuses.message()).await.expect("the health watch ends in time");
     assert!(!matches!(last, Ok(Some(_))), "the watch opened during bootstrap is still open: {last:?}");
 }
 
 #[tokio::test]
-async fn many_calls_given_up_at_once_end_nothing_else_on_the_connection() {
+async fn cancelling_many_calls_does_not_close_the_connection() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     let mut health = HealthClient::new(channel.clone());
@@ -558,9 +563,9 @@ async fn many_calls_given_up_at_once_end_nothing_else_on_the_connection() {
 }
 
 #[tokio::test]
-async fn a_stream_that_nobody_reads_keeps_its_lease() {
+async fn an_unread_keep_stream_keeps_its_lease() {
     let member = Member::start(&[]);
-    let address = format!("http://127.0.0.1:{}", member.client_door());
+    let address = format!("http://127.0.0.1:{}", member.client_port());
     let endpoint = Channel::from_shared(address).expect("an address").initial_stream_window_size(1);
     let unread = endpoint.connect().await.expect("the port is open");
     let keep = v1::RegisterRequest {
@@ -577,19 +582,19 @@ async fn a_stream_that_nobody_reads_keeps_its_lease() {
 }
 
 #[tokio::test]
-async fn a_policy_that_is_not_there_has_no_version() {
+async fn a_versioned_update_of_a_missing_policy_fails() {
     let member = Member::start(&[]);
     let mut registry = RegistryClient::new(connect(&member).await);
     for policy in [None, Some(v1::Policy::default())] {
         let request =
             v1::SetPolicyRequest { service: "orders".into(), policy, version: Some(3), ..Default::default() };
-        let refused = registry.set_policy(request).await.expect_err("no policy exists");
-        assert_eq!(error_from_status(&refused).kind, ErrorKind::BadVersion);
+        let rejected = registry.set_policy(request).await.expect_err("no policy exists");
+        assert_eq!(error_from_status(&rejected).kind, ErrorKind::BadVersion);
     }
 }
 
 #[tokio::test]
-async fn a_lock_that_another_makers_client_holds_is_held() {
+async fn locks_held_by_kazoo_or_curator_are_respected() {
     let member = Member::start(&[]);
     let locks = LocksClient::new(connect(&member).await);
     let nodes = ZnodesClient::new(connect(&member).await);
@@ -598,20 +603,20 @@ async fn a_lock_that_another_makers_client_holds_is_held() {
     // The names that kazoo and Curator give their lock nodes.
     for name in ["3ce1__lock__", "_c_5f2b-lock-"] {
         let (mut wire, _) = member.session();
-        wire.ask(1, 1, &create(&format!("{LOCK}/{name}"), b"", 3));
+        wire.send_request(1, 1, &create(&format!("{LOCK}/{name}"), b"", 3));
         assert_eq!(wire.receive().expect("a response").error, 0);
         let held = holder(&locks).await.expect("the lock has a holder");
         assert!(held.path.contains(name), "{}", held.path);
-        let waiting = v1::AcquireRequest { wait_ms: Some(100), ..wanted(TTL_MS, None) };
-        let refused = acquire(locks.clone(), waiting).await.expect_err("the lock is held");
-        assert_eq!(error_from_status(&refused).kind, ErrorKind::NodeExists);
-        wire.ask(2, -11, &[]);
+        let waiting = v1::AcquireRequest { wait_ms: Some(100), ..acquire_request(TTL_MS, None) };
+        let rejected = acquire(locks.clone(), waiting).await.expect_err("the lock is held");
+        assert_eq!(error_from_status(&rejected).kind, ErrorKind::NodeExists);
+        wire.send_request(2, -11, &[]);
         until("the lock is free", || async { holder(&locks).await.is_none() }).await;
     }
 }
 
 #[tokio::test]
-async fn a_leader_proclaims_where_only_it_may_read() {
+async fn a_leader_can_proclaim_under_a_private_acl() {
     let member = Member::start(&[]);
     let channel = connect(&member).await;
     let credential = v1::Credential { scheme: "digest".into(), credential: "ann:secret".into() };
@@ -636,7 +641,7 @@ async fn a_leader_proclaims_where_only_it_may_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn answers_are_compressed_for_clients_that_compress_their_requests() {
+async fn responses_are_compressed_if_requests_are() {
     let member = Member::start(&[]);
     let plain = ZnodesClient::new(connect(&member).await).accept_compressed(CompressionEncoding::Gzip);
     let plain = plain.accept_compressed(CompressionEncoding::Zstd);
@@ -650,10 +655,11 @@ async fn answers_are_compressed_for_clients_that_compress_their_requests() {
         [(plain, None), (compressing.clone(), Some("gzip")), (with_zstd, Some("zstd"))]
     {
         let get = v1::GetRequest { path: "/text".into(), ..Default::default() };
-        let answer = client.get(get).await.expect("read");
-        let told = answer.metadata().get("grpc-encoding").map(|name| name.to_str().expect("text").to_owned());
-        assert_eq!(told.as_deref(), encoding);
-        assert_eq!(answer.into_inner().data.as_deref(), Some(text.as_bytes()));
+        let response = client.get(get).await.expect("read");
+        let received =
+            response.metadata().get("grpc-encoding").map(|name| name.to_str().expect("text").to_owned());
+        assert_eq!(received.as_deref(), encoding);
+        assert_eq!(response.into_inner().data.as_deref(), Some(text.as_bytes()));
     }
     // This request is small on the wire, but exceeds the member's limit once decompressed.
     let data = Some(vec![0; 100 << 20].into());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{Member, PATIENCE};
+use crate::support::{Member, WAIT_TIMEOUT};
 use quorate_core::acl::{AclEntry, digest_id};
 use quorate_core::command::{Create, MultiOperation, Operation as WriteOperation};
 use quorate_core::error::ErrorKind;
@@ -30,7 +30,7 @@ const LONG_SESSIONS: [(&str, &str); 2] =
     [("--session-timeout-min-ms", "600000"), ("--session-timeout-max-ms", "600000")];
 
 async fn connect(member: &Member) -> Channel {
-    let address = format!("http://127.0.0.1:{}", member.client_door());
+    let address = format!("http://127.0.0.1:{}", member.client_port());
     let endpoint = Channel::from_shared(address).expect("an address");
     endpoint.connect().await.expect("the port is open")
 }
@@ -78,7 +78,7 @@ impl Stream {
 
     async fn receive(&mut self) -> Result<Message, Status> {
         while self.waiting.is_empty() {
-            let frame = timeout(PATIENCE, self.down.message()).await.expect("a frame in time")?;
+            let frame = timeout(WAIT_TIMEOUT, self.down.message()).await.expect("a frame in time")?;
             self.waiting = frame.expect("the stream stays open").messages;
         }
         Ok(self.waiting.remove(0).message.expect("a message of a known kind"))
@@ -101,7 +101,7 @@ fn who_am_i(xid: u64) -> v1::Request {
     read_request(xid, ReadRequest::WhoAmI, Consistency::Session).expect("a valid request")
 }
 
-fn refusal(reply: v1::Reply) -> ErrorDetail {
+fn rejection(reply: v1::Reply) -> ErrorDetail {
     match reply.outcome {
         Some(Outcome::Error(error)) => error,
         other => panic!("expected an error, got: {other:?}"),
@@ -109,7 +109,7 @@ fn refusal(reply: v1::Reply) -> ErrorDetail {
 }
 
 #[tokio::test]
-async fn a_request_that_waits_for_long_costs_neither_the_session_nor_the_answer_to_a_heartbeat() {
+async fn a_slow_request_neither_expires_the_session_nor_blocks_heartbeats() {
     let member = Member::start(&[]);
     let mut stream = Stream::open(&member).await;
     let began = Instant::now();
@@ -119,11 +119,11 @@ async fn a_request_that_waits_for_long_costs_neither_the_session_nor_the_answer_
     stream.send(vec![read], None).await;
     sleep(TIMEOUT / 8).await;
     stream.send(Vec::new(), Some(1)).await;
-    let answer = stream.receive().await.expect("a response");
-    assert!(matches!(answer, Message::Heartbeat(v1::HeartbeatAnswer { sequence: 1, .. })), "{answer:?}");
+    let response = stream.receive().await.expect("a response");
+    assert!(matches!(response, Message::Heartbeat(v1::HeartbeatAnswer { sequence: 1, .. })), "{response:?}");
     assert!(began.elapsed() < TIMEOUT, "the heartbeat must be acknowledged while the read waits");
     // The client sends nothing more: the pending request keeps the session alive.
-    let error = refusal(stream.reply().await);
+    let error = rejection(stream.reply().await);
     assert_eq!(error.kind(), v1::ErrorKind::MemberBehind, "{error:?}");
     assert!(began.elapsed() > 2 * TIMEOUT);
     stream.send(vec![who_am_i(2)], None).await;
@@ -131,9 +131,9 @@ async fn a_request_that_waits_for_long_costs_neither_the_session_nor_the_answer_
 }
 
 #[tokio::test]
-async fn behind_a_quorum_that_was_gone_for_longer_than_its_timeout_a_session_lives() {
+async fn a_session_survives_a_quorum_loss_longer_than_its_timeout() {
     let members = Member::start_pair(&[]);
-    let leads = |member: &Member| member.word("srvr").contains("Mode: leader");
+    let leads = |member: &Member| member.four_letter_word("srvr").contains("Mode: leader");
     let (leader, other) = match leads(&members[0]) {
         true => (&members[0], &members[1]),
         false => (&members[1], &members[0]),
@@ -143,23 +143,23 @@ async fn behind_a_quorum_that_was_gone_for_longer_than_its_timeout_a_session_liv
     sleep(3 * TIMEOUT).await;
     stream.send(Vec::new(), Some(1)).await;
     other.signal("CONT");
-    let answer = stream.receive().await.expect("the session is alive");
-    assert!(matches!(answer, Message::Heartbeat(v1::HeartbeatAnswer { sequence: 1, .. })), "{answer:?}");
+    let response = stream.receive().await.expect("the session is alive");
+    assert!(matches!(response, Message::Heartbeat(v1::HeartbeatAnswer { sequence: 1, .. })), "{response:?}");
     sleep(TIMEOUT / 2).await;
     stream.send(vec![who_am_i(1)], None).await;
     assert_eq!(stream.reply().await.xid, 1);
 }
 
 #[tokio::test]
-async fn whoever_proves_two_identities_at_once_is_answered_once() {
+async fn superuser_authentication_gets_exactly_one_response() {
     let credential = b"super:secret";
     let digest = digest_id(credential).expect("user:password");
     let member = Member::start(&[("--super-digest", &digest)]);
     let mut stream = Stream::open(&member).await;
     stream.send(vec![auth(7, credential), who_am_i(8)], None).await;
-    let answers = [stream.reply().await, stream.reply().await];
-    assert_eq!(answers.each_ref().map(|answer| answer.xid), [7, 8]);
-    let counts = answers.map(|answer| match answer.outcome {
+    let responses = [stream.reply().await, stream.reply().await];
+    assert_eq!(responses.each_ref().map(|response| response.xid), [7, 8]);
+    let counts = responses.map(|response| match response.outcome {
         Some(Outcome::Read(v1::ReadResult { result: Some(v1::read_result::Result::Identities(all)) })) => {
             all.identities.len()
         }
@@ -170,7 +170,7 @@ async fn whoever_proves_two_identities_at_once_is_answered_once() {
 }
 
 #[tokio::test]
-async fn nobody_is_too_many_or_too_long() {
+async fn identities_are_limited_in_number_and_length() {
     let member = Member::start(&[]);
     let mut stream = Stream::open(&member).await;
     // The client's IP address counts as one of the 64 identities.
@@ -181,7 +181,7 @@ async fn nobody_is_too_many_or_too_long() {
         let reply = stream.reply().await;
         assert!(matches!(reply.outcome, Some(Outcome::Read(_))), "{index}: {reply:?}");
     }
-    let error = refusal(stream.reply().await);
+    let error = rejection(stream.reply().await);
     assert_eq!(error.kind(), v1::ErrorKind::TooLarge, "{error:?}");
     assert!(error.detail.contains("at most 64"), "{error:?}");
 
@@ -192,38 +192,38 @@ async fn nobody_is_too_many_or_too_long() {
     let request =
         v1::GetRequest { path: "/".into(), credentials: credentials.collect(), ..Default::default() };
     let mut znodes = v1::znodes_client::ZnodesClient::new(connect(&member).await);
-    let refused = znodes.get(request).await.expect_err("too many");
-    assert_eq!(error_from_status(&refused).kind, ErrorKind::TooLarge);
+    let rejected = znodes.get(request).await.expect_err("too many");
+    assert_eq!(error_from_status(&rejected).kind, ErrorKind::TooLarge);
 
     stream.send(vec![auth(100, "u".repeat(1 << 20).as_bytes())], None).await;
-    let error = refusal(stream.reply().await);
+    let error = rejection(stream.reply().await);
     assert_eq!(error.kind(), v1::ErrorKind::AuthFailed, "{error:?}");
     assert!(error.detail.contains("at most"), "{error:?}");
 }
 
 #[tokio::test]
-async fn answers_that_are_not_acknowledged_are_kept_and_no_more_are_made_than_can_be() {
+async fn unacknowledged_responses_are_retained_up_to_a_limit() {
     let member = Member::start(&[]);
     let (mut stream, session) = Stream::attach(&member, None, 0).await;
     let check = MultiOperation::Check { path: "/".into(), version: -1 };
-    let mut answered = 0;
-    let refusal = loop {
+    let mut responded = 0;
+    let rejection = loop {
         let operation = WriteOperation::Multi(vec![check.clone(); 10_000]);
-        let request = write_request(WriteNumber(answered + 1), operation).expect("a valid request");
+        let request = write_request(WriteNumber(responded + 1), operation).expect("a valid request");
         stream.send(vec![request], None).await;
         match stream.receive().await {
-            Ok(Message::Reply(_)) => answered += 1,
+            Ok(Message::Reply(_)) => responded += 1,
             Ok(other) => panic!("no reply: {other:?}"),
-            Err(refusal) => break error_from_status(&refusal),
+            Err(rejection) => break error_from_status(&rejection),
         }
-        assert!(answered < 1_000, "unacknowledged responses are unbounded, or were dropped");
+        assert!(responded < 1_000, "unacknowledged responses are unbounded, or were dropped");
     };
-    assert_eq!(refusal.kind, ErrorKind::Overloaded, "{refusal:?}");
-    assert!(refusal.to_string().contains("acknowledged"), "{refusal}");
+    assert_eq!(rejection.kind, ErrorKind::Overloaded, "{rejection:?}");
+    assert!(rejection.to_string().contains("acknowledged"), "{rejection}");
 
     // All responses were retained, and the client can write again after acknowledging them.
     let (mut stream, _) = Stream::attach(&member, Some(&session), 0).await;
-    for number in 1..=answered {
+    for number in 1..=responded {
         let reply = stream.reply().await;
         assert_eq!(reply.write_number, number);
         assert!(
@@ -231,15 +231,15 @@ async fn answers_that_are_not_acknowledged_are_kept_and_no_more_are_made_than_ca
             "the response to write {number} was dropped"
         );
     }
-    let (mut stream, _) = Stream::attach(&member, Some(&session), answered).await;
-    let next = write_request(WriteNumber(answered + 1), WriteOperation::Multi(vec![check]))
+    let (mut stream, _) = Stream::attach(&member, Some(&session), responded).await;
+    let next = write_request(WriteNumber(responded + 1), WriteOperation::Multi(vec![check]))
         .expect("a valid request");
     stream.send(vec![next], None).await;
-    assert_eq!(stream.reply().await.write_number, answered + 1);
+    assert_eq!(stream.reply().await.write_number, responded + 1);
 }
 
 #[tokio::test]
-async fn reads_between_a_sessions_writes_see_what_is_before_them_and_nothing_else() {
+async fn pipelined_reads_see_exactly_the_preceding_writes() {
     let member = Member::start(&[]);
     let mut stream = Stream::open(&member).await;
     let set = |number: u64, data: Vec<u8>| {
@@ -275,7 +275,7 @@ async fn reads_between_a_sessions_writes_see_what_is_before_them_and_nothing_els
         let reply = stream.reply().await;
         assert_eq!((reply.xid, data(reply)), (number, number.to_string().into_bytes()));
     }
-    assert_eq!(refusal(stream.reply().await).kind(), v1::ErrorKind::TooLarge);
+    assert_eq!(rejection(stream.reply().await).kind(), v1::ErrorKind::TooLarge);
 
     // Queue more read data behind one write than the client's outbox can hold.
     let large = vec![7; 1 << 20];
@@ -292,7 +292,7 @@ async fn reads_between_a_sessions_writes_see_what_is_before_them_and_nothing_els
 }
 
 #[tokio::test]
-async fn a_client_that_waits_keeps_no_memory_of_the_large_answer_that_it_had() {
+async fn an_idle_stream_retains_no_memory_from_a_large_response() {
     const CLIENTS: u64 = 100;
     let member = Member::start(&LONG_SESSIONS);
     let mut writer = Stream::open(&member).await;
@@ -324,7 +324,7 @@ async fn a_client_that_waits_keeps_no_memory_of_the_large_answer_that_it_had() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_keeps_no_memory_of_the_large_request_that_it_sent() {
+async fn an_idle_stream_retains_no_memory_from_a_large_request() {
     const CLIENTS: usize = 100;
     let member = Member::start(&LONG_SESSIONS);
     let before = member.resident_mib();
@@ -348,7 +348,7 @@ async fn wait_until_below(member: &Member, mib: usize, clients: Vec<Stream>) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, freed)
+    timeout(WAIT_TIMEOUT, freed)
         .await
         .unwrap_or_else(|_| panic!("{} MiB, not below {mib}", member.resident_mib()));
     for mut client in clients {

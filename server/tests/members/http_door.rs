@@ -14,15 +14,15 @@ use tokio::time::{sleep, timeout};
 use crate::ports::free_port;
 
 /// The upper bound on any wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the configuration and HTTP port of member 1, with an optional `initial_cluster`.
-fn config(folder: &tempfile::TempDir, founders: Option<&str>) -> (Config, u16) {
+fn config(directory: &tempfile::TempDir, initial_members: Option<&str>) -> (Config, u16) {
     let port = free_port();
     let settings = Settings {
         member_id: Some(1),
-        data_dir: Some(folder.path().join("data")),
-        initial_cluster: founders.map(Into::into),
+        data_dir: Some(directory.path().join("data")),
+        initial_cluster: initial_members.map(Into::into),
         client_listen: Some("127.0.0.1:0".into()),
         peer_listen: Some("127.0.0.1:0".into()),
         http_listen: Some(format!("127.0.0.1:{port}")),
@@ -36,7 +36,7 @@ async fn connect(port: u16) -> TcpStream {
     loop {
         match TcpStream::connect(("127.0.0.1", port)).await {
             Ok(stream) => return stream,
-            Err(error) => assert!(started.elapsed() < PATIENCE, "the port stays closed: {error}"),
+            Err(error) => assert!(started.elapsed() < WAIT_TIMEOUT, "the port stays closed: {error}"),
         }
         sleep(Duration::from_millis(10)).await;
     }
@@ -51,12 +51,12 @@ async fn get(stream: &mut TcpStream, path: &str) -> (u16, String) {
 async fn get_as(stream: &mut TcpStream, host: &str, path: &str) -> (u16, String) {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("a live connection");
-    let mut answer = Vec::new();
-    let answered = async {
+    let mut response = Vec::new();
+    let responded = async {
         loop {
-            let read = stream.read_buf(&mut answer).await.expect("a live connection");
+            let read = stream.read_buf(&mut response).await.expect("a live connection");
             assert!(read > 0, "the member closed the connection");
-            let text = String::from_utf8_lossy(&answer);
+            let text = String::from_utf8_lossy(&response);
             let Some((head, page)) = text.split_once("\r\n\r\n") else { continue };
             let length = head.lines().find_map(|line| line.strip_prefix("content-length: "));
             if page.len() == length.expect("a length").parse::<usize>().expect("a number") {
@@ -65,16 +65,16 @@ async fn get_as(stream: &mut TcpStream, host: &str, path: &str) -> (u16, String)
             }
         }
     };
-    timeout(PATIENCE, answered).await.expect("a response")
+    timeout(WAIT_TIMEOUT, responded).await.expect("a response")
 }
 
 #[tokio::test]
-async fn a_member_that_waits_for_the_other_founders_is_healthy_and_not_ready() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+async fn a_bootstrapping_member_is_healthy_but_not_ready() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
     // Nothing listens at member 2's address, so bootstrap never finishes.
-    let (config, port) = config(&folder, Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2"));
+    let (config, port) = config(&directory, Some("1=127.0.0.1:1/127.0.0.1:1,2=127.0.0.1:2/127.0.0.1:2"));
     let (ready, _) = oneshot::channel();
-    let asking = async {
+    let client_side = async {
         let mut stream = connect(port).await;
         assert_eq!(get(&mut stream, "/healthz").await, (200, "ok\n".into()));
         let (status, page) = get(&mut stream, "/readyz").await;
@@ -83,21 +83,21 @@ async fn a_member_that_waits_for_the_other_founders_is_healthy_and_not_ready() {
     };
     tokio::select! {
         outcome = serve(config, Environment::system(), std::future::pending(), ready) => panic!("{outcome:?}"),
-        () = asking => {}
+        () = client_side => {}
     }
 }
 
 #[tokio::test]
-async fn a_member_that_stops_is_not_ready_before_it_is_gone() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (config, port) = config(&folder, None);
+async fn a_stopping_member_reports_not_ready() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (config, port) = config(&directory, None);
     let (ready, is_ready) = oneshot::channel();
     let (stop, stopped) = oneshot::channel::<()>();
     let stopped = async move {
         stopped.await.expect("the test sends the stop signal");
     };
-    let asking = async move {
-        timeout(PATIENCE, is_ready).await.expect("a quorum of one").expect("served");
+    let client_side = async move {
+        timeout(WAIT_TIMEOUT, is_ready).await.expect("a quorum of one").expect("served");
         // An established connection is served for as long as the test's runtime exists.
         let mut stream = connect(port).await;
         assert_eq!(get(&mut stream, "/readyz").await, (200, "ready\n".into()));
@@ -112,21 +112,21 @@ async fn a_member_that_stops_is_not_ready_before_it_is_gone() {
             }
         }
     };
-    let (outcome, ()) = tokio::join!(serve(config, Environment::system(), stopped, ready), asking);
+    let (outcome, ()) = tokio::join!(serve(config, Environment::system(), stopped, ready), client_side);
     outcome.expect("the member shuts down cleanly");
 }
 
 /// Guards against DNS rebinding, in which a web page resolves its own host name to this machine to read local
 /// endpoints.
 #[tokio::test]
-async fn a_web_page_cannot_read_under_a_name_of_its_own() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (config, port) = config(&folder, None);
+async fn unknown_host_headers_are_rejected_on_loopback() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (config, port) = config(&directory, None);
     let (ready, is_ready) = oneshot::channel();
     let (_stop, stopped) = oneshot::channel::<()>();
     let shutdown = async { drop(stopped.await) };
     let running = tokio::spawn(serve(config, Environment::system(), shutdown, ready));
-    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
+    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
     let mut stream = connect(port).await;
     for path in ["/metrics", "/healthz", "/readyz"] {
         let (status, page) = get_as(&mut stream, &format!("evil.example:{port}"), path).await;

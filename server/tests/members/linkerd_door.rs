@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use crate::support::{Member, PATIENCE};
+use crate::support::{Member, WAIT_TIMEOUT};
 use linkerd2_proxy_api::destination::destination_client::DestinationClient;
 use linkerd2_proxy_api::destination::update::Update as Change;
 use linkerd2_proxy_api::destination::{GetDestination, Update};
@@ -34,7 +34,7 @@ async fn register(registry: &mut RegistryClient<Channel>, id: &str, address: &st
 }
 
 async fn next(updates: &mut Streaming<Update>) -> Change {
-    let update = timeout(PATIENCE, updates.message()).await.expect("no timeout").expect("a response");
+    let update = timeout(WAIT_TIMEOUT, updates.message()).await.expect("no timeout").expect("a response");
     update.expect("the stream stays open").update.expect("a non-empty update")
 }
 
@@ -45,15 +45,18 @@ fn spec(target: traffic_spec::Target) -> TrafficSpec {
 #[tokio::test]
 async fn a_linkerd_proxy_follows_a_service() {
     let member = Member::start(&[]);
-    let address = format!("http://127.0.0.1:{}", member.client_door());
+    let address = format!("http://127.0.0.1:{}", member.client_port());
     let channel =
         Channel::from_shared(address).expect("an address").connect().await.expect("the port is open");
     let mut registry = RegistryClient::new(channel.clone());
     let mut destinations = DestinationClient::new(channel.clone());
-    let asked = |path: &str| GetDestination { path: path.into(), ..GetDestination::default() };
+    let destination = |path: &str| GetDestination { path: path.into(), ..GetDestination::default() };
 
-    let mut updates =
-        destinations.get(asked(PATH)).await.expect("an unregistered service can be watched").into_inner();
+    let mut updates = destinations
+        .get(destination(PATH))
+        .await
+        .expect("an unregistered service can be watched")
+        .into_inner();
     assert!(matches!(next(&mut updates).await, Change::NoEndpoints(none) if none.exists));
     register(&mut registry, "b-1", "10.0.0.1", 2).await;
     let Change::Add(added) = next(&mut updates).await else { panic!("expected an Add update") };
@@ -72,10 +75,10 @@ async fn a_linkerd_proxy_follows_a_service() {
     let Change::Remove(removed) = next(&mut updates).await else { panic!("expected a Remove update") };
     assert_eq!(removed.addrs, [first.into()]);
     // A proxy that reconnects receives all current endpoints in the first update.
-    let mut again = destinations.get(asked(PATH)).await.expect("a response").into_inner();
+    let mut again = destinations.get(destination(PATH)).await.expect("a response").into_inner();
     assert!(matches!(next(&mut again).await, Change::Add(added) if added.addrs.len() == 1));
-    let refused = destinations.get(asked("not a name")).await.expect_err("the path is invalid");
-    assert!(refused.code() == Code::InvalidArgument && refused.message().contains("path"), "{refused}");
+    let rejected = destinations.get(destination("not a name")).await.expect_err("the path is invalid");
+    assert!(rejected.code() == Code::InvalidArgument && rejected.message().contains("path"), "{rejected}");
 
     let mut policies = OutboundPoliciesClient::new(channel);
     let policy =
@@ -87,8 +90,13 @@ async fn a_linkerd_proxy_follows_a_service() {
     let route = &detect.http2.expect("an HTTP/2 configuration").routes[0];
     assert_eq!(route.rules[0].matches.len(), 1);
     let second: SocketAddr = "10.0.0.2:8080".parse().expect("an address");
-    let profile =
-        destinations.get_profile(asked("10.0.0.2:8080")).await.expect("known").into_inner().message().await;
+    let profile = destinations
+        .get_profile(destination("10.0.0.2:8080"))
+        .await
+        .expect("known")
+        .into_inner()
+        .message()
+        .await;
     let endpoint = profile.expect("a response").expect("at once").endpoint.expect("an instance");
     assert_eq!(endpoint.addr, Some(second.into()));
     let instance =
@@ -96,9 +104,9 @@ async fn a_linkerd_proxy_follows_a_service() {
     let text = format!("{instance:?}");
     assert!(text.contains("Forward"), "{text}");
     let unknown: SocketAddr = "10.0.0.9:8080".parse().expect("an address");
-    let refused = policies
+    let rejected = policies
         .get(spec(traffic_spec::Target::Addr(unknown.into())))
         .await
         .expect_err("no instance has this address");
-    assert_eq!(refused.code(), Code::NotFound);
+    assert_eq!(rejected.code(), Code::NotFound);
 }

@@ -11,10 +11,10 @@ use quorate_proto::v1::{
 use tonic::Code;
 
 #[tokio::test]
-async fn the_id_of_a_member_that_was_removed_at_once_is_spent() {
+async fn the_id_of_a_removed_learner_cannot_be_reused() {
     let member = Member::start(&[]);
-    let door = format!("http://127.0.0.1:{}", member.client_door());
-    let mut cluster = ClusterClient::connect(door).await.expect("the port is open");
+    let address = format!("http://127.0.0.1:{}", member.client_port());
+    let mut cluster = ClusterClient::connect(address).await.expect("the port is open");
     let learner =
         AddLearnerRequest { id: 4, peer_address: "127.0.0.1:1".into(), client_address: "127.0.0.1:2".into() };
     cluster.add_learner(learner.clone()).await.expect("added");
@@ -24,10 +24,10 @@ async fn the_id_of_a_member_that_was_removed_at_once_is_spent() {
 }
 
 #[tokio::test]
-async fn a_healthy_member_is_replaced_only_if_asked_and_keeps_its_vote_until_its_successor_has_caught_up() {
+async fn replacing_a_healthy_voter_needs_a_flag_and_waits_for_catch_up() {
     let [member, other] = Member::start_pair(&[]);
-    let door = format!("http://127.0.0.1:{}", member.client_door());
-    let mut cluster = ClusterClient::connect(door).await.expect("the port is open");
+    let address = format!("http://127.0.0.1:{}", member.client_port());
+    let mut cluster = ClusterClient::connect(address).await.expect("the port is open");
     let leader = cluster.status(StatusRequest {}).await.expect("a response").into_inner().leader_id;
     let old_id = if leader == Some(1) { 2 } else { 1 };
     let replace = ReplaceMemberRequest {
@@ -37,9 +37,9 @@ async fn a_healthy_member_is_replaced_only_if_asked_and_keeps_its_vote_until_its
         client_address: "127.0.0.1:2".into(),
         even_if_healthy: false,
     };
-    let refused = cluster.replace_member(replace.clone()).await.expect_err("the member is healthy");
-    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
-    assert!(refused.message().contains("--healthy"), "{refused}");
+    let rejected = cluster.replace_member(replace.clone()).await.expect_err("the member is healthy");
+    assert_eq!(rejected.code(), Code::InvalidArgument, "{rejected}");
+    assert!(rejected.message().contains("--healthy"), "{rejected}");
 
     // Member 7 is never started, so it cannot catch up.
     let replace = ReplaceMemberRequest { even_if_healthy: true, ..replace };
@@ -52,10 +52,10 @@ async fn a_healthy_member_is_replaced_only_if_asked_and_keeps_its_vote_until_its
 }
 
 #[tokio::test]
-async fn a_leader_that_is_told_to_lead_goes_on() {
+async fn a_transfer_to_the_current_leader_causes_no_election() {
     let [member, _other] = Member::start_pair(&[]);
-    let door = format!("http://127.0.0.1:{}", member.client_door());
-    let mut cluster = ClusterClient::connect(door).await.expect("the port is open");
+    let address = format!("http://127.0.0.1:{}", member.client_port());
+    let mut cluster = ClusterClient::connect(address).await.expect("the port is open");
     let before = cluster.status(StatusRequest {}).await.expect("a response").into_inner();
     let id = before.leader_id.expect("there is a leader");
     cluster

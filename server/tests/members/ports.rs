@@ -43,7 +43,7 @@ fn is_free(port: u16) -> bool {
 }
 
 #[test]
-fn no_port_is_given_twice_or_while_somebody_listens() {
+fn ports_are_unique_and_not_in_use() {
     let ports: Vec<u16> = (0..300).map(|_| free_port()).collect();
     let listen = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).expect("the port is free");
     let _listeners: Vec<TcpListener> = ports.iter().map(listen).collect();

@@ -1,7 +1,7 @@
 //! Tests watching a service over gRPC: what a watcher receives when it resumes, and which instances are
 //! hidden from it.
 
-use crate::support::{Member, PATIENCE};
+use crate::support::{Member, WAIT_TIMEOUT};
 use quorate_core::acl::digest_id;
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::ServiceName;
@@ -9,7 +9,7 @@ use quorate_proto::convert::error_from_status;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::ring_client::RingClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
-use quorate_proto::v1::{self, WatchServiceResponse as News};
+use quorate_proto::v1::{self, WatchServiceResponse as Update};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
@@ -18,17 +18,17 @@ const SERVICE: &str = "orders";
 const OWNER: &[u8] = b"owner:secret";
 
 /// A member and a channel to it, with helpers that operate on the test service.
-struct World {
+struct Fixture {
     _member: Member,
     channel: Channel,
 }
 
-impl World {
-    async fn start() -> World {
+impl Fixture {
+    async fn start() -> Fixture {
         let member = Member::start(&[]);
-        let address = format!("http://127.0.0.1:{}", member.client_door());
+        let address = format!("http://127.0.0.1:{}", member.client_port());
         let endpoint = Channel::from_shared(address).expect("an address");
-        World { channel: endpoint.connect().await.expect("the port is open"), _member: member }
+        Fixture { channel: endpoint.connect().await.expect("the port is open"), _member: member }
     }
 
     fn registry(&self) -> RegistryClient<Channel> {
@@ -76,11 +76,11 @@ impl World {
     }
 
     /// Watches the service without credentials.
-    async fn follow(&self, since_version: Option<u64>) -> Streaming<News> {
+    async fn follow(&self, since_version: Option<u64>) -> Streaming<Update> {
         self.follow_as(v1::WatchServiceRequest { since_version, ..Default::default() }).await
     }
 
-    async fn follow_as(&self, request: v1::WatchServiceRequest) -> Streaming<News> {
+    async fn follow_as(&self, request: v1::WatchServiceRequest) -> Streaming<Update> {
         let request = v1::WatchServiceRequest { service: SERVICE.into(), ..request };
         self.registry().watch_service(request).await.expect("the watch starts").into_inner()
     }
@@ -104,26 +104,26 @@ fn owner() -> Vec<v1::Credential> {
 }
 
 async fn next<M>(stream: &mut Streaming<M>) -> M {
-    let news = timeout(PATIENCE, stream.message()).await.expect("an update in time");
-    news.expect("no stream error").expect("the stream stays open")
+    let update = timeout(WAIT_TIMEOUT, stream.message()).await.expect("an update in time");
+    update.expect("no stream error").expect("the stream stays open")
 }
 
 /// Returns whether the update is a snapshot, the ids of added or changed instances, and the ids of removed
 /// ones.
-fn shown(news: &News) -> (bool, Vec<&str>, Vec<&str>) {
-    let put = news.put.iter().map(|instance| instance.id.as_str());
-    (news.snapshot, put.collect(), news.removed.iter().map(String::as_str).collect())
+fn shown(update: &Update) -> (bool, Vec<&str>, Vec<&str>) {
+    let put = update.put.iter().map(|instance| instance.id.as_str());
+    (update.snapshot, put.collect(), update.removed.iter().map(String::as_str).collect())
 }
 
 #[tokio::test]
-async fn whoever_comes_again_to_a_service_that_is_gone_is_told_to_forget_what_it_has() {
-    let world = World::start().await;
+async fn resuming_a_watch_on_a_deleted_service_yields_an_empty_snapshot() {
+    let fixture = Fixture::start().await;
     // Watch a service that does not exist yet.
-    let mut early = world.follow(None).await;
+    let mut early = fixture.follow(None).await;
     let first = next(&mut early).await;
     assert_eq!((shown(&first), first.version), ((true, vec![], vec![]), 0));
-    world.register("a", 1).await;
-    world.register("b", 1).await;
+    fixture.register("a", 1).await;
+    fixture.register("b", 1).await;
     let mut known = first;
     while known.put.iter().all(|instance| instance.id != "b") {
         known = next(&mut early).await;
@@ -131,90 +131,90 @@ async fn whoever_comes_again_to_a_service_that_is_gone_is_told_to_forget_what_it
     drop(early);
 
     // Resuming at the current version yields an empty delta.
-    let again = next(&mut world.follow(Some(known.version)).await).await;
+    let again = next(&mut fixture.follow(Some(known.version)).await).await;
     assert_eq!((shown(&again), again.version), ((false, vec![], vec![]), known.version));
 
-    world.delete_service().await;
-    let mut resumed = world.follow(Some(known.version)).await;
+    fixture.delete_service().await;
+    let mut resumed = fixture.follow(Some(known.version)).await;
     assert_eq!(shown(&next(&mut resumed).await), (true, vec![], vec![]));
-    let mut rings = RingClient::new(world.channel.clone());
+    let mut rings = RingClient::new(fixture.channel.clone());
     let (service, version) = (SERVICE.to_string(), known.version);
     let ring = v1::GetRingRequest { service: service.clone(), version, ..Default::default() };
     let locate = v1::LocateRequest { service, version, ..Default::default() };
-    let refused = [rings.get_ring(ring).await.map(drop), rings.locate(locate).await.map(drop)];
-    for refused in refused.map(|answer| answer.expect_err("the version is no longer available")) {
+    let rejected = [rings.get_ring(ring).await.map(drop), rings.locate(locate).await.map(drop)];
+    for rejected in rejected.map(|response| response.expect_err("the version is no longer available")) {
         assert_eq!(
-            (refused.code(), error_from_status(&refused).kind),
+            (rejected.code(), error_from_status(&rejected).kind),
             (Code::OutOfRange, ErrorKind::WatchGap)
         );
     }
     // The resumed watch receives later registrations.
-    world.register("c", 1).await;
+    fixture.register("c", 1).await;
     assert_eq!(shown(&next(&mut resumed).await), (false, vec!["c"], vec![]));
 }
 
 #[tokio::test]
-async fn the_going_of_an_instance_is_told_to_those_who_may_know_of_it() {
-    let world = World::start().await;
-    world.register("open", 1).await;
-    world.register("secret", 1).await;
-    world.hide("secret").await;
-    let mut stream = world.follow(None).await;
+async fn removals_are_sent_only_to_watchers_that_saw_the_instance() {
+    let fixture = Fixture::start().await;
+    fixture.register("open", 1).await;
+    fixture.register("secret", 1).await;
+    fixture.hide("secret").await;
+    let mut stream = fixture.follow(None).await;
     let first = next(&mut stream).await;
     assert_eq!(shown(&first), (true, vec!["open"], vec![]));
     // The watcher gets no update when the hidden instance changes or is removed.
-    world.register("secret", 2).await;
-    world.deregister("secret").await;
-    world.register("later", 1).await;
+    fixture.register("secret", 2).await;
+    fixture.deregister("secret").await;
+    fixture.register("later", 1).await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["later"], vec![]));
     // A watcher that resumes from a version containing the hidden instance does not learn of it either.
-    let resumed = next(&mut world.follow(Some(first.version)).await).await;
+    let resumed = next(&mut fixture.follow(Some(first.version)).await).await;
     assert_eq!(shown(&resumed), (true, vec!["later", "open"], vec![]));
 
     // An instance that becomes hidden is reported as removed, and never mentioned again.
-    world.hide("later").await;
-    world.register("later", 2).await;
+    fixture.hide("later").await;
+    fixture.register("later", 2).await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec![], vec!["later"]));
-    world.deregister("later").await;
-    world.deregister("open").await;
+    fixture.deregister("later").await;
+    fixture.deregister("open").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec![], vec!["open"]));
 }
 
 #[tokio::test]
-async fn nothing_is_said_of_instances_that_were_not_asked_for() {
-    let world = World::start().await;
-    world.register_release("old", 1, "v1").await;
-    world.register_release("new", 1, "v2").await;
+async fn filtered_out_instances_produce_no_updates() {
+    let fixture = Fixture::start().await;
+    fixture.register_release("old", 1, "v1").await;
+    fixture.register_release("new", 1, "v2").await;
     let filter = Some(v1::InstanceFilter { version: "v2".into(), ..Default::default() });
     let request = v1::WatchServiceRequest { filter, ..Default::default() };
-    let mut stream = world.follow_as(request).await;
+    let mut stream = fixture.follow_as(request).await;
     assert_eq!(shown(&next(&mut stream).await), (true, vec!["new"], vec![]));
     // Changing and removing a filtered-out instance produces no update.
-    world.register_release("old", 2, "v1").await;
-    world.deregister("old").await;
-    world.register_release("new", 2, "v2").await;
+    fixture.register_release("old", 2, "v1").await;
+    fixture.deregister("old").await;
+    fixture.register_release("new", 2, "v2").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["new"], vec![]));
     // An instance that stops matching the filter is reported as removed, exactly once.
-    world.register_release("new", 2, "v1").await;
+    fixture.register_release("new", 2, "v1").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec![], vec!["new"]));
-    world.register_release("new", 3, "v1").await;
-    world.deregister("new").await;
-    world.register_release("later", 1, "v2").await;
+    fixture.register_release("new", 3, "v1").await;
+    fixture.deregister("new").await;
+    fixture.register_release("later", 1, "v2").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["later"], vec![]));
 }
 
 #[tokio::test]
-async fn a_ring_is_told_when_it_differs_and_not_for_loads() {
-    let world = World::start().await;
-    world.register("a", 1).await;
-    let mut stream = world.follow_ring().await;
+async fn a_ring_watch_fires_only_when_the_ring_changes() {
+    let fixture = Fixture::start().await;
+    fixture.register("a", 1).await;
+    let mut stream = fixture.follow_ring().await;
     let members = |ring: &v1::GetRingResponse| -> Vec<(String, u32)> {
         ring.members.iter().map(|member| (member.instance_id.clone(), member.weight)).collect()
     };
     assert_eq!(members(&next(&mut stream).await), [("a".to_string(), 1)]);
     // A new service version with an unchanged ring produces no update.
-    world.register_release("a", 1, "v2").await;
-    world.register("a", 2).await;
+    fixture.register_release("a", 1, "v2").await;
+    fixture.register("a", 2).await;
     assert_eq!(members(&next(&mut stream).await), [("a".to_string(), 2)]);
     let drain = v1::SetModeRequest {
         service: SERVICE.into(),
@@ -223,13 +223,13 @@ async fn a_ring_is_told_when_it_differs_and_not_for_loads() {
         credentials: owner(),
         ..Default::default()
     };
-    world.registry().set_mode(drain).await.expect("drains");
+    fixture.registry().set_mode(drain).await.expect("drains");
     let drained = next(&mut stream).await;
     assert_eq!((members(&drained), drained.draining), (vec![], vec!["a".to_string()]));
     // Delete and recreate the service.
-    world.delete_service().await;
+    fixture.delete_service().await;
     let gone = next(&mut stream).await;
     assert_eq!((members(&gone), gone.draining), (vec![], vec![]));
-    world.register("b", 1).await;
+    fixture.register("b", 1).await;
     assert_eq!(members(&next(&mut stream).await), [("b".to_string(), 1)]);
 }

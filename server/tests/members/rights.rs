@@ -20,7 +20,7 @@ use tonic::{Code, Request, Status};
 
 use crate::rights_table::{Needs, Row, SECRET, instance, message, of_web, rows, session_with, shows_secret};
 use crate::roles::{Member, ROLES, create, start, with};
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
 /// The name of the client that has the role on the table's paths, and no built-in role.
 const HOLDER: &str = "shop";
@@ -45,7 +45,7 @@ fn every_call_of_the_api_has_a_row() {
 }
 
 #[tokio::test]
-async fn no_call_passes_without_a_certificate_of_the_authority() {
+async fn every_call_requires_a_trusted_certificate() {
     let member = start().await;
     member.grant().await;
     let (foreign, _) = Authority::create("foreign", 1).expect("a CA");
@@ -53,16 +53,16 @@ async fn no_call_passes_without_a_certificate_of_the_authority() {
     for (own, who) in [(None, "without a certificate"), (Some(&foreigner), "foreign")] {
         let channel = member.channel(own).await;
         for row in rows(&v1::Lease::default()) {
-            let refused = call(&channel, &row).await.expect_err(who);
-            let is_transport = matches!(refused.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
-            assert!(is_transport, "{who}: {} returned {refused:?}", row.call);
+            let rejected = call(&channel, &row).await.expect_err(who);
+            let is_transport = matches!(rejected.code(), Code::Unavailable | Code::Unknown | Code::Cancelled);
+            assert!(is_transport, "{who}: {} returned {rejected:?}", row.call);
         }
     }
 }
 
 /// Guards against missing permission checks on admin commands, as in CVE-2025-58457.
 #[tokio::test]
-async fn no_administration_command_passes_without_its_role() {
+async fn every_admin_call_requires_its_role() {
     let member = start().await;
     member.grant().await;
     for (rank, role) in ROLES.iter().enumerate() {
@@ -80,7 +80,7 @@ async fn no_administration_command_passes_without_its_role() {
 /// Guards against authorization flaws like CVE-2021-28235 and CVE-2026-33413. Even the `admin` role grants no
 /// access to paths.
 #[tokio::test]
-async fn no_rpc_passes_without_a_check() {
+async fn every_call_checks_permissions() {
     let (member, holder) = start_shop().await;
     let lease = acquire(&holder).await;
     let guessed = v1::Lease { password: vec![0; 16].into(), ..lease.clone() };
@@ -88,18 +88,18 @@ async fn no_rpc_passes_without_a_check() {
     for who in ["nobody", "admin"] {
         let channel = member.channel_of(who).await;
         for row in rows(&guessed).iter().filter(|row| !matches!(row.needs, Needs::Role(_))) {
-            let answer = call(&channel, row).await;
-            let is_right = match (row.needs, &answer) {
-                (Needs::Nothing | Needs::PathRoleToSee, Ok(answer)) => !shows_secret(answer),
+            let response = call(&channel, row).await;
+            let is_right = match (row.needs, &response) {
+                (Needs::Nothing | Needs::PathRoleToSee, Ok(response)) => !shows_secret(response),
                 (Needs::PathRole, Err(status)) => status.code() == Code::PermissionDenied,
                 (Needs::PathRoleToFind, Err(status)) => status.code() == Code::NotFound,
                 // Releasing an unknown lease succeeds without creating a transaction.
-                (Needs::Lease, Ok(answer)) => answer.is_empty(),
+                (Needs::Lease, Ok(response)) => response.is_empty(),
                 (Needs::Lease, Err(status)) => status.message().contains("wrong password"),
                 _ => false,
             };
             if !is_right {
-                passed.push(format!("{who}: {}: {answer:?}", row.call));
+                passed.push(format!("{who}: {}: {response:?}", row.call));
             }
         }
     }
@@ -118,15 +118,15 @@ async fn every_rpc_serves_the_holder_of_the_role() {
         // Some calls end the lease.
         let lease = acquire(&holder).await;
         let row = &rows(&lease)[index];
-        let answer = call(&holder, row).await;
-        let is_right = match (row.needs, &answer) {
-            (Needs::Role(_), answer) => answer.is_err(),
-            (Needs::PathRoleToSee, Ok(answer)) => shows_secret(answer),
-            (Needs::Lease, Ok(answer)) => !answer.is_empty(),
-            (_, answer) => answer.is_ok(),
+        let response = call(&holder, row).await;
+        let is_right = match (row.needs, &response) {
+            (Needs::Role(_), response) => response.is_err(),
+            (Needs::PathRoleToSee, Ok(response)) => shows_secret(response),
+            (Needs::Lease, Ok(response)) => !response.is_empty(),
+            (_, response) => response.is_ok(),
         };
         if !is_right {
-            failed.push(format!("{}: {answer:?}", row.call));
+            failed.push(format!("{}: {response:?}", row.call));
         }
         LocksClient::new(holder.clone())
             .release(message!(ReleaseRequest, lease: lease))
@@ -151,17 +151,17 @@ async fn a_session_lists_all_sessions_only_for_an_operator() {
         let request = with(tokio_stream::once(frame), "authorization", authorization);
         let opened = SessionClient::new(member.channel_of(who).await).open(request).await;
         let frames: Vec<_> = opened.expect("a session").into_inner().collect().await;
-        let told = format!("{frames:?}");
+        let received = format!("{frames:?}");
         assert_eq!(
-            (told.contains("SessionInfo"), told.contains("needs the role")),
+            (received.contains("SessionInfo"), received.contains("needs the role")),
             (may, !may),
-            "{who}: {told}"
+            "{who}: {received}"
         );
     }
 }
 
 #[tokio::test]
-async fn an_earlier_ring_of_a_closed_service_stays_closed() {
+async fn earlier_rings_of_a_restricted_service_stay_restricted() {
     let (member, holder) = start_shop().await;
     let ring = RingClient::new(holder.clone()).get_ring(of_web!(GetRingRequest)).await;
     let version = ring.expect("a ring").into_inner().version;
@@ -173,7 +173,11 @@ async fn an_earlier_ring_of_a_closed_service_stays_closed() {
         let mut rings = RingClient::new(member.channel_of(who).await);
         let whole = rings.get_ring(of_web!(GetRingRequest, version: version)).await.err();
         let owner = rings.locate(of_web!(LocateRequest, version: version)).await.err();
-        assert_eq!([whole, owner].map(|refused| refused.map(|status| status.code())), [expected; 2], "{who}");
+        assert_eq!(
+            [whole, owner].map(|rejected| rejected.map(|status| status.code())),
+            [expected; 2],
+            "{who}"
+        );
     }
 }
 
@@ -212,15 +216,16 @@ async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     // An xDS response stream ends when the request stream does, so keep the request stream open.
-    let further = tokio_stream::pending().take(row.call.starts_with("envoy.").into());
-    let requests = Request::new(tokio_stream::once(row.request.clone()).chain(further));
-    let asked = async {
+    let extra = tokio_stream::pending().take(row.call.starts_with("envoy.").into());
+    let requests = Request::new(tokio_stream::once(row.request.clone()).chain(extra));
+    let exchange = async {
         let path = format!("/{}", row.call).parse().expect("a path");
-        let answers = grpc.streaming(requests, path, Encoded).await?.into_inner();
-        let greetings = usize::from(row.call.ends_with("Session/Open") || row.call.ends_with("Znodes/Watch"));
-        answers.skip(greetings).next().await.expect("a response or an error")
+        let responses = grpc.streaming(requests, path, Encoded).await?.into_inner();
+        let handshakes =
+            usize::from(row.call.ends_with("Session/Open") || row.call.ends_with("Znodes/Watch"));
+        responses.skip(handshakes).next().await.expect("a response or an error")
     };
-    timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("{} did not respond in time", row.call))
+    timeout(WAIT_TIMEOUT, exchange).await.unwrap_or_else(|_| panic!("{} did not respond in time", row.call))
 }
 
 /// A codec that passes messages of any type through as encoded bytes.

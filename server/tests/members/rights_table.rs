@@ -68,8 +68,8 @@ pub fn rows(lease: &v1::Lease) -> Vec<Row> {
 }
 
 /// Returns whether a response contains the [`SECRET`], or the instance's address as Linkerd encodes it.
-pub fn shows_secret(answer: &[u8]) -> bool {
-    has(answer, SECRET.as_bytes()) || has(answer, &[1, 0, 0, 10])
+pub fn shows_secret(response: &[u8]) -> bool {
+    has(response, SECRET.as_bytes()) || has(response, &[1, 0, 0, 10])
 }
 
 /// Returns an instance whose id and zone are both `name`.

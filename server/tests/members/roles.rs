@@ -21,7 +21,7 @@ use tonic::{Code, Request};
 
 use crate::ports::free_port;
 use crate::rights_table::message;
-use crate::support::PATIENCE;
+use crate::support::WAIT_TIMEOUT;
 
 /// A client without a role, then the built-in roles in order of increasing privilege.
 pub const ROLES: [&str; 4] = ["nobody", "reader", "operator", "admin"];
@@ -32,26 +32,26 @@ pub struct Member {
     /// The peer port and the HTTP port.
     other_ports: [u16; 2],
     authority: Authority,
-    believed: Pair,
+    trusted_ca: Pair,
     _stop: oneshot::Sender<()>,
     _running: JoinHandle<()>,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 pub async fn start() -> Member {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let (authority, believed) = Authority::create("tests", 1).expect("a CA");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let (authority, trusted_ca) = Authority::create("tests", 1).expect("a CA");
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).expect("a file");
         path
     };
     let (port, peers, pages) = (free_port(), free_port(), free_port());
     let settings = Settings {
         member_id: Some(1),
-        data_dir: Some(folder.path().join("data")),
+        data_dir: Some(directory.path().join("data")),
         client_listen: Some(format!("127.0.0.1:{port}")),
         peer_listen: Some(format!("127.0.0.1:{peers}")),
         http_listen: Some(format!("127.0.0.1:{pages}")),
@@ -60,9 +60,9 @@ pub async fn start() -> Member {
         http_tls: Some(TlsMode::Required),
         tls_certificate: Some(write("own.pem", &own.certificate)),
         tls_key: Some(write("own-key.pem", &own.key)),
-        tls_client_ca: Some(write("ca.pem", &believed.certificate)),
+        tls_client_ca: Some(write("ca.pem", &trusted_ca.certificate)),
         admin_access: Some(AdminAccess::Roles),
-        audit_log: Some(folder.path().join("audit.log")),
+        audit_log: Some(directory.path().join("audit.log")),
         disk_reserve_mb: Some(1),
         ..Settings::default()
     };
@@ -73,15 +73,23 @@ pub async fn start() -> Member {
         let stopped = async { drop(stopped.await) };
         serve(config, Environment::system(), stopped, ready).await.expect("the member runs without error");
     });
-    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
-    Member { port, other_ports: [peers, pages], authority, believed, _stop: stop, _running: running, folder }
+    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
+    Member {
+        port,
+        other_ports: [peers, pages],
+        authority,
+        trusted_ca,
+        _stop: stop,
+        _running: running,
+        directory,
+    }
 }
 
 impl Member {
     /// Returns a channel that presents the client certificate `own`, if given.
     pub async fn channel(&self, own: Option<&Pair>) -> Channel {
-        let believed = Certificate::from_pem(&self.believed.certificate);
-        let mut tls = ClientTlsConfig::new().ca_certificate(believed);
+        let trusted_ca = Certificate::from_pem(&self.trusted_ca.certificate);
+        let mut tls = ClientTlsConfig::new().ca_certificate(trusted_ca);
         if let Some(own) = own {
             tls = tls.identity(Identity::from_pem(&own.certificate, &own.key));
         }
@@ -96,20 +104,20 @@ impl Member {
 
     /// Returns a client on the member's admin socket, which has superuser access.
     pub async fn root(&self) -> ZnodesClient<Channel> {
-        let socket = self.folder.path().join("data/admin.sock");
+        let socket = self.directory.path().join("data/admin.sock");
         let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display())).expect("a path");
         ZnodesClient::new(endpoint.connect().await.expect("connected"))
     }
 
     /// Waits until the audit log contains `text`.
     async fn wait_for_audit(&self, text: &str) {
-        let audit = || std::fs::read_to_string(self.folder.path().join("audit.log")).expect("a file");
+        let audit = || std::fs::read_to_string(self.directory.path().join("audit.log")).expect("a file");
         let noted = async {
             while !audit().contains(text) {
                 tokio::time::sleep(std::time::Duration::from_millis(20)).await;
             }
         };
-        timeout(PATIENCE, noted).await.unwrap_or_else(|_| panic!("no {text} in {}", audit()));
+        timeout(WAIT_TIMEOUT, noted).await.unwrap_or_else(|_| panic!("no {text} in {}", audit()));
     }
 
     /// Grants each built-in role to the certificate of the same name.
@@ -142,12 +150,12 @@ async fn no_client_makes_itself_admin_of_a_new_cluster() {
     let member = start().await;
     let mut client = ZnodesClient::new(member.channel_of("nobody").await);
     client.create(create("/quorate", "")).await.expect("any client may create /quorate");
-    let refused = client.create(create("/quorate/roles", "")).await.expect_err("only an admin writes there");
-    assert_eq!(refused.code(), Code::PermissionDenied);
+    let rejected = client.create(create("/quorate/roles", "")).await.expect_err("only an admin writes there");
+    assert_eq!(rejected.code(), Code::PermissionDenied);
 }
 
 #[tokio::test]
-async fn members_change_and_are_noted_while_a_role_closes_the_whole_tree() {
+async fn membership_changes_work_and_are_audited_with_a_role_on_the_root() {
     let member = start().await;
     member.grant().await;
     member.root().await.create(create("/quorate/roles/apps", "cdrw /")).await.expect("created");
@@ -176,7 +184,7 @@ async fn only_an_admin_changes_quotas() {
 /// Revoking a role takes effect immediately, even on open connections. Also checks that the `authorization`
 /// header authenticates calls whose messages have no credentials field.
 #[tokio::test]
-async fn a_role_ends_with_its_holder() {
+async fn revoking_a_role_affects_open_connections() {
     let member = start().await;
     member.grant().await;
     let mut client = ClusterClient::new(member.channel_of("nobody").await);
@@ -189,8 +197,8 @@ async fn a_role_ends_with_its_holder() {
     let mut list =
         async |value: &str| client.list_sessions(with(ListSessionsRequest {}, "authorization", value)).await;
     list("Basic YW5uOnNlY3JldA==").await.expect("an operator");
-    let refused = list("Basic YW5uOndyb25n").await.expect_err("the password is wrong");
-    assert_eq!(refused.code(), Code::PermissionDenied);
+    let rejected = list("Basic YW5uOndyb25n").await.expect_err("the password is wrong");
+    assert_eq!(rejected.code(), Code::PermissionDenied);
     assert_eq!(list("Basic ?").await.expect_err("not base64").code(), Code::Unauthenticated);
     assert_eq!(
         list("Bearer x").await.expect_err("a bearer token grants no role").code(),
@@ -198,13 +206,13 @@ async fn a_role_ends_with_its_holder() {
     );
 
     root.set(SetRequest { path, data: Some("".into()), ..Default::default() }).await.expect("set");
-    let refused = list("Basic YW5uOnNlY3JldA==").await.expect_err("the role was revoked");
-    assert_eq!(refused.code(), Code::PermissionDenied);
+    let rejected = list("Basic YW5uOnNlY3JldA==").await.expect_err("the role was revoked");
+    assert_eq!(rejected.code(), Code::PermissionDenied);
 }
 
 /// Guards against trusting a forwarding header for the client's address, as in CVE-2024-51504.
 #[tokio::test]
-async fn no_header_says_where_a_caller_is() {
+async fn forwarding_headers_do_not_set_the_client_address() {
     let member = start().await;
     let mut root = member.root().await;
     let entry = AclEntry { permissions: 31, scheme: "ip".into(), id: "9.9.9.9".into() };
@@ -218,27 +226,27 @@ async fn no_header_says_where_a_caller_is() {
         ("x-envoy-external-address", "9.9.9.9"),
     ] {
         let get = GetRequest { path: "/for-one-address".into(), ..Default::default() };
-        let refused = client.get(with(get, header, value)).await.expect_err(header);
-        assert_eq!(refused.code(), Code::PermissionDenied, "{header}");
+        let rejected = client.get(with(get, header, value)).await.expect_err(header);
+        assert_eq!(rejected.code(), Code::PermissionDenied, "{header}");
     }
 }
 
 /// Guards against one port still serving plaintext while the others require TLS.
 #[tokio::test]
-async fn where_tls_is_required_no_port_answers_in_plain_text() {
+async fn no_port_serves_plaintext_when_tls_is_required() {
     let member = start().await;
     for port in [member.port].into_iter().chain(member.other_ports) {
         for words in ["GET /metrics HTTP/1.1\r\nHost: a\r\n\r\n", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"] {
             let mut stream = TcpStream::connect(("127.0.0.1", port)).await.expect("the port is open");
             stream.write_all(words.as_bytes()).await.expect("a live connection");
             let _ = stream.shutdown().await;
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             // Ignore read errors: the member may close the connection before it has read the whole request.
-            let _ = timeout(PATIENCE, stream.read_to_end(&mut answer))
+            let _ = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut response))
                 .await
                 .expect("the member closes the connection");
-            let answer = String::from_utf8_lossy(&answer);
-            assert!(!answer.contains("quorate_") && !answer.contains("200 OK"), "{port}: {answer}");
+            let response = String::from_utf8_lossy(&response);
+            assert!(!response.contains("quorate_") && !response.contains("200 OK"), "{port}: {response}");
         }
     }
 }

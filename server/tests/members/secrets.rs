@@ -9,20 +9,20 @@ use tonic::Request;
 use tonic::transport::Endpoint;
 
 #[tokio::test]
-async fn passwords_are_in_no_log() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let audit = folder.path().join("audit.log");
+async fn passwords_are_never_logged() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let audit = directory.path().join("audit.log");
     let known = digest_id(b"root:hunter2-root").expect("a credential");
     let member = Member::start_logging(
-        &folder.path().join("log"),
+        &directory.path().join("log"),
         &[
             ("--super-digest", &known),
             ("--audit-log", &audit.display().to_string()),
             ("--audit-reads", "true"),
         ],
     );
-    let door = format!("http://127.0.0.1:{}", member.client_door());
-    let channel = Endpoint::from_shared(door).expect("a URL").connect().await.expect("connected");
+    let address = format!("http://127.0.0.1:{}", member.client_port());
+    let channel = Endpoint::from_shared(address).expect("a URL").connect().await.expect("connected");
 
     let credential = Credential { scheme: "digest".into(), credential: "ann:hunter2-ann".into() };
     let get = GetRequest { path: "/".into(), credentials: vec![credential], ..Default::default() };
@@ -36,16 +36,16 @@ async fn passwords_are_in_no_log() {
     let mut record = vec![0; 4];
     put_bytes(&mut record, Some(b"digest"));
     put_bytes(&mut record, Some(b"root:hunter2-root"));
-    wire.ask(-4, 100, &record);
+    wire.send_request(-4, 100, &record);
     assert_eq!(wire.receive().expect("a response").error, 0);
-    wire.ask(1, 4, &crate::support::read("/", false));
+    wire.send_request(1, 4, &crate::support::read("/", false));
     assert_eq!(wire.receive().expect("a response").error, 0);
     member.signal("TERM");
-    member.wait_until("the member has stopped", |member| member.word("ruok").is_empty());
+    member.wait_until("the member has stopped", |member| member.four_letter_word("ruok").is_empty());
     drop(member);
 
     let logs = ["log", "audit.log"].map(|name| {
-        String::from_utf8_lossy(&std::fs::read(folder.path().join(name)).expect("a log")).into_owned()
+        String::from_utf8_lossy(&std::fs::read(directory.path().join(name)).expect("a log")).into_owned()
     });
     assert!(logs[0].contains("member started") && logs[1].contains("digest:ann"), "{}", logs[1]);
     let secrets = ["hunter2", basic, known.split(':').nth(1).expect("a hash")];

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use crate::ports::free_ports;
 
 /// The upper bound on any wait in these tests.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A member process, which is killed on drop.
 pub struct Member {
     /// The port for ZooKeeper clients.
-    pub door: u16,
+    pub zookeeper_port: u16,
     child: Child,
     _data: tempfile::TempDir,
 }
@@ -25,39 +25,39 @@ const PORTS: u16 = 5;
 
 impl Member {
     /// Starts a single-member cluster and waits until it serves clients.
-    pub fn start(further: &[(&str, &str)]) -> Member {
-        let member = Member::spawn(1, free_ports(PORTS), further);
+    pub fn start(extra: &[(&str, &str)]) -> Member {
+        let member = Member::spawn(1, free_ports(PORTS), extra);
         member.wait_until("the member serves clients", Member::serves);
         member
     }
 
     /// Starts a single-member cluster that writes trace-level logs to the file `log`.
-    pub fn start_logging(log: &Path, further: &[(&str, &str)]) -> Member {
+    pub fn start_logging(log: &Path, extra: &[(&str, &str)]) -> Member {
         let mut shell = Command::new("sh");
         shell.args(["-c", "exec \"$0\" \"$@\" 2>\"$LOG\"", env!("CARGO_BIN_EXE_quorated")]);
         shell.env("LOG", log).env("RUST_LOG", "trace");
-        let member = Member::spawn_by(shell, 1, free_ports(PORTS), further);
+        let member = Member::spawn_by(shell, 1, free_ports(PORTS), extra);
         member.wait_until("the member serves clients", Member::serves);
         member
     }
 
     /// Starts a single-member cluster that is limited to `files` open files.
-    pub fn start_with_files(files: usize, further: &[(&str, &str)]) -> Member {
+    pub fn start_with_files(files: usize, extra: &[(&str, &str)]) -> Member {
         let mut shell = Command::new("sh");
         shell.args([
             "-c",
             &format!("ulimit -n {files} && exec \"$0\" \"$@\""),
             env!("CARGO_BIN_EXE_quorated"),
         ]);
-        let member = Member::spawn_by(shell, 1, free_ports(PORTS), further);
+        let member = Member::spawn_by(shell, 1, free_ports(PORTS), extra);
         member.wait_until("the member serves clients", Member::serves);
         member
     }
 
     /// Starts a two-member cluster, which has a quorum only while both members run.
-    pub fn start_pair(further: &[(&str, &str)]) -> [Member; 2] {
+    pub fn start_pair(extra: &[(&str, &str)]) -> [Member; 2] {
         let first = free_ports(2 * PORTS);
-        let members = [1, 2].map(|id| Member::founder_of_two(id, first, further));
+        let members = [1, 2].map(|id| Member::initial_member_of_two(id, first, extra));
         for member in &members {
             member.wait_until("the member serves clients", Member::serves);
         }
@@ -65,76 +65,77 @@ impl Member {
     }
 
     /// Starts a two-member cluster without waiting for it to serve clients.
-    pub fn start_ill_pair(further: &[(&str, &str)]) -> [Member; 2] {
+    pub fn spawn_pair(extra: &[(&str, &str)]) -> [Member; 2] {
         let first = free_ports(2 * PORTS);
-        [1, 2].map(|id| Member::founder_of_two(id, first, further))
+        [1, 2].map(|id| Member::initial_member_of_two(id, first, extra))
     }
 
     /// Starts the first of two initial members, which then waits for the second.
-    pub fn start_half_a_pair() -> Member {
-        let member = Member::founder_of_two(1, free_ports(2 * PORTS), &[]);
-        member.wait_until("the member responds", |member| member.word("ruok") == "imok");
+    pub fn start_first_of_two() -> Member {
+        let member = Member::initial_member_of_two(1, free_ports(2 * PORTS), &[]);
+        member.wait_until("the member responds", |member| member.four_letter_word("ruok") == "imok");
         member
     }
 
-    /// Starts the second initial member for [`Member::start_half_a_pair`].
-    pub fn start_other_half(&self) -> Member {
-        Member::founder_of_two(2, self.client_door(), &[])
+    /// Starts the second initial member for [`Member::start_first_of_two`].
+    pub fn start_second_of_two(&self) -> Member {
+        Member::initial_member_of_two(2, self.client_port(), &[])
     }
 
     /// Starts a joining member as ZooKeeper's manual describes: its configuration lists the running members
     /// and itself.
-    pub fn start_newcomer(id: u16, running: &[&Member]) -> Member {
+    pub fn start_joining(id: u16, running: &[&Member]) -> Member {
         let first = free_ports(PORTS);
-        let doors = running.iter().map(|member| member.client_door()).chain([first]);
+        let client_ports = running.iter().map(|member| member.client_port()).chain([first]);
         let ids = (1..=running.len()).chain([usize::from(id)]);
-        let founder = |(id, port): (usize, u16)| format!("{id}=127.0.0.1:{}/127.0.0.1:{port}", port + 1);
-        let founders: Vec<String> = ids.zip(doors).map(founder).collect();
-        let member = Member::spawn(id, first, &[("--initial-cluster", &founders.join(","))]);
-        member.wait_until("the member responds", |member| member.word("ruok") == "imok");
+        let initial_member =
+            |(id, port): (usize, u16)| format!("{id}=127.0.0.1:{}/127.0.0.1:{port}", port + 1);
+        let initial_members: Vec<String> = ids.zip(client_ports).map(initial_member).collect();
+        let member = Member::spawn(id, first, &[("--initial-cluster", &initial_members.join(","))]);
+        member.wait_until("the member responds", |member| member.four_letter_word("ruok") == "imok");
         member
     }
 
-    fn founder_of_two(id: u16, first: u16, further: &[(&str, &str)]) -> Member {
-        let founder = |id: u16| {
+    fn initial_member_of_two(id: u16, first: u16, extra: &[(&str, &str)]) -> Member {
+        let initial_member = |id: u16| {
             let port = first + (id - 1) * PORTS;
             format!("{id}=127.0.0.1:{}/127.0.0.1:{port}", port + 1)
         };
-        let founders = [founder(1), founder(2)].join(",");
-        let mut further = further.to_vec();
-        further.push(("--initial-cluster", &founders));
-        Member::spawn(id, first + (id - 1) * PORTS, &further)
+        let initial_members = [initial_member(1), initial_member(2)].join(",");
+        let mut extra = extra.to_vec();
+        extra.push(("--initial-cluster", &initial_members));
+        Member::spawn(id, first + (id - 1) * PORTS, &extra)
     }
 
     /// Returns whether the member serves clients and has published its membership. All later transactions are
     /// the test's.
     fn serves(&self) -> bool {
-        let answer = self.word("srvr");
-        answer.contains("Mode: ") && !answer.contains("Zxid: 0x0\n")
+        let response = self.four_letter_word("srvr");
+        response.contains("Mode: ") && !response.contains("Zxid: 0x0\n")
     }
 
-    fn spawn(id: u16, first: u16, further: &[(&str, &str)]) -> Member {
-        Member::spawn_by(Command::new(env!("CARGO_BIN_EXE_quorated")), id, first, further)
+    fn spawn(id: u16, first: u16, extra: &[(&str, &str)]) -> Member {
+        Member::spawn_by(Command::new(env!("CARGO_BIN_EXE_quorated")), id, first, extra)
     }
 
-    fn spawn_by(mut command: Command, id: u16, first: u16, further: &[(&str, &str)]) -> Member {
+    fn spawn_by(mut command: Command, id: u16, first: u16, extra: &[(&str, &str)]) -> Member {
         let data = tempfile::tempdir().expect("a temporary directory");
         command.args(["serve", "--member-id", &id.to_string(), "--data-dir"]).arg(data.path().join("data"));
         let flags = ["--client-listen", "--peer-listen", "--http-listen", "--zookeeper-listen"];
         for (flag, port) in flags.iter().zip(first..) {
             command.args([flag, format!("127.0.0.1:{port}").as_str()]);
         }
-        for (flag, value) in further {
+        for (flag, value) in extra {
             let value = value.replace("TLS_PORT", &(first + 4).to_string());
             command.args([flag, value.as_str()]);
         }
         let child = command.stdin(Stdio::null()).stderr(Stdio::null()).stdout(Stdio::null()).spawn();
-        Member { door: first + 3, child: child.expect("the process starts"), _data: data }
+        Member { zookeeper_port: first + 3, child: child.expect("the process starts"), _data: data }
     }
 
     /// Returns the port for gRPC clients.
-    pub fn client_door(&self) -> u16 {
-        self.door - 3
+    pub fn client_port(&self) -> u16 {
+        self.zookeeper_port - 3
     }
 
     /// Returns the process's resident anonymous memory, in MiB.
@@ -152,55 +153,63 @@ impl Member {
     }
 
     /// Waits for the process to exit. Returns its exit code, or `None` if a signal killed it.
-    pub fn ended(mut self) -> Option<i32> {
+    pub fn wait_for_exit(mut self) -> Option<i32> {
         let started = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("our child") {
                 return status.code();
             }
-            assert!(started.elapsed() < PATIENCE, "the process did not exit within {PATIENCE:?}");
+            assert!(started.elapsed() < WAIT_TIMEOUT, "the process did not exit within {WAIT_TIMEOUT:?}");
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Returns the port that replaces the placeholder `TLS_PORT` in the member's flags.
-    pub fn tls_door(&self) -> u16 {
-        self.door + 1
+    pub fn tls_port(&self) -> u16 {
+        self.zookeeper_port + 1
     }
 
-    /// Polls until `holds` returns true. Panics after [`PATIENCE`].
+    /// Polls until `holds` returns true. Panics after [`WAIT_TIMEOUT`].
     pub fn wait_until(&self, what: &str, holds: impl Fn(&Member) -> bool) {
         let started = Instant::now();
         while !holds(self) {
-            assert!(started.elapsed() < PATIENCE, "timed out after {PATIENCE:?} waiting until {what}");
+            assert!(
+                started.elapsed() < WAIT_TIMEOUT,
+                "timed out after {WAIT_TIMEOUT:?} waiting until {what}"
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
     }
 
     /// Sends a four-letter command. Returns the response, or an empty string if the connection fails.
-    pub fn word(&self, word: &str) -> String {
-        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.door)) else { return String::new() };
-        stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
-        let mut answer = String::new();
-        let asked = stream.write_all(word.as_bytes()).and_then(|()| stream.read_to_string(&mut answer));
-        asked.map(|_| answer).unwrap_or_default()
+    pub fn four_letter_word(&self, word: &str) -> String {
+        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.zookeeper_port)) else {
+            return String::new();
+        };
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
+        let mut response = String::new();
+        let outcome = stream.write_all(word.as_bytes()).and_then(|()| stream.read_to_string(&mut response));
+        outcome.map(|_| response).unwrap_or_default()
     }
 
     /// Sends a GET request to the HTTP port. Returns the raw response, or an empty string if the connection
     /// fails.
     pub fn page(&self, path: &str) -> String {
-        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.door - 1)) else { return String::new() };
-        stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
+        let Ok(mut stream) = TcpStream::connect(("127.0.0.1", self.zookeeper_port - 1)) else {
+            return String::new();
+        };
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
         let request = format!("GET {path} HTTP/1.1\r\nHost: member\r\nConnection: close\r\n\r\n");
-        let mut answer = String::new();
-        let asked = stream.write_all(request.as_bytes()).and_then(|()| stream.read_to_string(&mut answer));
-        asked.map(|_| answer).unwrap_or_default()
+        let mut response = String::new();
+        let outcome =
+            stream.write_all(request.as_bytes()).and_then(|()| stream.read_to_string(&mut response));
+        outcome.map(|_| response).unwrap_or_default()
     }
 
     /// Connects to the ZooKeeper port without a handshake.
     pub fn connect(&self) -> Wire {
-        let stream = TcpStream::connect(("127.0.0.1", self.door)).expect("the port is open");
-        stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
+        let stream = TcpStream::connect(("127.0.0.1", self.zookeeper_port)).expect("the port is open");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
         stream.set_nodelay(true).expect("a live socket");
         Wire::over(stream)
     }
@@ -209,14 +218,14 @@ impl Member {
     /// machine the quorum may be unavailable for a while.
     pub fn session(&self) -> (Wire, Session) {
         let started = Instant::now();
-        while started.elapsed() < PATIENCE {
+        while started.elapsed() < WAIT_TIMEOUT {
             let mut wire = self.connect();
-            if let Some(session) = wire.greet(&Session::default()) {
+            if let Some(session) = wire.handshake(&Session::default()) {
                 assert_ne!(session.id, 0);
                 return (wire, session);
             }
         }
-        panic!("cannot open a session within {PATIENCE:?}");
+        panic!("cannot open a session within {WAIT_TIMEOUT:?}");
     }
 }
 
@@ -246,9 +255,9 @@ pub fn is_isolated(test: &str) -> bool {
         return false;
     }
     let this = std::env::current_exe().expect("a test has a program");
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let mut command = isolated(&this);
-    command.env("TMPDIR", folder.path()).args(["--exact", test, "--nocapture"]);
+    command.env("TMPDIR", directory.path()).args(["--exact", test, "--nocapture"]);
     let status = command.status();
     assert!(status.expect("the process starts").success(), "{test} has failed in its own process");
     false
@@ -306,7 +315,7 @@ impl Wire {
     }
 
     /// Opens or resumes a session. Returns `None` if the member closes the connection instead.
-    pub fn greet(&mut self, known: &Session) -> Option<Session> {
+    pub fn handshake(&mut self, known: &Session) -> Option<Session> {
         let mut record = Vec::new();
         record.extend(0_i32.to_be_bytes());
         record.extend(known.zxid.to_be_bytes());
@@ -315,12 +324,13 @@ impl Wire {
         put_bytes(&mut record, Some(if known.id == 0 { &[0; 16] } else { &known.password }));
         record.push(known.read_only.into());
         self.send(&record);
-        let welcome = self.frame()?;
-        assert_eq!(welcome.len(), 37, "protocol, timeout, session, password, readOnly");
-        let number = |at: usize| i64::from_be_bytes(welcome[at..at + 8].try_into().expect("eight bytes"));
-        let timeout_ms = i32::from_be_bytes(welcome[4..8].try_into().expect("four bytes"));
-        let password = welcome[20..36].to_vec();
-        Some(Session { id: number(8), password, zxid: 0, timeout_ms, read_only: welcome[36] != 0 })
+        let connect_response = self.frame()?;
+        assert_eq!(connect_response.len(), 37, "protocol, timeout, session, password, readOnly");
+        let number =
+            |at: usize| i64::from_be_bytes(connect_response[at..at + 8].try_into().expect("eight bytes"));
+        let timeout_ms = i32::from_be_bytes(connect_response[4..8].try_into().expect("four bytes"));
+        let password = connect_response[20..36].to_vec();
+        Some(Session { id: number(8), password, zxid: 0, timeout_ms, read_only: connect_response[36] != 0 })
     }
 
     /// Sends a record with its length prefix.
@@ -335,7 +345,7 @@ impl Wire {
     }
 
     /// Sends a request.
-    pub fn ask(&mut self, xid: i32, code: i32, body: &[u8]) {
+    pub fn send_request(&mut self, xid: i32, code: i32, body: &[u8]) {
         self.send_raw(&request(xid, code, body));
     }
 
@@ -349,11 +359,11 @@ impl Wire {
     }
 
     /// Sends a four-letter command and returns the response.
-    pub fn word(mut self, word: &str) -> String {
+    pub fn four_letter_word(mut self, word: &str) -> String {
         self.send_raw(word.as_bytes());
-        let mut answer = String::new();
-        self.stream.read_to_string(&mut answer).expect("a response");
-        answer
+        let mut response = String::new();
+        self.stream.read_to_string(&mut response).expect("a response");
+        response
     }
 
     /// Asserts that the member closes the connection without sending another frame.

@@ -25,9 +25,9 @@ use tonic::{Code, Streaming};
 use crate::ports::free_port;
 
 /// The upper bound on any wait in these tests.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a test waits to confirm that no response arrives.
-const SILENCE: Duration = Duration::from_millis(200);
+const QUIET_PERIOD: Duration = Duration::from_millis(200);
 
 const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
@@ -37,15 +37,15 @@ struct Member {
     channel: Channel,
     _stop: oneshot::Sender<()>,
     _running: JoinHandle<()>,
-    _folder: tempfile::TempDir,
+    _directory: tempfile::TempDir,
 }
 
 async fn start() -> Member {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let port = free_port();
     let settings = Settings {
         member_id: Some(1),
-        data_dir: Some(folder.path().join("data")),
+        data_dir: Some(directory.path().join("data")),
         client_listen: Some(format!("127.0.0.1:{port}")),
         peer_listen: Some("127.0.0.1:0".into()),
         http_listen: Some("127.0.0.1:0".into()),
@@ -59,9 +59,9 @@ async fn start() -> Member {
         let stopped = async { drop(stopped.await) };
         serve(config, Environment::system(), stopped, ready).await.expect("the member runs without error");
     });
-    timeout(PATIENCE, is_ready).await.expect("no timeout").expect("the member becomes ready");
+    timeout(WAIT_TIMEOUT, is_ready).await.expect("no timeout").expect("the member becomes ready");
     let channel = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a URL").connect_lazy();
-    Member { channel, _stop: stop, _running: running, _folder: folder }
+    Member { channel, _stop: stop, _running: running, _directory: directory }
 }
 
 impl Member {
@@ -84,24 +84,24 @@ impl Member {
 /// An xDS client with one stream.
 struct Client<Q, A> {
     requests: mpsc::Sender<Q>,
-    answers: Streaming<A>,
+    responses: Streaming<A>,
 }
 
 impl<Q: std::fmt::Debug, A: Message + Default + std::fmt::Debug> Client<Q, A> {
-    async fn say(&self, request: Q) {
+    async fn send_request(&self, request: Q) {
         self.requests.send(request).await.expect("the stream is open");
     }
 
-    async fn hear(&mut self) -> A {
-        timeout(PATIENCE, self.answers.message())
+    async fn receive_next(&mut self) -> A {
+        timeout(WAIT_TIMEOUT, self.responses.message())
             .await
             .expect("no timeout")
             .expect("no error")
             .expect("a response")
     }
 
-    async fn hears_nothing(&mut self) {
-        timeout(SILENCE, self.answers.message()).await.expect_err("no response is due");
+    async fn expect_no_response(&mut self) {
+        timeout(QUIET_PERIOD, self.responses.message()).await.expect_err("no response is due");
     }
 }
 
@@ -109,9 +109,9 @@ impl Client<DiscoveryRequest, DiscoveryResponse> {
     async fn whole(member: &Member) -> Client<DiscoveryRequest, DiscoveryResponse> {
         let (requests, outgoing) = mpsc::channel(16);
         let mut client = AggregatedDiscoveryServiceClient::new(member.channel.clone());
-        let answers =
+        let responses =
             client.stream_aggregated_resources(ReceiverStream::new(outgoing)).await.expect("a stream");
-        Client { requests, answers: answers.into_inner() }
+        Client { requests, responses: responses.into_inner() }
     }
 }
 
@@ -119,13 +119,13 @@ impl Client<DeltaDiscoveryRequest, DeltaDiscoveryResponse> {
     async fn delta(member: &Member) -> Client<DeltaDiscoveryRequest, DeltaDiscoveryResponse> {
         let (requests, outgoing) = mpsc::channel(16);
         let mut client = AggregatedDiscoveryServiceClient::new(member.channel.clone());
-        let answers =
+        let responses =
             client.delta_aggregated_resources(ReceiverStream::new(outgoing)).await.expect("a stream");
-        Client { requests, answers: answers.into_inner() }
+        Client { requests, responses: responses.into_inner() }
     }
 }
 
-fn ask(url: &str, names: &[&str]) -> DiscoveryRequest {
+fn discovery_request(url: &str, names: &[&str]) -> DiscoveryRequest {
     let resource_names = names.iter().map(|name| (*name).to_owned()).collect();
     let node = Some(Node { id: "test".into(), ..Default::default() });
     DiscoveryRequest { node, type_url: url.into(), resource_names, ..Default::default() }
@@ -138,28 +138,34 @@ fn endpoints(resource: &prost_types::Any) -> (String, usize) {
 }
 
 #[tokio::test]
-async fn every_name_has_an_answer_and_changes_come_unasked() {
+async fn every_subscription_gets_a_response_and_changes_are_pushed() {
     let member = start().await;
     member.register("orders", "o-1", "10.0.0.1").await;
     let mut client = Client::whole(&member).await;
 
     // Request an unknown resource type, then an invalid service name.
-    client.say(ask("type.googleapis.com/other", &["x"])).await;
-    let unknown = client.hear().await;
+    client.send_request(discovery_request("type.googleapis.com/other", &["x"])).await;
+    let unknown = client.receive_next().await;
     assert_eq!((unknown.type_url.as_str(), unknown.resources.len()), ("type.googleapis.com/other", 0));
-    client.say(ask(LISTENER, &["orders", "nobody:80", "No Service"])).await;
-    assert_eq!(client.hear().await.resources.len(), 2, "an unregistered service is empty, not missing");
+    client.send_request(discovery_request(LISTENER, &["orders", "nobody:80", "No Service"])).await;
+    assert_eq!(
+        client.receive_next().await.resources.len(),
+        2,
+        "an unregistered service is empty, not missing"
+    );
 
-    client.say(ask(ENDPOINTS, &["orders", "nobody"])).await;
-    let first = client.hear().await;
-    let told: Vec<_> = first.resources.iter().map(endpoints).collect();
-    assert_eq!(told, [("nobody".into(), 0), ("orders".into(), 1)]);
-    let accept =
-        DiscoveryRequest { response_nonce: first.nonce.clone(), ..ask(ENDPOINTS, &["orders", "nobody"]) };
-    client.say(accept).await;
-    client.hears_nothing().await;
+    client.send_request(discovery_request(ENDPOINTS, &["orders", "nobody"])).await;
+    let first = client.receive_next().await;
+    let received: Vec<_> = first.resources.iter().map(endpoints).collect();
+    assert_eq!(received, [("nobody".into(), 0), ("orders".into(), 1)]);
+    let accept = DiscoveryRequest {
+        response_nonce: first.nonce.clone(),
+        ..send_request(ENDPOINTS, &["orders", "nobody"])
+    };
+    client.send_request(accept).await;
+    client.expect_no_response().await;
     member.register("orders", "o-2", "10.0.0.2").await;
-    let second = client.hear().await;
+    let second = client.receive_next().await;
     assert_eq!(
         second.resources.iter().map(endpoints).collect::<Vec<_>>(),
         [("orders".into(), 2)],
@@ -167,27 +173,31 @@ async fn every_name_has_an_answer_and_changes_come_unasked() {
     );
 
     // A request with a stale nonce is ignored.
-    let late = DiscoveryRequest { response_nonce: first.nonce, ..ask(ENDPOINTS, &[]) };
-    client.say(late).await;
+    let late = DiscoveryRequest { response_nonce: first.nonce, ..send_request(ENDPOINTS, &[]) };
+    client.send_request(late).await;
     member.deregister("orders", "o-2").await;
     assert_eq!(
-        client.hear().await.resources.iter().map(endpoints).collect::<Vec<_>>(),
+        client.receive_next().await.resources.iter().map(endpoints).collect::<Vec<_>>(),
         [("orders".into(), 1)]
     );
 }
 
 #[tokio::test]
-async fn a_refusal_is_shown_and_not_repeated() {
+async fn a_nack_is_recorded_and_the_response_is_not_resent() {
     let member = start().await;
     member.register("orders", "o-1", "10.0.0.1").await;
     let mut client = Client::whole(&member).await;
-    client.say(ask(CLUSTER, &["orders"])).await;
-    let told = client.hear().await;
+    client.send_request(discovery_request(CLUSTER, &["orders"])).await;
+    let received = client.receive_next().await;
     let error_detail = Some(RpcStatus { code: 3, message: "I do not like it".into() });
     client
-        .say(DiscoveryRequest { response_nonce: told.nonce, error_detail, ..ask(CLUSTER, &["orders"]) })
+        .send_request(DiscoveryRequest {
+            response_nonce: received.nonce,
+            error_detail,
+            ..send_request(CLUSTER, &["orders"])
+        })
         .await;
-    client.hears_nothing().await;
+    client.expect_no_response().await;
     let clients = ClusterClient::new(member.channel.clone()).list_xds_clients(ListXdsClientsRequest {}).await;
     let clients = clients.expect("a list").into_inner().clients;
     assert_eq!((clients.len(), clients[0].node.as_str()), (1, "test"));
@@ -195,38 +205,38 @@ async fn a_refusal_is_shown_and_not_repeated() {
 }
 
 #[tokio::test]
-async fn who_returns_hears_what_differs_and_what_has_gone() {
+async fn a_reconnecting_delta_client_gets_changes_and_removals() {
     let member = start().await;
     member.register("orders", "o-1", "10.0.0.1").await;
     member.register("bills", "b-1", "10.0.0.2").await;
     let node = Some(Node { id: "envoy".into(), user_agent_name: "envoy".into(), ..Default::default() });
     let everything = DeltaDiscoveryRequest { node, type_url: CLUSTER.into(), ..Default::default() };
     let mut first = Client::delta(&member).await;
-    first.say(everything.clone()).await;
-    let told = first.hear().await;
-    let names: Vec<&str> = told.resources.iter().map(|resource| resource.name.as_str()).collect();
+    first.send_request(everything.clone()).await;
+    let received = first.receive_next().await;
+    let names: Vec<&str> = received.resources.iter().map(|resource| resource.name.as_str()).collect();
     assert_eq!(names, ["bills", "orders"]);
     let mut had: HashMap<String, String> =
-        told.resources.into_iter().map(|resource| (resource.name, resource.version)).collect();
+        received.resources.into_iter().map(|resource| (resource.name, resource.version)).collect();
     drop(first);
 
     had.insert("gone".into(), "7".into());
     had.insert("orders".into(), "0".into());
     let mut again = Client::delta(&member).await;
-    again.say(DeltaDiscoveryRequest { initial_resource_versions: had, ..everything }).await;
-    let told = again.hear().await;
-    let names: Vec<&str> = told.resources.iter().map(|resource| resource.name.as_str()).collect();
-    assert_eq!((names, told.removed_resources), (vec!["orders"], vec!["gone".to_owned()]));
+    again.send_request(DeltaDiscoveryRequest { initial_resource_versions: had, ..everything }).await;
+    let received = again.receive_next().await;
+    let names: Vec<&str> = received.resources.iter().map(|resource| resource.name.as_str()).collect();
+    assert_eq!((names, received.removed_resources), (vec!["orders"], vec!["gone".to_owned()]));
 }
 
 #[tokio::test]
-async fn who_asks_for_too_much_is_told_the_limit() {
+async fn too_many_resource_names_are_rejected_with_the_limit() {
     let member = start().await;
     let mut client = Client::whole(&member).await;
     let resource_names = (0..20_001).map(|number| format!("s-{number}")).collect();
-    client.say(DiscoveryRequest { resource_names, ..ask(ENDPOINTS, &[]) }).await;
-    let refused =
-        timeout(PATIENCE, client.answers.message()).await.expect("no timeout").expect_err("too many");
-    assert_eq!(refused.code(), Code::ResourceExhausted);
-    assert!(refused.message().contains("20000"), "{refused:?}");
+    client.send_request(DiscoveryRequest { resource_names, ..send_request(ENDPOINTS, &[]) }).await;
+    let rejected =
+        timeout(WAIT_TIMEOUT, client.responses.message()).await.expect("no timeout").expect_err("too many");
+    assert_eq!(rejected.code(), Code::ResourceExhausted);
+    assert!(rejected.message().contains("20000"), "{rejected:?}");
 }

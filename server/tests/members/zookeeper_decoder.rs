@@ -103,29 +103,29 @@ impl Random {
             if record.is_empty() {
                 return;
             }
-            let place = self.below(record.len());
+            let offset = self.below(record.len());
             match self.below(5) {
-                0 => record[place] ^= 1 << self.below(8),
-                1 => record.truncate(place),
+                0 => record[offset] ^= 1 << self.below(8),
+                1 => record.truncate(offset),
                 2 => {
                     let length = self.length().to_be_bytes();
-                    let end = (place + 4).min(record.len());
-                    record[place..end].copy_from_slice(&length[..end - place]);
+                    let end = (offset + 4).min(record.len());
+                    record[offset..end].copy_from_slice(&length[..end - offset]);
                 }
                 3 => {
-                    let copied = record[place..].to_vec();
+                    let copied = record[offset..].to_vec();
                     record.extend(copied);
                     record.truncate(1 << 16);
                 }
-                _ => record.insert(place, self.next() as u8),
+                _ => record.insert(offset, self.next() as u8),
             }
         }
     }
 }
 
 /// Returns a lower bound on the encoded size of a request, from its names, data and number of parts.
-fn size(asked: &Asked) -> usize {
-    match asked {
+fn size(request: &Asked) -> usize {
+    match request {
         Asked::Write(Operation::Multi(operations)) => operations.len(),
         Asked::Write(Operation::Create(create)) => {
             create.path.len() / 3 + create.data.as_ref().map_or(0, Bytes::len) + create.acl.len()
@@ -138,21 +138,21 @@ fn size(asked: &Asked) -> usize {
 }
 
 /// Limits a fuzz run by frame count or by deadline.
-struct Course {
+struct FuzzRun {
     frames: u64,
     until: Option<Instant>,
     done: u64,
 }
 
-impl Course {
-    fn from_environment() -> (Course, Random) {
+impl FuzzRun {
+    fn from_environment() -> (FuzzRun, Random) {
         let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().expect("a number"));
         let until = number("FUZZ_SECONDS").map(|seconds| Instant::now() + Duration::from_secs(seconds));
         let random = Random(number("FUZZ_SEED").unwrap_or(1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1);
-        (Course { frames: number("FUZZ_FRAMES").unwrap_or(FRAMES), until, done: 0 }, random)
+        (FuzzRun { frames: number("FUZZ_FRAMES").unwrap_or(FRAMES), until, done: 0 }, random)
     }
 
-    fn goes_on(&mut self) -> bool {
+    fn should_continue(&mut self) -> bool {
         self.done += 1;
         match self.until {
             Some(until) => !self.done.is_multiple_of(1024) || Instant::now() < until,
@@ -162,19 +162,19 @@ impl Course {
 }
 
 #[test]
-fn no_stream_of_bytes_breaks_the_frames() {
+fn framing_survives_arbitrary_bytes() {
     const BYTES_MAX: usize = 4096;
-    let (mut course, mut random) = Course::from_environment();
-    let (mut whole, mut refused) = (0_u64, 0_u64);
-    while course.goes_on() {
+    let (mut fuzz_run, mut random) = FuzzRun::from_environment();
+    let (mut whole, mut rejected) = (0_u64, 0_u64);
+    while fuzz_run.should_continue() {
         let state = random.0;
         let mut sent = Vec::new();
-        let mut wanted = Vec::new();
+        let mut expected = Vec::new();
         for _ in 0..random.below(5) {
             let record = random.record();
             sent.extend((record.len() as i32).to_be_bytes());
             sent.extend(&record);
-            wanted.push(record);
+            expected.push(record);
         }
         let is_mutated = random.below(2) == 0;
         if is_mutated {
@@ -192,7 +192,7 @@ fn no_stream_of_bytes_breaks_the_frames() {
                     Ok(Some(frame)) => taken.push(frame),
                     Ok(None) => break,
                     Err(_) => {
-                        refused += 1;
+                        rejected += 1;
                         break 'stream;
                     }
                 }
@@ -200,16 +200,16 @@ fn no_stream_of_bytes_breaks_the_frames() {
             assert!(buffer.capacity() <= 4 * (sent.len() + BYTES_MAX), "random state {state:#x}");
         }
         whole += taken.len() as u64;
-        assert!(is_mutated || taken == wanted, "random state {state:#x}: {taken:?} of {wanted:?}");
+        assert!(is_mutated || taken == expected, "random state {state:#x}: {taken:?} of {expected:?}");
     }
-    assert!(whole > 0 && refused > 0, "{whole} frames, {refused} rejections");
+    assert!(whole > 0 && rejected > 0, "{whole} frames, {rejected} rejections");
 }
 
 #[test]
-fn no_frame_breaks_the_decoder() {
-    let (mut course, mut random) = Course::from_environment();
+fn the_decoder_survives_arbitrary_frames() {
+    let (mut fuzz_run, mut random) = FuzzRun::from_environment();
     let mut understood = 0_u64;
-    while course.goes_on() {
+    while fuzz_run.should_continue() {
         let state = random.0;
         let mut record = random.record();
         random.mutate(&mut record);
@@ -218,9 +218,9 @@ fn no_frame_breaks_the_decoder() {
         let frame = Bytes::from(record);
         let checked = std::panic::catch_unwind(|| {
             let _ = ConnectRequest::read(&mut Reader::new(frame.clone()));
-            let (asked, _) = requests::read(code, &mut Reader::new(frame.clone()), SessionId(1));
-            assert!(size(&asked) <= length, "{code}: {asked:?} of {length} bytes");
-            !matches!(asked, Asked::Refused(..))
+            let (request, _) = requests::read(code, &mut Reader::new(frame.clone()), SessionId(1));
+            assert!(size(&request) <= length, "{code}: {request:?} of {length} bytes");
+            !matches!(request, Asked::Refused(..))
         });
         match checked {
             Ok(is_understood) => understood += u64::from(is_understood),
@@ -228,7 +228,7 @@ fn no_frame_breaks_the_decoder() {
         }
     }
     // The test would prove little if the decoder rejected almost every frame.
-    let frames = course.done;
+    let frames = fuzz_run.done;
     assert!(understood > frames / 20, "only {understood} of {frames} frames were understood");
     println!("{frames} frames, {understood} of them understood");
 }

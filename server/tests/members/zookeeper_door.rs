@@ -16,18 +16,18 @@ const AUTH: i32 = 100;
 const CLOSE_SESSION: i32 = -11;
 
 #[test]
-fn a_client_lives_through_a_day() {
+fn a_session_works_from_handshake_to_close() {
     let member = Member::start(&[]);
-    assert_eq!(member.word("ruok"), "imok");
-    assert_eq!(member.word("isro"), "rw");
-    assert!(member.word("envi").contains("zookeeper.version=3.9"));
+    assert_eq!(member.four_letter_word("ruok"), "imok");
+    assert_eq!(member.four_letter_word("isro"), "rw");
+    assert!(member.four_letter_word("envi").contains("zookeeper.version=3.9"));
 
     // Pipelined requests get responses in order, and each sees the effects of the earlier ones.
     let (mut first, known) = member.session();
     assert_eq!(known.timeout_ms, 10_000);
-    first.ask(1, CREATE, &create("/day", b"one", 0));
-    first.ask(2, GET_DATA, &read("/day", true));
-    first.ask(3, EXISTS, &read("/later", true));
+    first.send_request(1, CREATE, &create("/day", b"one", 0));
+    first.send_request(2, GET_DATA, &read("/day", true));
+    first.send_request(3, EXISTS, &read("/later", true));
     let created = first.receive().expect("a response");
     assert_eq!((created.xid, created.error, &created.body[4..]), (1, 0, &b"/day"[..]));
     let got = first.receive().expect("a response");
@@ -38,9 +38,9 @@ fn a_client_lives_through_a_day() {
 
     // A watch event arrives before any response that reflects the change.
     let (mut second, _) = member.session();
-    second.ask(1, SET_DATA, &set("/day", b"two"));
+    second.send_request(1, SET_DATA, &set("/day", b"two"));
     assert_eq!(second.receive().expect("a response").error, 0);
-    first.ask(4, GET_DATA, &read("/day", false));
+    first.send_request(4, GET_DATA, &read("/day", false));
     let event = first.receive().expect("an event");
     assert_eq!(
         (event.xid, event.body[..4].to_vec(), &event.body[12..]),
@@ -52,45 +52,45 @@ fn a_client_lives_through_a_day() {
 
     // Resuming the session on another connection closes the old one, and a re-registered watch fires.
     let mut moved = member.connect();
-    let resumed = moved.greet(&Session { zxid: got.zxid, ..known.clone() }).expect("a connect response");
+    let resumed = moved.handshake(&Session { zxid: got.zxid, ..known.clone() }).expect("a connect response");
     assert_eq!((resumed.id, &resumed.password), (known.id, &known.password));
     first.expect_end();
-    second.ask(2, CREATE, &create("/later", b"", 0));
+    second.send_request(2, CREATE, &create("/later", b"", 0));
     assert_eq!(second.receive().expect("a response").error, 0);
     let mut watches = got.zxid.to_be_bytes().to_vec();
     watches.extend([0, 0, 0, 0, 0, 0, 0, 1]);
     put_bytes(&mut watches, Some(b"/later"));
     watches.extend([0; 4]);
-    moved.ask(-8, SET_WATCHES, &watches);
+    moved.send_request(-8, SET_WATCHES, &watches);
     let event = moved.receive().expect("an event");
     assert_eq!((event.xid, event.zxid, event.body[..4].to_vec()), (-1, -1, vec![0, 0, 0, 1]));
     assert_eq!(moved.receive().expect("a response").xid, -8);
-    moved.ask(-2, PING, &[]);
+    moved.send_request(-2, PING, &[]);
     assert_eq!(moved.receive().expect("a response").xid, -2);
 
     // A wrong password and a closed session are both reported as an expired session.
     let mut stranger = member.connect();
-    let refused =
-        stranger.greet(&Session { password: vec![1; 16], ..known.clone() }).expect("a connect response");
-    assert_eq!((refused.id, refused.timeout_ms), (0, 0));
+    let rejected =
+        stranger.handshake(&Session { password: vec![1; 16], ..known.clone() }).expect("a connect response");
+    assert_eq!((rejected.id, rejected.timeout_ms), (0, 0));
     stranger.expect_end();
-    moved.ask(5, CLOSE_SESSION, &[]);
+    moved.send_request(5, CLOSE_SESSION, &[]);
     assert_eq!(moved.receive().expect("a response").xid, 5);
     moved.expect_end();
     let mut late = member.connect();
-    assert_eq!(late.greet(&known).expect("a connect response").id, 0);
+    assert_eq!(late.handshake(&known).expect("a connect response").id, 0);
 
     // A client that has seen a later zxid than this member is rejected.
     let mut ahead = member.connect();
-    assert!(ahead.greet(&Session { zxid: i64::MAX, ..Session::default() }).is_none());
+    assert!(ahead.handshake(&Session { zxid: i64::MAX, ..Session::default() }).is_none());
 
-    let report = member.word("mntr");
+    let report = member.four_letter_word("mntr");
     assert!(report.contains("zk_server_state\tstandalone"), "{report}");
-    assert!(member.word("cons").contains("sid=0x"));
+    assert!(member.four_letter_word("cons").contains("sid=0x"));
 }
 
 #[test]
-fn what_is_no_request_ends_its_connection_and_nothing_else() {
+fn invalid_input_affects_only_its_own_connection() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
 
@@ -104,17 +104,17 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
         wire.expect_end();
     }
     // An empty, truncated or garbage handshake closes the connection.
-    for greeting in [&[][..], &[0; 12], &[0xff; 27]] {
+    for handshake in [&[][..], &[0; 12], &[0xff; 27]] {
         let mut wire = member.connect();
-        wire.send(greeting);
+        wire.send(handshake);
         wire.expect_end();
     }
     // An unknown opcode, or a check outside a multi, gets an error response, and then the connection closes.
     for code in [99, CHECK, i32::MIN] {
         let (mut wire, _) = member.session();
-        wire.ask(7, code, &read("/", false));
-        let answer = wire.receive().expect("a response");
-        assert_eq!((answer.xid, answer.error), (7, -6), "{code}");
+        wire.send_request(7, code, &read("/", false));
+        let response = wire.receive().expect("a response");
+        assert_eq!((response.xid, response.error), (7, -6), "{code}");
         wire.expect_end();
     }
     // A credential with an unknown scheme gets an error response, and then the connection closes.
@@ -122,9 +122,9 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
     let mut credential = vec![0; 4];
     put_bytes(&mut credential, Some(b"nobody"));
     put_bytes(&mut credential, Some(b"x"));
-    wire.ask(-4, AUTH, &credential);
-    let answer = wire.receive().expect("a response");
-    assert_eq!((answer.xid, answer.zxid, answer.error), (-4, 0, -115));
+    wire.send_request(-4, AUTH, &credential);
+    let response = wire.receive().expect("a response");
+    assert_eq!((response.xid, response.zxid, response.error), (-4, 0, -115));
     wire.expect_end();
     // A frame with an incomplete header closes the connection without a response.
     let (mut wire, _) = member.session();
@@ -134,22 +134,22 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
     // Each truncated record gets an error response, and the connection stays open.
     let record = create("/cut", b"data", 0);
     for length in 0..record.len() {
-        witness.ask(length as i32, CREATE, &record[..length]);
+        witness.send_request(length as i32, CREATE, &record[..length]);
     }
     for length in 0..record.len() {
-        let answer = witness.receive().expect("a response");
-        assert_eq!((answer.xid, answer.error), (length as i32, -5));
+        let response = witness.receive().expect("a response");
+        assert_eq!((response.xid, response.error), (length as i32, -5));
     }
     // Field and vector lengths that exceed the record also get an error response.
     for length in [i32::MAX, 1 << 20, -2] {
         let mut record = length.to_be_bytes().to_vec();
         record.extend(b"/x");
-        witness.ask(1, EXISTS, &record);
+        witness.send_request(1, EXISTS, &record);
         assert_eq!(witness.receive().expect("a response").error, -5);
     }
     let mut endless = [0_u8; 8].to_vec();
     endless.extend([0x7f, 0xff, 0xff, 0xff]);
-    witness.ask(-8, SET_WATCHES, &endless);
+    witness.send_request(-8, SET_WATCHES, &endless);
     assert_eq!(witness.receive().expect("a response").error, -5);
 
     // Frames close to the size limit work on many connections at once.
@@ -159,14 +159,14 @@ fn what_is_no_request_ends_its_connection_and_nothing_else() {
             scope.spawn(move || {
                 let (mut wire, _) = member.session();
                 let path = format!("/large-{index}");
-                wire.ask(1, CREATE, &create(&path, &vec![0; 1_000_000], 0));
+                wire.send_request(1, CREATE, &create(&path, &vec![0; 1_000_000], 0));
                 assert_eq!(wire.receive().expect("a response").error, 0);
-                wire.ask(2, GET_DATA, &read(&path, false));
+                wire.send_request(2, GET_DATA, &read(&path, false));
                 assert!(wire.receive().expect("a response").body.len() > 1_000_000);
             });
         }
     });
-    witness.ask(1, EXISTS, &read("/large-7", false));
+    witness.send_request(1, EXISTS, &read("/large-7", false));
     assert_eq!(witness.receive().expect("a response").error, 0);
 }
 
@@ -183,7 +183,7 @@ fn auth(scheme: &str, credential: &str) -> Vec<u8> {
 }
 
 #[test]
-fn what_comes_behind_a_false_credential_is_not_taken() {
+fn requests_after_a_failed_authentication_are_dropped() {
     let member = Member::start(&[]);
     let (mut wire, known) = member.session();
     let record = create("/behind", b"", 0);
@@ -196,8 +196,8 @@ fn what_comes_behind_a_false_credential_is_not_taken() {
     wire.expect_end();
     // The session can still be resumed on another connection.
     let mut moved = member.connect();
-    assert_eq!(moved.greet(&known).expect("a connect response").id, known.id);
-    moved.ask(1, EXISTS, &read("/behind", false));
+    assert_eq!(moved.handshake(&known).expect("a connect response").id, known.id);
+    moved.send_request(1, EXISTS, &read("/behind", false));
     assert_eq!(moved.receive().expect("a response").error, -101);
 }
 
@@ -218,13 +218,13 @@ fn identities_of_a_connection_have_a_limit() {
 }
 
 #[test]
-fn an_id_that_is_null_is_an_empty_one() {
+fn a_null_acl_id_is_treated_as_empty() {
     let member = Member::start(&[]);
     let (mut wire, _) = member.session();
     let mut credential = vec![0; 4];
     put_bytes(&mut credential, Some(b"digest"));
     put_bytes(&mut credential, Some(b"ann:secret"));
-    wire.ask(-4, AUTH, &credential);
+    wire.send_request(-4, AUTH, &credential);
     assert_eq!(wire.receive().expect("a response").error, 0);
     let mut record = Vec::new();
     put_bytes(&mut record, Some(b"/hers"));
@@ -233,10 +233,10 @@ fn an_id_that_is_null_is_an_empty_one() {
     put_bytes(&mut record, Some(b"auth"));
     put_bytes(&mut record, None);
     record.extend([0; 4]);
-    wire.ask(1, CREATE, &record);
+    wire.send_request(1, CREATE, &record);
     assert_eq!(wire.receive().expect("a response").error, 0);
     let (mut other, _) = member.session();
-    other.ask(1, GET_DATA, &read("/hers", false));
+    other.send_request(1, GET_DATA, &read("/hers", false));
     assert_eq!(other.receive().expect("a response").error, -102);
 }
 
@@ -247,7 +247,7 @@ fn a_credential_without_a_colon_is_a_user() {
     put_bytes(&mut credential, Some(b"digest"));
     put_bytes(&mut credential, Some(b"ann"));
     let (mut hers, _) = member.session();
-    hers.ask(-4, AUTH, &credential);
+    hers.send_request(-4, AUTH, &credential);
     assert_eq!(hers.receive().expect("a response").error, 0);
     let mut record = Vec::new();
     put_bytes(&mut record, Some(b"/hers"));
@@ -256,14 +256,14 @@ fn a_credential_without_a_colon_is_a_user() {
     put_bytes(&mut record, Some(b"auth"));
     put_bytes(&mut record, Some(b""));
     record.extend([0; 4]);
-    hers.ask(1, CREATE, &record);
+    hers.send_request(1, CREATE, &record);
     assert_eq!(hers.receive().expect("a response").error, 0);
     let (mut another, _) = member.session();
-    another.ask(1, GET_DATA, &read("/hers", false));
+    another.send_request(1, GET_DATA, &read("/hers", false));
     assert_eq!(another.receive().expect("a response").error, -102);
-    another.ask(-4, AUTH, &credential);
+    another.send_request(-4, AUTH, &credential);
     assert_eq!(another.receive().expect("a response").error, 0);
-    another.ask(2, GET_DATA, &read("/hers", false));
+    another.send_request(2, GET_DATA, &read("/hers", false));
     assert_eq!(another.receive().expect("a response").error, 0);
 }
 
@@ -275,16 +275,16 @@ fn connections_from_one_address_have_a_limit() {
     drop(held);
     // New connections are accepted again once the member notices that the old ones closed.
     let started = std::time::Instant::now();
-    while member.word("ruok").is_empty() {
-        assert!(started.elapsed() < crate::support::PATIENCE);
+    while member.four_letter_word("ruok").is_empty() {
+        assert!(started.elapsed() < crate::support::WAIT_TIMEOUT);
     }
 }
 
 #[test]
-fn a_client_of_another_cluster_hears_that_its_session_has_ended_and_begins_anew() {
+fn a_session_from_another_cluster_is_reported_as_expired() {
     let member = Member::start(&[]);
     let beyond = Session { id: 0x1234_5678, zxid: 1 << 40, ..Session::default() };
-    let answer = member.connect().greet(&beyond).expect("a response");
-    assert_eq!(answer.id, 0, "expired");
-    assert_ne!(member.connect().greet(&Session::default()).expect("a connect response").id, 0);
+    let response = member.connect().handshake(&beyond).expect("a response");
+    assert_eq!(response.id, 0, "expired");
+    assert_ne!(member.connect().handshake(&Session::default()).expect("a connect response").id, 0);
 }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::thread::scope;
 use std::time::Instant;
 
-use crate::support::{Member, PATIENCE, Session, Wire, create, put_bytes, read, request};
+use crate::support::{Member, Session, WAIT_TIMEOUT, Wire, create, put_bytes, read, request};
 
 const CREATE: i32 = 1;
 const EXISTS: i32 = 3;
@@ -20,20 +20,20 @@ const RECURSIVE: i32 = 1;
 const SEQUENTIAL: i32 = 2;
 
 /// Opens a session, and returns its raw socket as well as the [`Wire`].
-fn bare_session(member: &Member) -> (TcpStream, Wire) {
-    let stream = TcpStream::connect(("127.0.0.1", member.door)).expect("the port is open");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
-    stream.set_write_timeout(Some(PATIENCE)).expect("a live socket");
+fn raw_session(member: &Member) -> (TcpStream, Wire) {
+    let stream = TcpStream::connect(("127.0.0.1", member.zookeeper_port)).expect("the port is open");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
+    stream.set_write_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
     let mut wire = Wire::over(stream.try_clone().expect("a live socket"));
-    wire.greet(&Session::default()).expect("a connect response");
+    wire.handshake(&Session::default()).expect("a connect response");
     (stream, wire)
 }
 
 /// Sends `frames` repeatedly until the member closes the connection.
-fn send_until_cut(mut stream: TcpStream, frames: &[u8]) {
+fn send_until_disconnected(mut stream: TcpStream, frames: &[u8]) {
     // Allow extra time, because a 64 MiB queue has to fill up first.
     let started = Instant::now();
-    while started.elapsed() < PATIENCE * 4 {
+    while started.elapsed() < WAIT_TIMEOUT * 4 {
         match stream.write_all(frames) {
             Ok(()) => {}
             Err(error) if matches!(error.kind(), ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {
@@ -77,10 +77,10 @@ fn multi_read(path: &str, times: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_that_reads_nothing_is_cut() {
+fn a_client_that_reads_nothing_is_disconnected() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
-    witness.ask(1, CREATE, &create("/large", &vec![b'x'; 500_000], 0));
+    witness.send_request(1, CREATE, &create("/large", &vec![b'x'; 500_000], 0));
     assert_eq!(witness.receive().expect("a response").error, 0);
     // Use two kinds of large response: node data, and create responses with a long path.
     let path = format!("/{}", "x".repeat(4_000));
@@ -88,12 +88,12 @@ fn a_client_that_reads_nothing_is_cut() {
     let writes = request(1, CREATE, &create(&path, b"", SEQUENTIAL)).repeat(100);
     scope(|scope| {
         for frames in [&large, &writes] {
-            let (stream, _) = bare_session(&member);
-            scope.spawn(move || send_until_cut(stream, frames));
+            let (stream, _) = raw_session(&member);
+            scope.spawn(move || send_until_disconnected(stream, frames));
         }
     });
     let (mut witness, _) = member.session();
-    witness.ask(1, EXISTS, &read("/large", false));
+    witness.send_request(1, EXISTS, &read("/large", false));
     assert_eq!(witness.receive().expect("a response").error, 0);
 }
 
@@ -101,10 +101,10 @@ fn a_client_that_reads_nothing_is_cut() {
 fn a_client_that_reads_gets_more_than_a_queue_holds() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
-    witness.ask(1, CREATE, &create("/large", &vec![b'x'; 500_000], 0));
+    witness.send_request(1, CREATE, &create("/large", &vec![b'x'; 500_000], 0));
     assert_eq!(witness.receive().expect("a response").error, 0);
     // Request 200 MB of responses at once.
-    let (mut stream, mut wire) = bare_session(&member);
+    let (mut stream, mut wire) = raw_session(&member);
     scope(|scope| {
         scope.spawn(move || {
             stream
@@ -118,13 +118,13 @@ fn a_client_that_reads_gets_more_than_a_queue_holds() {
 }
 
 #[test]
-fn a_connection_that_goes_silent_ends() {
+fn an_idle_connection_times_out() {
     let member = Member::start(&[]);
-    let greeting_started = [0, 0, 0, 45, 0, 0, 0, 0];
+    let partial_handshake = [0, 0, 0, 45, 0, 0, 0, 0];
     let half_a_request = &request(1, CREATE, &create("/half", b"data", 0))[..20];
     scope(|scope| {
         // Go idle before the handshake, during it, and after it (where the session timeout applies).
-        for beginning in [&[][..], &greeting_started] {
+        for beginning in [&[][..], &partial_handshake] {
             let mut wire = member.connect();
             wire.send_raw(beginning);
             scope.spawn(move || wire.expect_end());
@@ -144,61 +144,69 @@ fn a_connection_that_goes_silent_ends() {
 }
 
 #[test]
-fn watches_have_a_limit_and_their_paths_too() {
+fn watch_count_and_path_length_are_limited() {
     let member = Member::start(&[]);
     let (mut wire, _) = member.session();
     for number in 0..=WATCHES_MAX {
-        wire.ask(number, ADD_WATCH, &add_watch(&format!("/{number}"), RECURSIVE));
+        wire.send_request(number, ADD_WATCH, &add_watch(&format!("/{number}"), RECURSIVE));
     }
     for number in 0..=WATCHES_MAX {
-        let answer = wire.receive().expect("a response");
-        let refused = if number < WATCHES_MAX { 0 } else { -8 };
-        assert_eq!((answer.xid, answer.error), (number, refused));
+        let response = wire.receive().expect("a response");
+        let rejected = if number < WATCHES_MAX { 0 } else { -8 };
+        assert_eq!((response.xid, response.error), (number, rejected));
     }
 
     // A reconnecting client restores its watches in batches, to which the same limits apply.
     let (mut wire, _) = member.session();
     let paths: Vec<String> = (0..WATCHES_MAX * 2).map(|number| format!("/{number}")).collect();
     let too_long = format!("/{}", "x".repeat(900_000));
-    wire.ask(-8, SET_WATCHES, &set_watches([too_long.as_str()].into_iter()));
+    wire.send_request(-8, SET_WATCHES, &set_watches([too_long.as_str()].into_iter()));
     assert_eq!(wire.receive().expect("a response").error, -8);
     let mut frames = paths.chunks(WATCHES_MAX as usize * 2 / 3);
-    wire.ask(-8, SET_WATCHES, &set_watches(frames.next().expect("paths").iter().map(String::as_str)));
+    wire.send_request(
+        -8,
+        SET_WATCHES,
+        &set_watches(frames.next().expect("paths").iter().map(String::as_str)),
+    );
     assert_eq!(wire.receive().expect("a response").error, 0);
-    wire.ask(-8, SET_WATCHES, &set_watches(frames.next().expect("paths").iter().map(String::as_str)));
+    wire.send_request(
+        -8,
+        SET_WATCHES,
+        &set_watches(frames.next().expect("paths").iter().map(String::as_str)),
+    );
     wire.expect_end();
 }
 
 #[test]
-fn a_numbered_node_can_be_named_by_its_whole_path() {
+fn the_path_limit_includes_the_sequence_suffix() {
     let member = Member::start(&[]);
     let (mut wire, _) = member.session();
     // The sequence suffix may need 11 of a path's 4,096 bytes.
-    wire.ask(1, CREATE, &create(&format!("/{}", "x".repeat(4_085)), b"", SEQUENTIAL));
+    wire.send_request(1, CREATE, &create(&format!("/{}", "x".repeat(4_085)), b"", SEQUENTIAL));
     assert_eq!(wire.receive().expect("a response").error, -8);
-    wire.ask(2, CREATE, &create(&format!("/{}", "x".repeat(4_084)), b"", SEQUENTIAL));
+    wire.send_request(2, CREATE, &create(&format!("/{}", "x".repeat(4_084)), b"", SEQUENTIAL));
     let created = wire.receive().expect("a response");
     assert_eq!(created.error, 0);
-    wire.ask(3, EXISTS, &[&created.body[..], &[0]].concat());
+    wire.send_request(3, EXISTS, &[&created.body[..], &[0]].concat());
     assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 #[test]
-fn a_flood_of_events_reaches_those_who_read() {
+fn a_stalled_watcher_does_not_block_other_watchers() {
     const WATCHERS: usize = 50;
     const CHANGES: usize = 200;
     let member = Member::start(&[]);
     let mut watchers: Vec<Wire> = (0..WATCHERS).map(|_| member.session().0).collect();
     for wire in &mut watchers {
-        wire.ask(1, ADD_WATCH, &add_watch("/", RECURSIVE));
+        wire.send_request(1, ADD_WATCH, &add_watch("/", RECURSIVE));
         assert_eq!(wire.receive().expect("a response").error, 0);
     }
     // Add a watcher that never reads its events.
-    let (_deaf, mut wire) = bare_session(&member);
-    wire.ask(1, ADD_WATCH, &add_watch("/", RECURSIVE));
+    let (_non_reader, mut wire) = raw_session(&member);
+    wire.send_request(1, ADD_WATCH, &add_watch("/", RECURSIVE));
     let (mut writer, _) = member.session();
     for number in 0..CHANGES {
-        writer.ask(number as i32, CREATE, &create(&format!("/{number}"), b"", 0));
+        writer.send_request(number as i32, CREATE, &create(&format!("/{number}"), b"", 0));
     }
     for wire in &mut watchers {
         for number in 0..CHANGES {
@@ -212,23 +220,23 @@ fn a_flood_of_events_reaches_those_who_read() {
 }
 
 #[test]
-fn an_answer_beyond_all_bounds_is_refused_with_a_quorum_and_without() {
+fn an_oversized_multi_read_is_rejected_with_or_without_a_quorum() {
     let [first, second] = Member::start_pair(&[]);
     let (mut writer, _) = first.session();
-    writer.ask(1, CREATE, &create("/large", &vec![b'x'; 1_000_000], 0));
+    writer.send_request(1, CREATE, &create("/large", &vec![b'x'; 1_000_000], 0));
     let created = writer.receive().expect("a response");
     assert_eq!(created.error, 0);
     for (times, error) in [(2, 0), (40, -8), (20_000, -8)] {
-        writer.ask(2, MULTI_READ, &multi_read("/large", times));
+        writer.send_request(2, MULTI_READ, &multi_read("/large", times));
         assert_eq!(writer.receive().expect("a response").error, error, "{times}");
     }
     drop(second);
-    first.wait_until("the quorum is gone", |member| member.word("isro") == "ro");
+    first.wait_until("the quorum is gone", |member| member.four_letter_word("isro") == "ro");
     let mut reader = first.connect();
     let content = Session { read_only: true, zxid: created.zxid, ..Session::default() };
-    assert!(reader.greet(&content).expect("a connect response").read_only);
+    assert!(reader.handshake(&content).expect("a connect response").read_only);
     for (times, error) in [(2, 0), (40, -8), (20_000, -8)] {
-        reader.ask(2, MULTI_READ, &multi_read("/large", times));
+        reader.send_request(2, MULTI_READ, &multi_read("/large", times));
         assert_eq!(reader.receive().expect("a response").error, error, "{times}");
     }
 }

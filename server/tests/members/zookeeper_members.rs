@@ -11,64 +11,64 @@ const AUTH: i32 = 100;
 const GET_EPHEMERALS: i32 = 103;
 
 #[test]
-fn a_member_without_a_quorum_serves_reads_to_those_who_ask_for_no_more() {
+fn a_member_without_a_quorum_serves_read_only_clients() {
     let [first, second] = Member::start_pair(&[]);
     let (mut writer, known) = first.session();
-    writer.ask(1, CREATE, &create("/kept", b"value", 0));
+    writer.send_request(1, CREATE, &create("/kept", b"value", 0));
     let created = writer.receive().expect("a response");
     assert_eq!(created.error, 0);
-    writer.ask(2, CREATE, &create("/own", b"", 1));
+    writer.send_request(2, CREATE, &create("/own", b"", 1));
     assert_eq!(writer.receive().expect("a response").error, 0);
-    assert_eq!(first.word("isro"), "rw");
+    assert_eq!(first.four_letter_word("isro"), "rw");
     // While there is a quorum, a client that allows read-only mode still gets a read-write session.
     let content = Session { read_only: true, ..Session::default() };
-    let welcome = first.connect().greet(&content).expect("a connect response");
-    assert!(!welcome.read_only);
+    let connect_response = first.connect().handshake(&content).expect("a connect response");
+    assert!(!connect_response.read_only);
 
     drop(second);
-    first.wait_until("the quorum is gone", |member| member.word("isro") == "ro");
+    first.wait_until("the quorum is gone", |member| member.four_letter_word("isro") == "ro");
     // A client that requires read-write mode is rejected, so that it tries another member.
-    assert!(first.connect().greet(&Session::default()).is_none());
+    assert!(first.connect().handshake(&Session::default()).is_none());
     let mut reader = first.connect();
-    let asked = Session { zxid: created.zxid, ..content.clone() };
-    let session = reader.greet(&asked).expect("a connect response");
+    let request = Session { zxid: created.zxid, ..content.clone() };
+    let session = reader.handshake(&request).expect("a connect response");
     assert!(session.read_only && session.id != 0);
-    reader.ask(1, GET_DATA, &read("/kept", true));
+    reader.send_request(1, GET_DATA, &read("/kept", true));
     let got = reader.receive().expect("a response");
     assert_eq!((got.error, &got.body[4..9]), (0, &b"value"[..]));
-    reader.ask(2, CREATE, &create("/new", b"", 0));
+    reader.send_request(2, CREATE, &create("/new", b"", 0));
     assert_eq!(reader.receive().expect("a response").error, -119);
     let mut path = Vec::new();
     put_bytes(&mut path, Some(b"/kept"));
-    reader.ask(3, SYNC, &path);
+    reader.send_request(3, SYNC, &path);
     assert_eq!(reader.receive().expect("a response").error, -119);
-    reader.ask(-2, PING, &[]);
+    reader.send_request(-2, PING, &[]);
     assert_eq!(reader.receive().expect("a response").xid, -2);
     // An existing session can be resumed in read-only mode, but only with the right password.
     let mut resumed = first.connect();
     let resume = Session { read_only: true, ..known.clone() };
-    assert_eq!(resumed.greet(&resume).expect("a connect response").id, known.id);
+    assert_eq!(resumed.handshake(&resume).expect("a connect response").id, known.id);
     let mut own = 1_i32.to_be_bytes().to_vec();
     put_bytes(&mut own, Some(b"/own"));
     let mut prefix = Vec::new();
     put_bytes(&mut prefix, Some(b"/"));
-    resumed.ask(1, GET_EPHEMERALS, &prefix);
+    resumed.send_request(1, GET_EPHEMERALS, &prefix);
     assert_eq!(resumed.receive().expect("a response").body, own);
     // The limit of 64 identities, including the IP address, also applies in read-only mode.
     for number in (0..63).chain(0..63) {
-        prove(&mut resumed, format!("user-{number}:x").as_bytes());
+        authenticate(&mut resumed, format!("user-{number}:x").as_bytes());
     }
     let mut record = vec![0; 4];
     put_bytes(&mut record, Some(b"digest"));
     put_bytes(&mut record, Some(b"another:x"));
-    resumed.ask(-4, AUTH, &record);
+    resumed.send_request(-4, AUTH, &record);
     assert_eq!(resumed.receive().expect("a response").error, -115);
     resumed.expect_end();
     let wrong = Session { password: vec![7; 16], ..resume };
-    assert!(first.connect().greet(&wrong).is_none());
+    assert!(first.connect().handshake(&wrong).is_none());
     // Resuming a read-only session starts a new one, because the client would otherwise retry forever.
     let again = Session { read_only: true, ..session };
-    let begun = first.connect().greet(&again).expect("a connect response");
+    let begun = first.connect().handshake(&again).expect("a connect response");
     assert!(begun.read_only && begun.id != 0);
 }
 
@@ -78,21 +78,21 @@ fn reconfig(wire: &mut Wire, joining: Option<&str>, leaving: Option<&str>, versi
     put_bytes(&mut record, leaving.map(str::as_bytes));
     put_bytes(&mut record, None);
     record.extend(version.to_be_bytes());
-    wire.ask(1, RECONFIG, &record);
-    let answer = wire.receive().expect("a response");
-    (answer.error, String::from_utf8_lossy(&answer.body).into_owned())
+    wire.send_request(1, RECONFIG, &record);
+    let response = wire.receive().expect("a response");
+    (response.error, String::from_utf8_lossy(&response.body).into_owned())
 }
 
-fn prove(wire: &mut Wire, credential: &[u8]) {
+fn authenticate(wire: &mut Wire, credential: &[u8]) {
     let mut record = vec![0; 4];
     put_bytes(&mut record, Some(b"digest"));
     put_bytes(&mut record, Some(credential));
-    wire.ask(-4, AUTH, &record);
+    wire.send_request(-4, AUTH, &record);
     assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
 #[test]
-fn members_change_in_zookeepers_words() {
+fn reconfig_adds_and_removes_an_observer() {
     const OBSERVER: &str = "server.100=127.0.0.1:1:2:observer;0.0.0.0:3";
     let member = Member::start(&[
         ("--zookeeper-reconfig", "true"),
@@ -102,7 +102,7 @@ fn members_change_in_zookeepers_words() {
     assert_eq!(reconfig(&mut wire, Some("some thing"), None, -1).0, -8);
     assert_eq!(reconfig(&mut wire, Some(OBSERVER), None, 1 << 40).0, -103);
     assert_eq!(reconfig(&mut wire, Some(OBSERVER), None, -1).0, -102);
-    prove(&mut wire, b"super:test");
+    authenticate(&mut wire, b"super:test");
     assert_eq!(reconfig(&mut wire, None, Some("1"), -1).0, -8);
     let (error, members) = reconfig(&mut wire, Some(OBSERVER), None, -1);
     assert!(error == 0 && members.contains(OBSERVER), "{error}: {members}");
@@ -120,38 +120,40 @@ fn members_change_in_zookeepers_words() {
 }
 
 #[test]
-fn a_cluster_grows_as_zookeepers_handbook_says() {
+fn a_cluster_grows_by_zookeepers_documented_procedure() {
     let [first, second] = Member::start_pair(&[
         ("--zookeeper-reconfig", "true"),
         ("--super-digest", "super:D/InIHSb7yEEbrWz8b9l71RjZJU="),
     ]);
     let (mut wire, _) = first.session();
-    prove(&mut wire, b"super:test");
+    authenticate(&mut wire, b"super:test");
     // Clients discover the other members from this configuration.
     let (_, members) = reconfig(&mut wire, None, None, -1);
     for member in [&first, &second] {
-        assert!(members.contains(&format!("participant;127.0.0.1:{}\n", member.door)), "{members}");
+        assert!(members.contains(&format!("participant;127.0.0.1:{}\n", member.zookeeper_port)), "{members}");
     }
     // Adding a member that is not running is rejected, and its id remains usable.
     let absent = reconfig(&mut wire, Some("server.3=127.0.0.1:1:2:participant;3"), None, -1);
     assert_eq!(absent.0, -13, "{}", absent.1);
 
-    let third = Member::start_newcomer(3, &[&first, &second]);
-    let port = third.client_door();
-    let line = format!("server.3=127.0.0.1:{}:{port}:participant;{}", port + 1, third.door);
+    let third = Member::start_joining(3, &[&first, &second]);
+    let port = third.client_port();
+    let line = format!("server.3=127.0.0.1:{}:{port}:participant;{}", port + 1, third.zookeeper_port);
     let (error, members) = reconfig(&mut wire, Some(&line), None, -1);
     assert!(error == 0 && members.contains(&line), "{error}: {members}");
-    third.wait_until("the member serves clients", |member| member.word("isro") == "rw");
+    third.wait_until("the member serves clients", |member| member.four_letter_word("isro") == "rw");
 
-    let leader = [&first, &second, &third].into_iter().find(|member| member.word("mntr").contains("leader"));
-    let leader = leader.expect("there is a leader").door;
+    let leader = [&first, &second, &third]
+        .into_iter()
+        .find(|member| member.four_letter_word("mntr").contains("leader"));
+    let leader = leader.expect("there is a leader").zookeeper_port;
     let counts = |member: &Member| {
-        let text = member.word("mntr");
+        let text = member.four_letter_word("mntr");
         let count = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
         (count("zk_followers"), count("zk_synced_followers"), count("zk_learners"))
     };
     let (leads, mut follow): (Vec<Member>, Vec<Member>) =
-        [first, second, third].into_iter().partition(|member| member.door == leader);
+        [first, second, third].into_iter().partition(|member| member.zookeeper_port == leader);
     leads[0].wait_until("both followers are in sync", |leader| counts(leader) == (Some(2), Some(2), Some(2)));
     drop(follow.pop());
     leads[0]
@@ -159,7 +161,7 @@ fn a_cluster_grows_as_zookeepers_handbook_says() {
 
     // Removing the leader is rejected, because one of the two remaining voters is down.
     let (mut wire, _) = leads[0].session();
-    prove(&mut wire, b"super:test");
+    authenticate(&mut wire, b"super:test");
     let (_, members) = reconfig(&mut wire, None, None, -1);
     let line = members.lines().find(|line| line.ends_with(&format!(":{leader}"))).expect("the leader's line");
     let id = line.split_once("server.").and_then(|(_, rest)| rest.split_once('=')).expect("an id").0;

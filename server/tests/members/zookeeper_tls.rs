@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use crate::support::{Member, PATIENCE, Session, Wire, create, put_bytes, read, request};
+use crate::support::{Member, Session, WAIT_TIMEOUT, Wire, create, put_bytes, read, request};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -38,18 +38,18 @@ impl Authority {
     }
 }
 
-pub fn connect(member: &Member, believed: &Authority, own: Option<(rcgen::Certificate, KeyPair)>) -> Wire {
-    connect_counting(member, believed, own).0
+pub fn connect(member: &Member, trusted_ca: &Authority, own: Option<(rcgen::Certificate, KeyPair)>) -> Wire {
+    connect_counting(member, trusted_ca, own).0
 }
 
 /// Connects over TLS, and also returns a counter of the TLS records received.
 fn connect_counting(
     member: &Member,
-    believed: &Authority,
+    trusted_ca: &Authority,
     own: Option<(rcgen::Certificate, KeyPair)>,
 ) -> (Wire, Arc<AtomicUsize>) {
     let mut roots = RootCertStore::empty();
-    roots.add(believed.0.der().clone()).expect("a CA");
+    roots.add(trusted_ca.0.der().clone()).expect("a CA");
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.expect("supported TLS versions").with_root_certificates(roots);
@@ -63,8 +63,8 @@ fn connect_counting(
     };
     let name = ServerName::try_from("localhost").expect("a name");
     let session = ClientConnection::new(Arc::new(config), name).expect("a session");
-    let stream = TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the port is open");
-    stream.set_read_timeout(Some(PATIENCE)).expect("a live socket");
+    let stream = TcpStream::connect(("127.0.0.1", member.tls_port())).expect("the port is open");
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
     let records = Arc::new(AtomicUsize::new(0));
     let counted = Counted { stream, records: records.clone(), header: Vec::new(), left: 0 };
     (Wire::over(StreamOwned::new(session, counted)), records)
@@ -110,43 +110,43 @@ impl Write for Counted {
     }
 }
 
-fn write(folder: &Path, name: &str, text: &str) -> String {
-    let path = folder.join(name);
+fn write(directory: &Path, name: &str, text: &str) -> String {
+    let path = directory.join(name);
     std::fs::write(&path, text).expect("a file");
     path.display().to_string()
 }
 
 /// Starts a member whose ZooKeeper TLS port trusts `authority`. The certificate files are written to
-/// `folder`.
-pub fn start(folder: &Path, authority: &Authority, further: &[(&str, &str)]) -> Member {
+/// `directory`.
+pub fn start(directory: &Path, authority: &Authority, extra: &[(&str, &str)]) -> Member {
     let (certificate, key) = authority.certify("member");
     // Put the key and the certificate in one file, as in ZooKeeper's PEM key stores.
-    let own = write(folder, "own.pem", &format!("{}{}", key.serialize_pem(), certificate.pem()));
-    let believed = write(folder, "ca.pem", &authority.0.pem());
+    let own = write(directory, "own.pem", &format!("{}{}", key.serialize_pem(), certificate.pem()));
+    let trusted_ca = write(directory, "ca.pem", &authority.0.pem());
     let flags = [
         ("--zookeeper-tls-listen", "127.0.0.1:TLS_PORT"),
         ("--tls-certificate", &own),
         ("--tls-key", &own),
-        ("--tls-client-ca", &believed),
+        ("--tls-client-ca", &trusted_ca),
     ];
-    Member::start(&[&flags, further].concat())
+    Member::start(&[&flags, extra].concat())
 }
 
 #[test]
-fn a_certificate_lets_in_and_names() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
+fn a_client_certificate_authenticates_its_subject() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
-    let member = start(folder.path(), &authority, &[]);
+    let member = start(directory.path(), &authority, &[]);
 
     let (mut ann, records) = connect_counting(&member, &authority, Some(authority.certify("ann")));
-    assert_ne!(ann.greet(&Session::default()).expect("a connect response").id, 0);
-    ann.ask(1, WHO_AM_I, &[]);
-    let answer = ann.receive().expect("a response");
-    let shown = String::from_utf8_lossy(&answer.body).into_owned();
+    assert_ne!(ann.handshake(&Session::default()).expect("a connect response").id, 0);
+    ann.send_request(1, WHO_AM_I, &[]);
+    let response = ann.receive().expect("a response");
+    let shown = String::from_utf8_lossy(&response.body).into_owned();
     assert!(shown.contains("x509") && shown.contains("CN=ann,O=tests"), "{shown}");
 
     // Restrict a node to ann: the "auth" scheme expands to the connection's authenticated identities.
-    ann.ask(2, CREATE, &create("/hers", b"secret", 0));
+    ann.send_request(2, CREATE, &create("/hers", b"secret", 0));
     assert_eq!(ann.receive().expect("a response").error, 0);
     let mut record = Vec::new();
     put_bytes(&mut record, Some(b"/hers"));
@@ -154,19 +154,19 @@ fn a_certificate_lets_in_and_names() {
     put_bytes(&mut record, Some(b"auth"));
     put_bytes(&mut record, Some(b""));
     record.extend((-1_i32).to_be_bytes());
-    ann.ask(3, SET_ACL, &record);
+    ann.send_request(3, SET_ACL, &record);
     assert_eq!(ann.receive().expect("a response").error, 0);
-    ann.ask(4, GET_DATA, &read("/hers", false));
+    ann.send_request(4, GET_DATA, &read("/hers", false));
     assert_eq!(ann.receive().expect("a response").error, 0);
     let mut bob = connect(&member, &authority, Some(authority.certify("bob")));
-    assert_ne!(bob.greet(&Session::default()).expect("a connect response").id, 0);
-    bob.ask(1, GET_DATA, &read("/hers", false));
+    assert_ne!(bob.handshake(&Session::default()).expect("a connect response").id, 0);
+    bob.send_request(1, GET_DATA, &read("/hers", false));
     assert_eq!(bob.receive().expect("a response").error, -102);
 
     // Each response must have its own TLS record, because kazoo reads one record and then polls the socket.
     let before = records.load(Relaxed);
-    let asked: Vec<u8> = (5..25).flat_map(|xid| request(xid, GET_DATA, &read("/hers", false))).collect();
-    ann.send_raw(&asked);
+    let batch: Vec<u8> = (5..25).flat_map(|xid| request(xid, GET_DATA, &read("/hers", false))).collect();
+    ann.send_raw(&batch);
     for xid in 5..25 {
         assert_eq!(ann.receive().expect("a response").xid, xid);
     }
@@ -174,13 +174,14 @@ fn a_certificate_lets_in_and_names() {
 
     // The handshake fails without a certificate, with a certificate from another CA, and without TLS.
     for own in [None, Some(stranger.certify("ann"))] {
-        let welcome = connect(&member, &authority, own).greet(&Session::default());
-        assert!(welcome.is_none(), "a client without a trusted certificate was accepted");
+        let connect_response = connect(&member, &authority, own).handshake(&Session::default());
+        assert!(connect_response.is_none(), "a client without a trusted certificate was accepted");
     }
     let mut bare =
-        Wire::over(TcpStream::connect(("127.0.0.1", member.tls_door())).expect("the port is open"));
-    let welcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| bare.greet(&Session::default())));
-    assert!(!matches!(welcome, Ok(Some(_))), "a plaintext client was accepted");
-    bob.ask(2, GET_DATA, &read("/", false));
+        Wire::over(TcpStream::connect(("127.0.0.1", member.tls_port())).expect("the port is open"));
+    let connect_response =
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| bare.handshake(&Session::default())));
+    assert!(!matches!(connect_response, Ok(Some(_))), "a plaintext client was accepted");
+    bob.send_request(2, GET_DATA, &read("/", false));
     assert_eq!(bob.receive().expect("a response").error, 0);
 }
