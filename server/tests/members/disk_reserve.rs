@@ -5,7 +5,7 @@
 use quorate_proto::v1::AcquireRequest;
 use quorate_proto::v1::locks_client::LocksClient;
 
-use crate::grpc_door::{connect, request_id, until};
+use crate::grpc_services::{connect, request_id, until};
 use crate::support::{Member, create, is_isolated, read, run};
 
 const CREATE: i32 = 1;

@@ -1,4 +1,4 @@
-//! Tests authentication and role revocation on a member with TLS and roles. [`crate::rights`] tests the
+//! Tests authentication and role revocation on a member with TLS and roles. [`crate::permissions`] tests the
 //! permissions of each call.
 
 use quorate_authority::{Authority, Owner, Pair};
@@ -19,8 +19,8 @@ use tokio::time::timeout;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request};
 
+use crate::permission_table::message;
 use crate::ports::free_port;
-use crate::rights_table::message;
 use crate::support::WAIT_TIMEOUT;
 
 /// A client without a role, then the built-in roles in order of increasing privilege.

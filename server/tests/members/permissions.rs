@@ -1,4 +1,4 @@
-//! Tests authorization of every call in [`crate::rights_table`]: without a certificate, with a certificate
+//! Tests authorization of every call in [`crate::permission_table`]: without a certificate, with a certificate
 //! from an untrusted CA, without the required role, and with that role.
 
 use bytes::{Buf, BufMut, Bytes};
@@ -18,7 +18,9 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::rights_table::{Needs, Row, SECRET, instance, message, of_web, rows, session_with, shows_secret};
+use crate::permission_table::{
+    Needs, Row, SECRET, instance, message, of_web, rows, session_with, shows_secret,
+};
 use crate::roles::{Member, ROLES, create, start, with};
 use crate::support::WAIT_TIMEOUT;
 

@@ -18,7 +18,7 @@ use quorate_testing::MemoryFiles;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
 
-const NAME: &str = "founding";
+const NAME: &str = "bootstrap";
 
 /// A fake transport on which every peer sends the same `Hello`, or is unreachable if it is `None`.
 #[derive(Debug)]

@@ -1,5 +1,5 @@
 //! Lists every gRPC method of a member, with a sample request and the permission that it requires.
-//! [`crate::rights`] makes the calls.
+//! [`crate::permissions`] makes the calls.
 //!
 //! The requests refer to `/closed` and the namespace `shop`, which are restricted to one role. A client with
 //! that role sends them in this order, and each must succeed.
