@@ -1,0 +1,75 @@
+//! Parses `initial_cluster`, and derives advertised addresses from listen addresses.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use quorate_consensus::peer_table::PresentAddress;
+use quorate_storage::types::MemberAddress;
+
+use super::ConfigError;
+use super::error::invalid;
+
+/// Returns whether `host:port` is a wildcard address, which can be listened on but not connected to.
+pub(super) fn is_wildcard(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    matches!(host, "" | "*" | "0.0.0.0" | "[::]" | "::")
+}
+
+/// Formats a listen address as ZooKeeper advertises it: a wildcard becomes 0.0.0.0, which clients replace
+/// with the server's host.
+pub(super) fn zookeeper_address(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((_, port)) if is_wildcard(address) => format!("0.0.0.0:{port}"),
+        _ => address.to_owned(),
+    }
+}
+
+/// Returns the address to advertise for a listen address, replacing a wildcard host with the machine's host
+/// name.
+pub(super) fn advertised_address(address: &str) -> String {
+    match address.rsplit_once(':') {
+        Some((_, port)) if is_wildcard(address) => {
+            format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy())
+        }
+        _ => address.to_owned(),
+    }
+}
+
+/// Returns whether `host:port` is a loopback address.
+pub(super) fn is_loopback(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.to_canonical().is_loopback())
+}
+
+/// Parses the value of `initial_cluster`, such as `1=peer/client,2=peer/client`.
+pub(super) fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigError> {
+    let mut founders = BTreeMap::new();
+    for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
+        let parsed = part.split_once('=').and_then(|(id, addresses)| {
+            let id: u64 = id.trim().parse().ok().filter(|id| *id > 0)?;
+            let (peer, client) = addresses.split_once('/')?;
+            Some((id, peer.trim().to_owned(), client.trim().to_owned()))
+        });
+        let Some((id, peer, client)) = parsed else {
+            return Err(invalid(
+                "initial_cluster",
+                format!("{part:?} is not ID=PEER_HOST:PORT/CLIENT_HOST:PORT"),
+            ));
+        };
+        let address = MemberAddress { name: format!("member-{id}"), peer, client, http: String::new() };
+        if founders.insert(id, address).is_some() {
+            return Err(invalid("initial_cluster", format!("lists member {id} twice")));
+        }
+    }
+    Ok(founders)
+}
+
+/// Sets the empty fields of `addresses` to `peer` and `client`, unless those are wildcard addresses.
+pub(super) fn fill_addresses(addresses: &mut PresentAddress, peer: &str, client: &str) {
+    for (present, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
+        if present.is_empty() && !is_wildcard(address) {
+            *present = address.to_owned();
+        }
+    }
+}

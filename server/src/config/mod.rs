@@ -1,0 +1,83 @@
+//! Builds a member's configuration from a TOML file, environment variables and flags. Flags override
+//! environment variables, which override the file.
+//!
+//! Every key exists in all three forms: `client_listen` in the file is `QUORATE_CLIENT_LISTEN` in the
+//! environment and `--client-listen` on the command line. `quorated config --print-default` prints a
+//! commented file.
+
+mod addresses;
+mod dns;
+mod error;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod validation;
+
+use std::path::PathBuf;
+
+use quorate_consensus::config::ReplicaConfig;
+use quorate_coordination::auth::Authenticator;
+use quorate_coordination::limits::Limits;
+use quorate_frontends::dns::answers::DnsSettings;
+use quorate_frontends::hosts::Hosts;
+use quorate_transport::security::AdminAccess;
+
+pub use self::error::ConfigError;
+pub use self::settings::Settings;
+pub use self::tls::Tls;
+
+/// The default configuration file, with comments.
+pub const DEFAULT_FILE: &str = include_str!("../../quorate.default.toml");
+
+/// The configuration of the web console.
+#[derive(Clone, Debug)]
+pub struct Console {
+    /// The listen address, as `HOST:PORT`.
+    pub listen: String,
+    /// The `Host` headers that the console accepts.
+    pub hosts: Hosts,
+    /// Whether the console allows changes.
+    pub may_write: bool,
+}
+
+/// A member's validated configuration, with all defaults applied.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Identity, initial membership and timing.
+    pub replica: ReplicaConfig,
+    /// The listen address for gRPC clients.
+    pub client_listen: String,
+    /// The listen address for peers.
+    pub peer_listen: String,
+    /// The listen address for metrics and health probes.
+    pub http_listen: String,
+    /// The `Host` headers accepted on `http_listen`.
+    pub http_hosts: Hosts,
+    /// The web console's configuration, if the console is enabled.
+    pub console: Option<Console>,
+    /// The DNS frontend's configuration, if DNS is enabled.
+    pub dns: Option<DnsSettings>,
+    /// The listen address for plaintext ZooKeeper clients, if enabled.
+    pub zookeeper_listen: Option<String>,
+    /// The listen address for ZooKeeper clients that use TLS, if enabled.
+    pub zookeeper_tls_listen: Option<String>,
+    /// The TLS mode of each port, and the certificate files.
+    pub tls: Tls,
+    /// The maximum number of ZooKeeper connections per client IP address.
+    pub zookeeper_connections: usize,
+    /// Whether ZooKeeper clients may change the membership with `reconfig`.
+    pub zookeeper_reconfig: bool,
+    /// Admission limits.
+    pub limits: Limits,
+    /// The disk space to keep free, in bytes.
+    pub disk_reserve_bytes: u64,
+    /// Authenticates clients and recognizes the superuser.
+    pub authenticator: Authenticator,
+    /// Which clients may administer the cluster.
+    pub admin_access: AdminAccess,
+    /// The path of the audit log and its maximum total size in bytes, if auditing is enabled.
+    pub audit_log: Option<(PathBuf, u64)>,
+    /// Whether the audit log also records reads.
+    pub audit_reads: bool,
+}

@@ -1,0 +1,247 @@
+//! Declares every configuration key, and reads and merges unvalidated settings.
+//!
+//! The doc comments of the fields are the text of `quorated serve --help`.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate_core::text::decode;
+use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
+use serde::Deserialize;
+
+use super::ConfigError;
+
+/// Unvalidated settings from a file, the environment or flags. Every setting is optional.
+#[derive(Args, Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Settings {
+    /// ID of this member: 1 or greater, never reused.
+    #[arg(long, env = "QUORATE_MEMBER_ID")]
+    pub member_id: Option<u64>,
+    /// Directory for this member's data.
+    #[arg(long, env = "QUORATE_DATA_DIR")]
+    pub data_dir: Option<PathBuf>,
+    /// Initial members of a new cluster, as comma-separated `ID=PEER_HOST:PORT/CLIENT_HOST:PORT`. Use the
+    /// same list on every member.
+    #[arg(long, env = "QUORATE_INITIAL_CLUSTER")]
+    pub initial_cluster: Option<String>,
+    /// Join a running cluster with an empty data directory, after `cluster add` or `cluster replace`.
+    #[arg(long, env = "QUORATE_JOIN", num_args = 0..=1, default_missing_value = "true")]
+    pub join: Option<bool>,
+    /// Name of the cluster. Members reject peers that have a different cluster name.
+    #[arg(long, env = "QUORATE_CLUSTER_NAME")]
+    pub cluster_name: Option<String>,
+    /// Address to listen on for gRPC clients.
+    #[arg(long, env = "QUORATE_CLIENT_LISTEN")]
+    pub client_listen: Option<String>,
+    /// Address to listen on for other members.
+    #[arg(long, env = "QUORATE_PEER_LISTEN")]
+    pub peer_listen: Option<String>,
+    /// Address to listen on for metrics and health probes.
+    #[arg(long, env = "QUORATE_HTTP_LISTEN")]
+    pub http_listen: Option<String>,
+    /// Comma-separated Host headers that http_listen accepts, or * for any; guards against DNS rebinding. IP
+    /// addresses and names without a dot are always accepted. Default: *, or empty on a loopback address.
+    #[arg(long, env = "QUORATE_HTTP_HOSTS")]
+    pub http_hosts: Option<String>,
+    /// Address to listen on for the web console. Default: disabled.
+    #[arg(long, env = "QUORATE_CONSOLE_LISTEN")]
+    pub console_listen: Option<String>,
+    /// Comma-separated Host headers that the console accepts, or * for any. IP addresses, names without a dot
+    /// and the host in console_listen are always accepted.
+    #[arg(long, env = "QUORATE_CONSOLE_HOSTS")]
+    pub console_hosts: Option<String>,
+    /// Allow changes through the console, subject to ACLs and roles. Default: read-only.
+    #[arg(long, env = "QUORATE_CONSOLE_WRITES", num_args = 0..=1, default_missing_value = "true")]
+    pub console_writes: Option<bool>,
+    /// Address to listen on for DNS queries, over UDP and TCP. Default: disabled.
+    #[arg(long, env = "QUORATE_DNS_LISTEN")]
+    pub dns_listen: Option<String>,
+    /// DNS domain of service names, as in `billing.default.svc.DOMAIN`.
+    #[arg(long, env = "QUORATE_DNS_DOMAIN")]
+    pub dns_domain: Option<String>,
+    /// TTL of DNS records, in seconds.
+    #[arg(long, env = "QUORATE_DNS_TTL_S")]
+    pub dns_ttl_s: Option<u32>,
+    /// A stale member responds to DNS queries with SERVFAIL once its data is this many seconds old. Default: never.
+    #[arg(long, env = "QUORATE_DNS_MAX_STALE_S")]
+    pub dns_max_stale_s: Option<u32>,
+    /// Comma-separated map from client networks to availability zones, such as `10.1.0.0/16=a,10.2.0.0/16=b`.
+    #[arg(long, env = "QUORATE_DNS_ZONES")]
+    pub dns_zones: Option<String>,
+    /// Address to listen on for ZooKeeper clients. Default: disabled.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_LISTEN")]
+    pub zookeeper_listen: Option<String>,
+    /// Address to listen on for ZooKeeper clients that use TLS. Requires `tls_certificate` and `tls_key`.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_TLS_LISTEN")]
+    pub zookeeper_tls_listen: Option<String>,
+    /// Maximum number of ZooKeeper connections per client IP address.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_CONNECTIONS")]
+    pub zookeeper_connections: Option<usize>,
+    /// Allow ZooKeeper clients to change the membership with reconfig.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_RECONFIG", num_args = 0..=1, default_missing_value = "true")]
+    pub zookeeper_reconfig: Option<bool>,
+    /// TLS mode for gRPC clients.
+    #[arg(long, env = "QUORATE_CLIENT_TLS", value_enum)]
+    pub client_tls: Option<TlsMode>,
+    /// TLS mode between members. With TLS, members authenticate each other by certificate.
+    #[arg(long, env = "QUORATE_PEER_TLS", value_enum)]
+    pub peer_tls: Option<TlsMode>,
+    /// TLS mode for metrics and health probes.
+    #[arg(long, env = "QUORATE_HTTP_TLS", value_enum)]
+    pub http_tls: Option<TlsMode>,
+    /// PEM file with this member's certificate, followed by any intermediate certificates.
+    #[arg(long, env = "QUORATE_TLS_CERTIFICATE")]
+    pub tls_certificate: Option<PathBuf>,
+    /// PEM file with the private key of tls_certificate.
+    #[arg(long, env = "QUORATE_TLS_KEY")]
+    pub tls_key: Option<PathBuf>,
+    /// PEM file with the CAs that sign client and member certificates.
+    #[arg(long, env = "QUORATE_TLS_CLIENT_CA")]
+    pub tls_client_ca: Option<PathBuf>,
+    /// Whether a TLS client certificate is required (need), optional (want) or not requested (none).
+    #[arg(long, env = "QUORATE_TLS_CLIENT_AUTH", value_enum)]
+    pub tls_client_auth: Option<ClientAuth>,
+    /// Comma-separated names that identify a member's certificate, such as `*.quorate.svc`. Default:
+    /// `spiffe://*/quorate/CLUSTER_NAME/member/*`.
+    #[arg(long, env = "QUORATE_TLS_PEER_NAMES")]
+    pub tls_peer_names: Option<String>,
+    /// Address to advertise to other members, if it differs from peer_listen.
+    #[arg(long, env = "QUORATE_PEER_ADVERTISE")]
+    pub peer_advertise: Option<String>,
+    /// Address to advertise to clients, if it differs from client_listen.
+    #[arg(long, env = "QUORATE_CLIENT_ADVERTISE")]
+    pub client_advertise: Option<String>,
+    /// Interval between the leader's heartbeats, in milliseconds.
+    #[arg(long, env = "QUORATE_HEARTBEAT_MS")]
+    pub heartbeat_ms: Option<u64>,
+    /// Minimum of the randomized election timeout, in milliseconds. The timeout starts when the leader lease
+    /// (election_max_ms) expires.
+    #[arg(long, env = "QUORATE_ELECTION_MIN_MS")]
+    pub election_min_ms: Option<u64>,
+    /// Maximum of the randomized election timeout, in milliseconds. Also the duration of the leader lease.
+    #[arg(long, env = "QUORATE_ELECTION_MAX_MS")]
+    pub election_max_ms: Option<u64>,
+    /// Minimum session timeout, in milliseconds.
+    #[arg(long, env = "QUORATE_SESSION_TIMEOUT_MIN_MS")]
+    pub session_timeout_min_ms: Option<u32>,
+    /// Maximum session timeout, in milliseconds.
+    #[arg(long, env = "QUORATE_SESSION_TIMEOUT_MAX_MS")]
+    pub session_timeout_max_ms: Option<u32>,
+    /// Maximum size of a znode's data, in bytes.
+    #[arg(long, env = "QUORATE_ZNODE_BYTES")]
+    pub znode_bytes: Option<usize>,
+    /// Maximum size of a request or transaction, in bytes.
+    #[arg(long, env = "QUORATE_REQUEST_BYTES")]
+    pub request_bytes: Option<usize>,
+    /// Maximum number of operations in a transaction.
+    #[arg(long, env = "QUORATE_TRANSACTION_OPERATIONS")]
+    pub transaction_operations: Option<usize>,
+    /// Networks that health checks may connect to, comma-separated, such as `10.0.0.0/8,fd00::/8`. Empty
+    /// allows no checks. Default: all but loopback, link-local, multicast and broadcast addresses, and
+    /// loopback too if this member serves clients on loopback only.
+    #[arg(long, env = "QUORATE_CHECK_TARGETS")]
+    pub check_targets: Option<String>,
+    /// Write a checkpoint after this many MiB of log.
+    #[arg(long, env = "QUORATE_CHECKPOINT_LOG_MB")]
+    pub checkpoint_log_mb: Option<u64>,
+    /// Write a checkpoint after this many seconds, if the state has changed.
+    #[arg(long, env = "QUORATE_CHECKPOINT_SECONDS")]
+    pub checkpoint_seconds: Option<u64>,
+    /// Disk space to keep free, in MiB. With less, writes that grow the tree are rejected and a leader
+    /// transfers leadership.
+    #[arg(long, env = "QUORATE_DISK_RESERVE_MB")]
+    pub disk_reserve_mb: Option<u64>,
+    /// Password digest of the superuser, who bypasses all ACLs: `user:base64(sha1(user:password))`.
+    #[arg(long, env = "QUORATE_SUPER_DIGEST", hide_env_values = true)]
+    pub super_digest: Option<String>,
+    /// Comma-separated identities that have superuser access, such as `x509:CN=ann`.
+    #[arg(long, env = "QUORATE_SUPER_IDENTITIES")]
+    pub super_identities: Option<String>,
+    /// Who may administer the cluster: any client (anyone), or only clients with a role (roles).
+    #[arg(long, env = "QUORATE_ADMIN_ACCESS", value_enum)]
+    pub admin_access: Option<AdminAccess>,
+    /// Write an audit log to this file, as JSON lines. Default: disabled.
+    #[arg(long, env = "QUORATE_AUDIT_LOG")]
+    pub audit_log: Option<PathBuf>,
+    /// Maximum total size of the audit log and its rotated files, in MiB. The oldest file is deleted first.
+    #[arg(long, env = "QUORATE_AUDIT_LOG_MB")]
+    pub audit_log_mb: Option<u64>,
+    /// Also record reads in the audit log.
+    #[arg(long, env = "QUORATE_AUDIT_READS", num_args = 0..=1, default_missing_value = "true")]
+    pub audit_reads: Option<bool>,
+    /// Export request traces to this OpenTelemetry collector (OTLP over gRPC), such as http://127.0.0.1:4317.
+    #[arg(long, env = "QUORATE_OTLP_ENDPOINT")]
+    pub otlp_endpoint: Option<String>,
+    /// Write logs as JSON lines.
+    #[arg(long, env = "QUORATE_LOG_JSON", num_args = 0..=1, default_missing_value = "true")]
+    pub log_json: Option<bool>,
+}
+
+impl Settings {
+    /// Reads a settings file.
+    pub fn read(path: &Path) -> Result<Settings, ConfigError> {
+        let bytes =
+            std::fs::read(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
+        let malformed = |reason| ConfigError::Malformed { path: path.into(), reason };
+        let text = decode(&bytes).map_err(|error| malformed(error.to_string()))?;
+        toml::from_str(&text).map_err(|error| malformed(error.to_string()))
+    }
+
+    /// Merges two sets of settings, taking each value from `base` if it is unset in `self`.
+    pub fn or(self, base: Settings) -> Settings {
+        Settings {
+            member_id: self.member_id.or(base.member_id),
+            data_dir: self.data_dir.or(base.data_dir),
+            initial_cluster: self.initial_cluster.or(base.initial_cluster),
+            join: self.join.or(base.join),
+            cluster_name: self.cluster_name.or(base.cluster_name),
+            client_listen: self.client_listen.or(base.client_listen),
+            peer_listen: self.peer_listen.or(base.peer_listen),
+            http_listen: self.http_listen.or(base.http_listen),
+            http_hosts: self.http_hosts.or(base.http_hosts),
+            console_listen: self.console_listen.or(base.console_listen),
+            console_hosts: self.console_hosts.or(base.console_hosts),
+            console_writes: self.console_writes.or(base.console_writes),
+            dns_listen: self.dns_listen.or(base.dns_listen),
+            dns_domain: self.dns_domain.or(base.dns_domain),
+            dns_ttl_s: self.dns_ttl_s.or(base.dns_ttl_s),
+            dns_max_stale_s: self.dns_max_stale_s.or(base.dns_max_stale_s),
+            dns_zones: self.dns_zones.or(base.dns_zones),
+            zookeeper_listen: self.zookeeper_listen.or(base.zookeeper_listen),
+            zookeeper_tls_listen: self.zookeeper_tls_listen.or(base.zookeeper_tls_listen),
+            zookeeper_connections: self.zookeeper_connections.or(base.zookeeper_connections),
+            zookeeper_reconfig: self.zookeeper_reconfig.or(base.zookeeper_reconfig),
+            client_tls: self.client_tls.or(base.client_tls),
+            peer_tls: self.peer_tls.or(base.peer_tls),
+            http_tls: self.http_tls.or(base.http_tls),
+            tls_peer_names: self.tls_peer_names.or(base.tls_peer_names),
+            tls_certificate: self.tls_certificate.or(base.tls_certificate),
+            tls_key: self.tls_key.or(base.tls_key),
+            tls_client_ca: self.tls_client_ca.or(base.tls_client_ca),
+            tls_client_auth: self.tls_client_auth.or(base.tls_client_auth),
+            peer_advertise: self.peer_advertise.or(base.peer_advertise),
+            client_advertise: self.client_advertise.or(base.client_advertise),
+            heartbeat_ms: self.heartbeat_ms.or(base.heartbeat_ms),
+            election_min_ms: self.election_min_ms.or(base.election_min_ms),
+            election_max_ms: self.election_max_ms.or(base.election_max_ms),
+            session_timeout_min_ms: self.session_timeout_min_ms.or(base.session_timeout_min_ms),
+            session_timeout_max_ms: self.session_timeout_max_ms.or(base.session_timeout_max_ms),
+            znode_bytes: self.znode_bytes.or(base.znode_bytes),
+            request_bytes: self.request_bytes.or(base.request_bytes),
+            transaction_operations: self.transaction_operations.or(base.transaction_operations),
+            check_targets: self.check_targets.or(base.check_targets),
+            checkpoint_log_mb: self.checkpoint_log_mb.or(base.checkpoint_log_mb),
+            checkpoint_seconds: self.checkpoint_seconds.or(base.checkpoint_seconds),
+            disk_reserve_mb: self.disk_reserve_mb.or(base.disk_reserve_mb),
+            super_digest: self.super_digest.or(base.super_digest),
+            super_identities: self.super_identities.or(base.super_identities),
+            admin_access: self.admin_access.or(base.admin_access),
+            audit_log: self.audit_log.or(base.audit_log),
+            audit_log_mb: self.audit_log_mb.or(base.audit_log_mb),
+            audit_reads: self.audit_reads.or(base.audit_reads),
+            otlp_endpoint: self.otlp_endpoint.or(base.otlp_endpoint),
+            log_json: self.log_json.or(base.log_json),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Turns [`Settings`] into a [`Config`]: applies defaults and checks the constraints between keys.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use quorate_consensus::config::{Checkpoints, ReplicaConfig, Timing};
+use quorate_consensus::peer_table::PresentAddress;
+use quorate_coordination::auth::{Authenticator, SecretDigest};
+use quorate_coordination::check_targets::CheckTargets;
+use quorate_coordination::limits::Limits;
+use quorate_core::id::MemberId;
+use quorate_core::roles;
+use quorate_frontends::hosts::Hosts;
+use quorate_storage::types::MemberAddress;
+use quorate_transport::security::AdminAccess;
+
+use super::addresses::{
+    advertised_address, fill_addresses, is_loopback, parse_initial_members, zookeeper_address,
+};
+use super::error::invalid;
+use super::{Config, ConfigError, Console, Settings};
+
+impl Settings {
+    /// Validates the settings and applies defaults.
+    ///
+    /// # Errors
+    /// Returns [`ConfigError::Invalid`] for the first key that is missing or invalid.
+    pub fn into_config(self) -> Result<Config, ConfigError> {
+        let member = match self.member_id {
+            Some(0) => return Err(invalid("member_id", "0 is reserved; use 1 or greater")),
+            Some(id) => MemberId(id),
+            None => {
+                return Err(invalid("member_id", "is required; give each member a unique id, 1 or greater"));
+            }
+        };
+        let cluster_name = self.cluster_name.clone().unwrap_or_else(|| "quorate".into());
+        let dns = self.dns()?;
+        if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest)) {
+            return Err(invalid("super_digest", INVALID_DIGEST));
+        }
+        let tls = self.tls(&cluster_name)?;
+        let data_dir = self.data_dir.ok_or_else(|| {
+            invalid("data_dir", "is required; set it to the directory for this member's data")
+        })?;
+        let client_listen = self.client_listen.unwrap_or_else(|| "127.0.0.1:7400".into());
+        let peer_listen = self.peer_listen.unwrap_or_else(|| "127.0.0.1:7401".into());
+        let http_listen = self.http_listen.unwrap_or_else(|| "127.0.0.1:7480".into());
+        let mut present = PresentAddress {
+            peer: self.peer_advertise.clone().unwrap_or_default(),
+            client: self.client_advertise.clone().unwrap_or_default(),
+            zookeeper: self.zookeeper_listen.as_deref().map(zookeeper_address).unwrap_or_default(),
+            is_guess: false,
+        };
+        let advertise = MemberAddress {
+            name: format!("member-{member}"),
+            peer: self.peer_advertise.unwrap_or_else(|| advertised_address(&peer_listen)),
+            client: self.client_advertise.unwrap_or_else(|| advertised_address(&client_listen)),
+            http: http_listen.clone(),
+        };
+        let join = self.join.unwrap_or(false);
+        let mut founders = match &self.initial_cluster {
+            Some(text) => parse_initial_members(text)?,
+            None => BTreeMap::new(),
+        };
+        if let Some(own) = founders.get_mut(&member.0) {
+            (own.peer, own.client) = (advertised_address(&own.peer), advertised_address(&own.client));
+        }
+        if let Some(named) = founders.get(&member.0) {
+            fill_addresses(&mut present, &named.peer, &named.client);
+        }
+        present.is_guess = present.peer.is_empty();
+        fill_addresses(&mut present, &peer_listen, &client_listen);
+        if founders.is_empty() && !join {
+            founders.insert(member.0, advertise.clone());
+        }
+        if !join && !founders.contains_key(&member.0) {
+            return Err(invalid(
+                "initial_cluster",
+                format!("does not include member {member}; add it, or set join = true for a new member"),
+            ));
+        }
+        let defaults = Timing::default();
+        let timing = Timing {
+            heartbeat: self.heartbeat_ms.map_or(defaults.heartbeat, Duration::from_millis),
+            election_min: self.election_min_ms.map_or(defaults.election_min, Duration::from_millis),
+            election_max: self.election_max_ms.map_or(defaults.election_max, Duration::from_millis),
+        };
+        if timing.heartbeat * 2 >= timing.election_min || timing.election_min >= timing.election_max {
+            return Err(invalid(
+                "election_min_ms",
+                format!(
+                    "must satisfy 2 × heartbeat_ms < election_min_ms < election_max_ms; got {}, {}, {}",
+                    timing.heartbeat.as_millis(),
+                    timing.election_min.as_millis(),
+                    timing.election_max.as_millis()
+                ),
+            ));
+        }
+        let check_targets = match &self.check_targets {
+            Some(text) => CheckTargets::parse(text).map_err(|reason| invalid("check_targets", reason))?,
+            None => {
+                let mut addresses = vec![&client_listen];
+                addresses.extend([&self.zookeeper_listen, &self.zookeeper_tls_listen].into_iter().flatten());
+                CheckTargets::Usual {
+                    with_loopback: addresses.into_iter().all(|address| is_loopback(address)),
+                }
+            }
+        };
+        let limits = Limits {
+            check_targets,
+            needs_roles: self.admin_access == Some(AdminAccess::Roles),
+            session_timeout_min_ms: self.session_timeout_min_ms.unwrap_or(4_000),
+            session_timeout_max_ms: self.session_timeout_max_ms.unwrap_or(40_000),
+            znode_bytes: self.znode_bytes.unwrap_or(1 << 20),
+            request_bytes: self.request_bytes.unwrap_or(4 << 20),
+            transaction_operations: self.transaction_operations.unwrap_or(10_000),
+            ..Limits::default()
+        };
+        if limits.session_timeout_min_ms > limits.session_timeout_max_ms {
+            return Err(invalid("session_timeout_min_ms", "must not exceed session_timeout_max_ms"));
+        }
+        if limits.request_bytes > 64 << 20 || limits.znode_bytes > limits.request_bytes {
+            return Err(invalid("request_bytes", "must satisfy znode_bytes <= request_bytes <= 64 MiB"));
+        }
+        let supers = self.super_identities.as_deref().unwrap_or_default().split(',').map(str::trim);
+        let supers = supers.filter(|text| !text.is_empty()).map(roles::parse).collect::<Result<Vec<_>, _>>();
+        let supers = supers.map_err(|error| invalid("super_identities", error.detail))?;
+        let checkpoints = Checkpoints {
+            log_bytes: self.checkpoint_log_mb.map_or(Checkpoints::default().log_bytes, |mb| mb << 20),
+            interval: self.checkpoint_seconds.map_or(Checkpoints::default().interval, Duration::from_secs),
+        };
+        Ok(Config {
+            replica: ReplicaConfig {
+                member,
+                data_dir,
+                founders,
+                join,
+                cluster_name,
+                advertise,
+                present,
+                timing,
+                checkpoints,
+            },
+            client_listen,
+            peer_listen,
+            http_hosts: match &self.http_hosts {
+                Some(names) => Hosts::named(names),
+                None if is_loopback(&http_listen) => Hosts::default(),
+                None => Hosts::any(),
+            },
+            console: self.console_listen.map(|listen| {
+                let own = listen.rsplit_once(':').map_or("", |(host, _)| host);
+                let named = self.console_hosts.as_deref().unwrap_or_default();
+                let hosts = Hosts::named(&format!("{named},{own}"));
+                Console { listen, hosts, may_write: self.console_writes.unwrap_or(false) }
+            }),
+            dns,
+            http_listen,
+            zookeeper_listen: self.zookeeper_listen,
+            zookeeper_tls_listen: self.zookeeper_tls_listen,
+            tls,
+            zookeeper_connections: self.zookeeper_connections.unwrap_or(60),
+            zookeeper_reconfig: self.zookeeper_reconfig.unwrap_or(false),
+            limits,
+            disk_reserve_bytes: self.disk_reserve_mb.unwrap_or(256) << 20,
+            authenticator: Authenticator::new(self.super_digest.map(SecretDigest), supers),
+            admin_access: self.admin_access.unwrap_or_default(),
+            audit_reads: self.audit_reads.unwrap_or(false),
+            audit_log: self.audit_log.map(|path| (path, self.audit_log_mb.unwrap_or(1024).max(1) << 20)),
+        })
+    }
+}
+
+/// The error text for a malformed `super_digest`. It omits the value, which may be a plaintext password.
+const INVALID_DIGEST: &str = "must be USER:DIGEST, not a password; to generate it for the user super, run: \
+     echo \"super:$(printf %s 'super:PASSWORD' | openssl dgst -sha1 -binary | base64)\"";
+
+/// Returns whether `text` has the form `user:base64(sha1(…))`.
+fn is_digest(text: &str) -> bool {
+    let digest = text.split_once(':').filter(|(user, _)| !user.is_empty()).map(|(_, digest)| digest);
+    digest.and_then(|digest| BASE64_STANDARD.decode(digest).ok()).is_some_and(|digest| digest.len() == 20)
+}
