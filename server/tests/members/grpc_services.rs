@@ -1,10 +1,12 @@
 //! Tests the gRPC services of real member processes: retries on other members, locks, instance reports and
 //! health checks.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::support::{Member, WAIT_TIMEOUT, create};
+use futures_util::FutureExt;
 use prost::Message;
 use quorate_core::acl::digest_id;
 use quorate_core::error::ErrorKind;
@@ -28,10 +30,6 @@ const LOCK: &str = "/locks/ledger";
 const TTL_MS: u32 = 40_000;
 /// The minimum TTL that a member grants.
 const TTL_MIN_MS: u32 = 4_000;
-/// By now a member has noticed that a call was given up.
-const NOTICED: Duration = Duration::from_millis(500);
-/// A read waits so long for a quorum before it is given up, and a little more.
-const READ_GIVEN_UP: Duration = Duration::from_secs(12);
 
 pub async fn connect(member: &Member) -> Channel {
     let address = format!("http://127.0.0.1:{}", member.client_port());
@@ -56,6 +54,44 @@ pub async fn until<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) 
         timeout(WAIT_TIMEOUT, polling).await.is_ok(),
         "timed out after {WAIT_TIMEOUT:?} waiting until {what}"
     );
+}
+
+/// Waits until exactly `count` sessions are attached to `member`. An acquire call is attached while it waits.
+async fn until_attached(member: &Member, count: u32) {
+    let sample = format!("\nquorate_sessions_attached {count}\n");
+    until(&format!("{count} sessions are attached"), || async { member.page("/metrics").contains(&sample) })
+        .await;
+}
+
+/// Commits a write through `member`, so that the commands it proposed earlier, such as closing a session, are
+/// applied.
+async fn flush_proposals(member: &Member) {
+    let set = v1::SetRequest { path: "/".into(), ..Default::default() };
+    ZnodesClient::new(connect(member).await).set(set).await.expect("the write is committed");
+}
+
+/// Returns the number of bytes that the kernel has received on `member`'s client port and the member has not read.
+fn unread_bytes(member: &Member) -> u64 {
+    let sockets = std::fs::read_to_string("/proc/net/tcp").expect("Linux lists its TCP sockets");
+    let port = format!(":{:04X}", member.client_port());
+    let unread = |line: &str| {
+        // The columns are: slot, local address, remote address, state, `tx_queue:rx_queue`.
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let (_, received) = columns.get(4).filter(|_| columns[1].ends_with(&port))?.split_once(':')?;
+        u64::from_str_radix(received, 16).ok()
+    };
+    sockets.lines().filter_map(unread).sum()
+}
+
+/// Waits until a paused member's unread bytes exceed `before` and have stopped growing, and returns their number.
+async fn until_unread_bytes_settle(member: &Member, before: u64) -> u64 {
+    let previous = Cell::new(before);
+    until("the client's frames have arrived", || async {
+        let current = unread_bytes(member);
+        previous.replace(current) == current && current > before
+    })
+    .await;
+    previous.get()
 }
 
 fn acquire_request(ttl_ms: u32, request_id: Option<v1::RequestId>) -> v1::AcquireRequest {
@@ -102,11 +138,12 @@ async fn a_retry_on_another_member_takes_over_a_waiting_acquire() {
     let retry = tokio::spawn(acquire(at_b.clone(), call));
     let error = first.await.expect("no panic").expect_err("the retry takes over the session");
     assert_eq!(error_from_status(&error).kind, ErrorKind::SessionMoved);
-    sleep(NOTICED).await;
+    flush_proposals(&a).await;
     waiting(&at_b, 1).await;
     release(&at_b, held).await;
     let lease = retry.await.expect("no panic").expect("granted");
-    sleep(NOTICED).await;
+    flush_proposals(&a).await;
+    flush_proposals(&b).await;
     extend(&at_a, lease.clone()).await;
     assert_eq!(holder(&at_a).await.map(|holder| holder.token), lease.map(|lease| lease.token));
 }
@@ -119,18 +156,20 @@ async fn a_cancelled_acquire_stays_queued_for_a_retry_until_its_ttl() {
     let give_up = async |call: v1::AcquireRequest| {
         let first = tokio::spawn(acquire(locks.clone(), call));
         waiting(&locks, 1).await;
+        until_attached(&member, 1).await;
         first.abort();
-        sleep(NOTICED).await;
+        until_attached(&member, 0).await;
+        flush_proposals(&member).await;
     };
 
     let call = acquire_request(TTL_MS, request_id());
     give_up(call.clone()).await;
     waiting(&locks, 1).await;
     let retry = tokio::spawn(acquire(locks.clone(), call));
-    sleep(NOTICED).await;
+    until_attached(&member, 1).await;
     release(&locks, held).await;
     let held = retry.await.expect("no panic").expect("granted");
-    sleep(NOTICED).await;
+    flush_proposals(&member).await;
     extend(&locks, held.clone()).await;
 
     // A cancelled call that is never retried blocks the queue only until its TTL expires.
@@ -229,7 +268,8 @@ async fn a_registration_retried_on_another_member_gets_the_same_lease() {
     let first = register(&at_a, TTL_MS, id.clone()).await.lease.expect("leased");
     let again = register(&at_b, TTL_MS, id).await.lease.expect("leased");
     assert_eq!((first.session_id, &first.password), (again.session_id, &again.password));
-    sleep(NOTICED).await;
+    flush_proposals(&a).await;
+    flush_proposals(&b).await;
     at_a.clone()
         .heartbeat(v1::HeartbeatRequest { lease: Some(first) })
         .await
@@ -244,7 +284,9 @@ async fn a_report_made_without_a_quorum_is_written_after_recovery() {
     register(&registry, 0, None).await;
     other.signal("STOP");
     assert_eq!(report(&registry, Health::Critical, &[]).await.expect("the report is accepted"), 0);
-    sleep(READ_GIVEN_UP).await;
+    // The attempt to write the report fails when the member becomes stale.
+    let channel = connect(&member).await;
+    until("the member is stale", || async { health(&channel, "").await == ServingStatus::NotServing }).await;
     other.signal("CONT");
     until("the report is visible", || async {
         let (service, consistency) = ("orders".into(), Some(v1::Consistency { level: 1, zxid: 0 }));
@@ -546,20 +588,22 @@ async fn cancelling_many_calls_does_not_close_the_connection() {
     let nodes = ZnodesClient::new(channel);
     // Pause the member so that the calls and their cancellations arrive together, as over a slow link.
     member.signal("STOP");
+    let before = unread_bytes(&member);
     let calls = (0..300).map(|_| {
         let mut nodes = nodes.clone();
         let root = v1::ExistsRequest { path: "/".into(), ..Default::default() };
         tokio::spawn(async move { nodes.exists(root).await })
     });
     let calls: Vec<_> = calls.collect();
-    sleep(NOTICED).await;
+    let with_calls = until_unread_bytes_settle(&member, before).await;
     calls.iter().for_each(tokio::task::JoinHandle::abort);
-    sleep(NOTICED).await;
+    until_unread_bytes_settle(&member, with_calls).await;
     member.signal("CONT");
     let root = v1::ExistsRequest { path: "/".into(), ..Default::default() };
     nodes.clone().exists(root).await.expect("served");
-    let more = timeout(NOTICED, statuses.message()).await;
-    assert!(!matches!(more, Ok(Ok(None) | Err(_))), "the health watch ended: {more:?}");
+    // If the connection had been closed, the watch would have ended before that response arrived.
+    let more = statuses.message().now_or_never();
+    assert!(!matches!(more, Some(Ok(None) | Err(_))), "the health watch ended: {more:?}");
 }
 
 #[tokio::test]
@@ -576,7 +620,12 @@ async fn an_unread_keep_stream_keeps_its_lease() {
     };
     let stream = RegistryClient::new(unread).keep(keep).await.expect("registered");
     let registry = RegistryClient::new(connect(&member).await);
-    sleep(Duration::from_millis(2 * u64::from(TTL_MIN_MS))).await;
+    // Outlast two consecutive leases that have the same TTL and are never renewed.
+    let locks = LocksClient::new(connect(&member).await);
+    for _ in 0..2 {
+        acquire(locks.clone(), acquire_request(TTL_MIN_MS, None)).await.expect("the lock is free");
+        until("the lock's lease expires", || async { holder(&locks).await.is_none() }).await;
+    }
     assert_eq!(instances(&registry, &[]).await.len(), 1);
     drop(stream);
 }
