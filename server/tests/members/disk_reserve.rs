@@ -62,6 +62,7 @@ fn readiness_reports_a_full_disk_only_for_the_current_leader() {
 }
 
 #[tokio::test]
+#[ignore = "needs network namespaces"]
 async fn a_retry_succeeds_after_disk_space_is_freed_in_namespace() {
     if !is_isolated("disk_reserve::a_retry_succeeds_after_disk_space_is_freed_in_namespace") {
         return;

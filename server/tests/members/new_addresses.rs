@@ -23,6 +23,7 @@ impl Drop for Member {
 }
 
 #[test]
+#[ignore = "needs network namespaces"]
 fn all_members_can_restart_on_new_addresses_in_namespace() {
     if !is_isolated("new_addresses::all_members_can_restart_on_new_addresses_in_namespace") {
         return;

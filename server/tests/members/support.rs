@@ -236,8 +236,11 @@ impl Drop for Member {
     }
 }
 
-/// Whether this is a process with a network, mounts and a temporary folder of its own. If it is not, such a one runs the
-/// test; where the machine gives none, nobody does.
+/// Returns true if this process has its own network and mount namespaces and temporary directory. Otherwise runs
+/// `test` in such a child process and returns false, after which the caller must return.
+///
+/// # Panics
+/// Panics if the namespaces cannot be created, or if the test fails in the child process.
 pub fn is_isolated(test: &str) -> bool {
     const INSIDE: &str = "QUORATE_TEST_ISOLATED";
     if std::env::var_os(INSIDE).is_some() {
@@ -250,16 +253,13 @@ pub fn is_isolated(test: &str) -> bool {
     };
     let is_possible =
         isolated("true".as_ref()).stderr(Stdio::null()).status().is_ok_and(|status| status.success());
-    if !is_possible {
-        eprintln!("skipped: this machine gives no process a network of its own");
-        return false;
-    }
-    let this = std::env::current_exe().expect("a test has a program");
+    assert!(is_possible, "cannot create namespaces: this test needs `unshare --user --net --mount`");
+    let this = std::env::current_exe().expect("the path of the test binary");
     let directory = tempfile::tempdir().expect("a temporary directory");
     let mut command = isolated(&this);
-    command.env("TMPDIR", directory.path()).args(["--exact", test, "--nocapture"]);
+    command.env("TMPDIR", directory.path()).args(["--exact", test, "--ignored", "--nocapture"]);
     let status = command.status();
-    assert!(status.expect("the process starts").success(), "{test} has failed in its own process");
+    assert!(status.expect("the process starts").success(), "{test} failed in the child process");
     false
 }
 
