@@ -1,27 +1,29 @@
-//! Founding and joining: may this member, with an empty disk, take part?
+//! Bootstrap and join: decides whether a member with an empty data directory may take part in the cluster.
 //!
-//! A disk that was lost must never vote again under its old id: it may have promised what it no
-//! longer remembers. So a member with an empty directory asks before it starts:
+//! A member that lost its disk must never vote again under its old id, because it has forgotten its earlier
+//! votes. So a member with an empty directory queries its peers before it starts Raft:
 //!
 //! ```text
-//!   founder, empty disk ── Hello{birth} ──▶ every other founder
-//!        all founding too          → exchange births, write them down, found the cluster
-//!        a member that knows my birth     → it founded a moment before me: go on
-//!        a member that knows another birth → my disk was lost: refuse, say what to do
-//!        a member that knows no founder of my id → I am new: as a joiner
+//!   initial member, empty disk ── Hello{incarnation id} ──▶ every other initial member
+//!        all are bootstrapping too       → exchange and persist incarnation ids, bootstrap
+//!        peer knows this incarnation id  → it has just bootstrapped: proceed
+//!        peer knows a different one      → the disk was lost: fail to start
+//!        peer has no such initial member → this member is new: join instead
 //!
-//!   joiner, empty disk ── Hello{birth} ──▶ the members named in initial_cluster
-//!        I am a learner there      → go on
-//!        I am a voter there        → my disk was lost: refuse
-//!        I am not there            → wait: the operator has to add me
+//!   joining member, empty disk ── Hello{incarnation id} ──▶ the members named in initial_cluster
+//!        listed as a learner → proceed
+//!        listed as a voter   → the disk was lost: fail to start
+//!        not listed          → wait until the operator adds this member
 //! ```
 //!
-//! A *birth* is a random number drawn when an empty directory is first used. A founding needs all
-//! founders up, once. From then on a majority does. Until a member knows its cluster's id, which is made of
-//! these births, it calls the cluster by its name alone ([`cluster_id`]). A disk that was refused notes it, and is refused
-//! from then on, whoever else has lost a disk by then: refused founders together found nothing.
+//! An *incarnation id* is a random number generated when an empty directory is first used. Bootstrap needs
+//! all initial members running at once; afterwards a majority is enough. The cluster id is derived from their
+//! incarnation ids, so until a member knows it, it uses an id derived from the cluster name ([`cluster_id`]).
+//! A rejection is persisted in the directory, so that several members that lost their disks cannot bootstrap
+//! a new cluster together.
 //!
-//! A copy of a directory has the same birth as the original, so it passes here. [`crate::peer_table`] rejects it.
+//! A copy of a directory has the same incarnation id as the original, so it passes this check.
+//! [`crate::peer_table`] rejects it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -52,35 +54,35 @@ use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
 
-/// Pause between rounds of asking.
+/// The pause between rounds of `Hello` requests.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// How long a member may take to answer.
+/// The timeout of one `Hello` request.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Rounds between two lines in the log.
+/// A waiting member logs its status once in this many rounds.
 const ROUNDS_A_LINE: u32 = 50;
 
-/// What a member says of itself before Raft has a word.
+/// A member's response to a `Hello` request, which is sent before Raft starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hello {
-    /// My disk is empty, and I want to found the cluster.
+    /// The responder has an empty disk and is bootstrapping the cluster.
     Founding {
-        /// My birth.
+        /// The responder's incarnation id.
         birth: Birth,
-        /// The births that I have gathered, mine included.
+        /// The incarnation ids that the responder has collected, including its own.
         births: BTreeMap<u64, Birth>,
     },
-    /// I am a member.
+    /// The responder is a member of a running cluster.
     Member {
-        /// The founders' births.
+        /// The incarnation ids of the initial members.
         births: BTreeMap<u64, Birth>,
-        /// Who is in the cluster, and whether it votes.
+        /// The current members: `true` for a voter, `false` for a learner.
         members: BTreeMap<u64, bool>,
     },
-    /// I am a member, but no quorum tells me now who the others are: ask again.
+    /// The responder is a member, but cannot confirm the membership with a quorum now. The caller retries.
     Unsure,
 }
 
-/// Why a member may not take part.
+/// The reasons why a member may not take part in the cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
     /// The directory is empty but the member was in the cluster before.
@@ -92,109 +94,110 @@ pub enum FoundingError {
          3. run: quorate cluster replace {member} {next} --peer <HOST:PORT> --client <HOST:PORT>"
     )]
     DiskLost {
-        /// The member.
+        /// This member's id.
         member: u64,
-        /// Its directory.
+        /// The data directory.
         directory: String,
-        /// An id that is free.
+        /// An unused member id to suggest.
         next: u64,
     },
-    /// A backup is to be restored over something.
+    /// The target directory of a restore is not empty.
     #[error(
-        "{directory}: not empty, and a backup is restored into an empty directory: name another one, or move this one away"
+        "{directory}: not empty, and a backup is restored into an empty directory: choose another directory, or move this one away"
     )]
     NotEmpty {
-        /// The directory.
+        /// The data directory.
         directory: String,
     },
-    /// The directory holds something, but not our file.
+    /// The directory is not empty, but has no bootstrap file.
     #[error(
-        "{directory}: not empty, and its file \"founding\" is missing. This is no fresh directory: name an empty one, \
-         or, if it was a member's, replace that member: quorate cluster replace"
+        "{directory}: not empty, and its file \"founding\" is missing. Choose an empty directory, \
+         or, if this one belonged to a member, replace that member: quorate cluster replace"
     )]
     Foreign {
-        /// The directory.
+        /// The data directory.
         directory: String,
     },
-    /// It is another member's, or of another cluster.
+    /// The directory belongs to another member or another cluster.
     #[error(
-        "{directory} belongs to member {member} of {cluster}: check member_id, cluster_name and data_dir. A disk \
-         holds its own member's promises and serves no other"
+        "{directory} belongs to member {member} of {cluster}: check member_id, cluster_name and data_dir. A data \
+         directory holds one member's votes and cannot be used by another"
     )]
     WrongDisk {
-        /// The directory.
+        /// The data directory.
         directory: String,
-        /// Whose it is.
+        /// The member that owns the directory.
         member: u64,
-        /// Of which cluster.
+        /// Either "this cluster" or "another cluster".
         cluster: &'static str,
     },
-    /// The file cannot be used.
+    /// The bootstrap file cannot be read or written.
     #[error(transparent)]
     File(#[from] BirthFileError),
-    /// The count of starts cannot be used.
+    /// The boot counter file cannot be read or written.
     #[error(transparent)]
     Starts(#[from] StartsFileError),
-    /// The directory was put back from a copy.
+    /// The directory was rolled back to an older copy.
     #[error(
-        "{directory} is an older copy of member {member}'s disk: the cluster knows of start {known} of it, which this \
-         copy does not. It has forgotten votes and entries that the member acknowledged since, so it must not take \
+        "{directory} is an older copy of member {member}'s disk: the cluster has recorded boot number {known}, but this \
+         copy has not. It lacks votes and entries that the member acknowledged since, so it must not take \
          part. Replace the member:\n  \
          1. empty the directory, and set a member_id never used before and join = true on this machine;\n  \
          2. start this member: it waits for the next step;\n  \
          3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>"
     )]
     TurnedBack {
-        /// The member.
+        /// This member's id.
         member: u64,
-        /// Its directory.
+        /// The data directory.
         directory: String,
-        /// The latest start that the others know.
+        /// The latest boot number that the peers have recorded.
         known: u64,
     },
     /// Another member was restored from a backup of this cluster.
     #[error(
         "the member at {address} was restored from a backup of this cluster: it is cluster {restored:032x}, and member \
          {member} still belongs to {cluster:032x}. Both would take writes that the other never sees. Choose:\n  \
-         to go on with the restored cluster, empty this member's directory, set a member_id never used there and \
+         to continue with the restored cluster, empty this member's directory, set a member_id never used there and \
          join = true, start it, and run: quorate cluster add;\n  \
-         to go on with this one, stop the restored member, then start this one again"
+         to continue with this one, stop the restored member, then start this one again"
     )]
     ClusterRestored {
-        /// This member.
+        /// This member's id.
         member: u64,
-        /// Its cluster.
+        /// This member's cluster id.
         cluster: u128,
-        /// The restored one.
+        /// The id of the restored cluster.
         restored: u128,
-        /// Where it answers.
+        /// The peer address of the restored member.
         address: String,
     },
-    /// The founders do not agree on who founds.
+    /// The initial members disagree about the cluster's name or initial membership.
     #[error(
-        "member {peer} is not founding the same cluster: {reason}; check cluster_name and initial_cluster on both"
+        "member {peer} is not bootstrapping the same cluster: {reason}; check cluster_name and initial_cluster on both"
     )]
     Disagreement {
-        /// The other.
+        /// The peer that disagrees.
         peer: u64,
-        /// What it said.
+        /// A description of the mismatch.
         reason: String,
     },
 }
 
-/// What a member that may take part starts from.
+/// The result of a successful bootstrap or join, from which the member starts.
 #[derive(Clone, Debug)]
 pub struct Founded {
     /// The cluster's id.
     pub cluster: u128,
-    /// The founders' births.
+    /// The incarnation ids of the initial members.
     pub births: BTreeMap<u64, Birth>,
-    /// Whether the disk has nothing of Raft's yet.
+    /// Whether the disk has no Raft state yet.
     pub is_new: bool,
     /// Whether the directory cannot be an old copy of a voter's: this process created it, or a quorum has just confirmed
     /// that the member is a learner.
     pub is_verified: bool,
-    /// For a member that has just joined: the latest start that the cluster has recorded for its id, on an earlier disk.
+    /// For a member that has just joined: the latest boot that the cluster has recorded for its id, on an
+    /// earlier disk.
     pub earlier_start: Option<Start>,
 }
 
@@ -204,10 +207,10 @@ impl FoundingError {
     }
 }
 
-/// Reads what the disk knows of the founding; with an empty disk, asks until this member may take part.
+/// Reads the bootstrap file. If the disk is empty, queries the peers until this member may take part.
 ///
 /// # Errors
-/// [`FoundingError`]: it may not, and what to do; or the disk refused.
+/// [`FoundingError`] if the member may not take part, or on a disk error.
 pub async fn found_or_join(
     config: &ReplicaConfig,
     environment: &Environment,
@@ -253,7 +256,7 @@ pub async fn found_or_join(
             Ok(Founded { cluster, births, is_new: true, is_verified, earlier_start })
         }
         Err(refusal @ FoundingError::DiskLost { .. }) => {
-            // Nobody may ever take it for a founder that starts for the first time.
+            // Stop responding to peers: they must never mistake this member for a new initial member.
             switch.clear();
             let births = founding.known_births();
             bootstrap_file::write(files, &config.data_dir, &BirthRecord { births, ..record })?;
@@ -263,10 +266,10 @@ pub async fn found_or_join(
     }
 }
 
-/// How often the disk was started, as it says itself.
+/// Reads the boot counter from disk, after initializing it on a new disk.
 ///
 /// # Errors
-/// The cluster has told before that the disk was turned back.
+/// A peer has reported earlier that this disk was rolled back.
 pub fn read_starts(file: &StartsFile, member: u64, founded: &Founded) -> Result<Starts, FoundingError> {
     if founded.is_new {
         file.write(founded.earlier_start.map_or(Starts::Anew, Starts::Latest))?;
@@ -277,7 +280,7 @@ pub fn read_starts(file: &StartsFile, member: u64, founded: &Founded) -> Result<
     }
 }
 
-/// Begins in an empty directory, or in one that a member without a vote has left.
+/// Writes a new incarnation id into a directory that is empty or was left by a member that never took part.
 fn begin(
     config: &ReplicaConfig,
     cluster: u128,
@@ -291,17 +294,17 @@ fn begin(
     Ok(record)
 }
 
-/// Whether whoever began in this directory never took part.
+/// Returns whether the member that wrote `record` never took part in the cluster.
 fn has_promised_nothing(record: &BirthRecord, cluster: u128) -> bool {
     !record.is_member && record.cluster == cluster
 }
 
-/// Whether the cluster knows its member by another disk.
+/// Returns whether the cluster knows this member under another incarnation id.
 fn was_refused(record: &BirthRecord) -> bool {
     record.births.get(&record.id).is_some_and(|birth| *birth != record.birth)
 }
 
-/// Notes that this member takes part: from now on an empty log is a lost one.
+/// Records that this member takes part in the cluster. From now on an empty log means data loss.
 pub fn note_member(files: &dyn Files, directory: &Path, founded: &Founded) -> Result<(), FoundingError> {
     let Some(record) = bootstrap_file::read(files, directory)? else {
         return Err(FoundingError::Foreign { directory: directory.display().to_string() });
@@ -311,7 +314,7 @@ pub fn note_member(files: &dyn Files, directory: &Path, founded: &Founded) -> Re
     Ok(bootstrap_file::write(files, directory, &record)?)
 }
 
-/// A disk serves only the member that it was made for.
+/// Checks that the data directory belongs to this member and this cluster.
 fn check_owner(config: &ReplicaConfig, record: &BirthRecord) -> Result<(), FoundingError> {
     let is_of_cluster = cluster_id::fits(record.cluster, &config.cluster_name, &record.births);
     if is_of_cluster && record.id == config.member.0 {
@@ -324,33 +327,35 @@ fn check_owner(config: &ReplicaConfig, record: &BirthRecord) -> Result<(), Found
     })
 }
 
-/// What an empty directory may have: the file that a first start was about to rename when it was cut short, and what mkfs makes.
+/// Returns whether a directory with this entry still counts as empty: a temporary file, the lock file or
+/// `lost+found`.
 fn is_nothing(name: &str) -> bool {
     name.ends_with(TEMPORARY_ENDING) || [LOCK, LOST_AND_FOUND].contains(&name)
 }
 
-/// A directory without our file must have nothing in it.
+/// Checks that a directory without a bootstrap file is empty.
 pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), FoundingError> {
     match files.list(directory) {
         Ok(names) if names.iter().all(|name| is_nothing(name)) => Ok(()),
         Ok(_) => Err(FoundingError::Foreign { directory: directory.display().to_string() }),
-        Err(_) => Ok(()), // it does not exist: writing the file makes it, or says why not
+        Err(_) => Ok(()), // a missing directory is created later, which reports any error
     }
 }
 
-/// One member's founding or joining.
+/// The state of one member's bootstrap or join.
 #[derive(Debug)]
 pub struct Founding {
     member: u64,
     cluster: u128,
     directory: String,
-    /// Whether it is no founder. One that takes itself for one may learn that the cluster runs without it.
+    /// Whether this member joins. A configured initial member switches to joining if the cluster already runs
+    /// without it.
     join: AtomicBool,
     others: BTreeMap<u64, MemberAddress>,
     transport: Arc<dyn PeerTransport>,
     birth: Birth,
     births: Arc<Mutex<BTreeMap<u64, Birth>>>,
-    /// Which of the others know greetings, as far as they have been asked.
+    /// The latest handshake response of each peer.
     greeted: Mutex<BTreeMap<u64, Answer>>,
     name: String,
     /// Set when this member is admitted as a learner; see [`Founded::earlier_start`].
@@ -358,7 +363,7 @@ pub struct Founding {
 }
 
 impl Founding {
-    /// Prepares to ask; nothing is asked yet.
+    /// Creates the initial state without sending any request.
     pub fn new(
         config: &ReplicaConfig,
         cluster: u128,
@@ -387,7 +392,7 @@ impl Founding {
         self.join.load(Ordering::Relaxed)
     }
 
-    /// Answers others while this member founds.
+    /// Returns the handler that responds to peers during bootstrap.
     pub fn handler(&self) -> Arc<dyn PeerHandler> {
         Arc::new(FoundingHandler {
             member: self.member,
@@ -398,10 +403,11 @@ impl Founding {
         })
     }
 
-    /// Asks until this member may take part; returns the cluster's id and the founders' births to write down.
+    /// Queries the peers until this member may take part. Returns the cluster id and the initial members'
+    /// incarnation ids.
     ///
     /// # Errors
-    /// [`FoundingError`]: it may not, and what to do.
+    /// [`FoundingError`] if the member may not take part.
     pub async fn permission(
         &self,
         switch: &PeerSwitch,
@@ -426,7 +432,8 @@ impl Founding {
         }
     }
 
-    /// Refuses a disk that was refused before. Asks once more, but only to name an id that is free.
+    /// Returns the error for a disk that was rejected before. Queries the peers once, only to suggest an
+    /// unused member id.
     async fn refuse_again(&self, births: &BTreeMap<u64, Birth>) -> FoundingError {
         let asked = match self.joins() {
             true => self.ask_to_join().await,
@@ -438,7 +445,8 @@ impl Founding {
         }
     }
 
-    /// One round of a founder. `None` when all is known.
+    /// Runs one bootstrap round. Returns `None` when bootstrap is complete, otherwise what this member is
+    /// waiting for.
     async fn ask_to_found(&self) -> Result<Option<String>, FoundingError> {
         let mut complete = true;
         let mut silent = Vec::new();
@@ -446,11 +454,13 @@ impl Founding {
             match self.ask(*peer, &address.peer).await {
                 Ok(Hello::Founding { birth, births }) => {
                     self.births.lock().unwrap_or_else(PoisonError::into_inner).insert(*peer, birth);
-                    // It must know mine before I go: else it would take me for a stranger later.
+                    // The peer must record this member's incarnation id first, or it would reject this member
+                    // later.
                     complete &= births.get(&self.member) == Some(&self.birth)
                         && births.len() == self.others.len() + 1;
                 }
-                // Its configuration names everybody, as a new ZooKeeper server's does: the others go on without it.
+                // This member is new, but its configuration lists all members, as is usual in ZooKeeper. The
+                // cluster already runs, so join it.
                 Ok(Hello::Member { births, .. }) if !births.contains_key(&self.member) => {
                     self.join.store(true, Ordering::Relaxed);
                     return self.ask_to_join().await;
@@ -475,12 +485,16 @@ impl Founding {
             return Ok(None);
         }
         Ok(Some(format!(
-            "the first start needs every founder once; waiting for member {}",
-            if silent.is_empty() { "(all answered, exchanging)".to_owned() } else { silent.join(", ") }
+            "the first start needs all initial members; waiting for member {}",
+            if silent.is_empty() {
+                "(all responded, exchanging incarnation ids)".to_owned()
+            } else {
+                silent.join(", ")
+            }
         )))
     }
 
-    /// One round of a joiner. `None` when it is a learner.
+    /// Runs one join round. Returns `None` once this member is a learner, otherwise what it is waiting for.
     async fn ask_to_join(&self) -> Result<Option<String>, FoundingError> {
         let mut has_quorum = true;
         for (peer, address) in &self.others {
@@ -513,13 +527,13 @@ impl Founding {
             }
         }
         let waits = match has_quorum {
-            true => "no member named in initial_cluster answers; it must name running members to join",
+            true => "no member named in initial_cluster responds; to join, it must list running members",
             false => "the cluster has no quorum now; waiting for it",
         };
         Ok(Some(waits.into()))
     }
 
-    /// Greets a peer, then asks it: its greeting tells which cluster it speaks for.
+    /// Sends a peer a handshake, which identifies its cluster, and then a `Hello` request.
     async fn ask(&self, peer: u64, address: &str) -> Result<Hello, PeerError> {
         let envelope = Envelope { cluster: self.cluster, from: self.member, to: peer };
         let greeting = handshake::of(self.member);
@@ -533,7 +547,7 @@ impl Founding {
         self.greeted.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, answer);
         let hello = PeerRequest::Hello { birth: self.birth, is_founder: !self.joins() };
         let answer = match self.transport.call(address, encode(&envelope, &hello), PATIENCE).await {
-            // It has restarted since the greeting.
+            // The peer has restarted since the handshake, so it takes this member for an old release. Retry.
             Err(PeerError::Refused(reason)) if reason.starts_with(TOO_OLD) => {
                 return Err(PeerError::Unreachable(reason));
             }
@@ -541,11 +555,11 @@ impl Founding {
         };
         match decode::<PeerResponse>(&answer)?.1 {
             PeerResponse::Hello(hello) => Ok(hello),
-            other => Err(PeerError::Refused(format!("unexpected answer {other:?}"))),
+            other => Err(PeerError::Refused(format!("unexpected response {other:?}"))),
         }
     }
 
-    /// Returns the latest start that a member of `cluster` has recorded for this member's id.
+    /// Returns the latest boot that a member of `cluster` has recorded for this member's id.
     async fn recorded_start(&self, peer: u64, address: &str, cluster: u128) -> Result<Start, PeerError> {
         let envelope = Envelope { cluster, from: self.member, to: peer };
         let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::of(self.member) };
@@ -555,7 +569,8 @@ impl Founding {
         })
     }
 
-    /// Whether a member has told its cluster's id. One of release 0.1.0 knows none but that of the name.
+    /// Returns whether a peer has reported its cluster id. Release 0.1.0 always uses the id derived from the
+    /// name.
     fn has_told_id(&self, member: u64) -> bool {
         match self.greeted.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
             Some(Answer::Greeting(theirs)) => !theirs.cluster.is_empty(),
@@ -564,8 +579,8 @@ impl Founding {
         }
     }
 
-    /// The cluster's id: as a member of it has told, else by the founders; by its name alone if one of them runs
-    /// release 0.1.0, which knows no other.
+    /// Returns the cluster id that a peer has reported, or else derives it from the initial members. If a
+    /// peer runs release 0.1.0, the id is derived from the name alone.
     fn id(&self) -> Result<u128, FoundingError> {
         let greeted = self.greeted.lock().unwrap_or_else(PoisonError::into_inner);
         let births = self.known_births();
@@ -578,7 +593,7 @@ impl Founding {
             Some((peer, told)) => Err(FoundingError::Disagreement {
                 peer,
                 reason: format!(
-                    "it belongs to cluster {told:032x}, which has another name or other founders"
+                    "it belongs to cluster {told:032x}, which has a different name or different initial members"
                 ),
             }),
             None if greeted.values().any(|answer| *answer == Answer::Old) => Ok(self.cluster),
@@ -600,7 +615,8 @@ impl Founding {
     }
 }
 
-/// Answers Hello while its member founds or joins; knows nothing of Raft and so cannot vote.
+/// Responds to handshakes and `Hello` requests during bootstrap or join. It has no access to Raft, so it
+/// cannot vote.
 #[derive(Debug)]
 struct FoundingHandler {
     member: u64,
@@ -620,7 +636,7 @@ impl PeerHandler for FoundingHandler {
             }
             if envelope.cluster != self.cluster || envelope.to != self.member {
                 return Err(PeerError::Refused(format!(
-                    "this is member {} of another cluster or with another id",
+                    "the request reached member {}, which has a different cluster name or member id",
                     self.member
                 )));
             }

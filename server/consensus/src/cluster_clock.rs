@@ -1,14 +1,14 @@
-//! The cluster's time, which a leader stamps on what it proposes.
+//! Cluster time, which the leader writes into the header of each log entry.
 //!
-//! It goes on with the leader's monotonic clock from where the leader before it stood. The wall clocks of a majority
-//! correct it, so one that is wrong moves nobody:
+//! Cluster time continues from the previous leader's value and advances with the leader's monotonic clock. It
+//! is corrected towards the median of the voters' wall clocks, so a single wrong clock has no effect:
 //!
 //! ```text
-//!   clocks of the voters, in order     10:00   10:01        next day        the middle one lies among the right ones
-//!   one voter is not heard             10:00        …       next day        the middle one is somewhere between
+//!   clocks of the voters, in order     10:00   10:01        next day        the median is a correct clock
+//!   one voter is unreachable           10:00        …       next day        the median is within these bounds
 //! ```
-//! Time that is behind these bounds jumps to them. Time that is ahead runs at half speed until they have caught up:
-//! it never stands still, for what is kept for a while must come to its end.
+//! If cluster time is behind these bounds, it jumps forward. If it is ahead, it runs at half speed until they
+//! catch up. It never stops, because retained data must still expire.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,15 +21,15 @@ use tokio::time::{Instant, timeout};
 use quorate_runtime::environment::Environment;
 use quorate_state::local_state::LocalState;
 
-/// How long another member's clock is taken for what it said last: members greet each other more often.
+/// How long a sample of a peer's clock stays valid. Handshakes refresh it more often than this.
 const FRESH: Duration = Duration::from_secs(60);
-/// How often a leader looks at the clocks.
+/// How often the leader recomputes the bounds from the voters' clocks.
 const LOOK: Duration = Duration::from_secs(1);
 /// How long the first leader of a new cluster waits for the clocks of the others.
 const SETTLES: Duration = Duration::from_secs(1);
 
-/// See the file's comment. All times are in microseconds; an *offset* is how far a clock is ahead of this process's
-/// monotonic one.
+/// Computes cluster time. Times are in microseconds. An *offset* is how far a clock is ahead of this
+/// process's monotonic clock.
 #[derive(Debug)]
 pub struct ClusterClock {
     environment: Environment,
@@ -45,28 +45,28 @@ struct Known {
     leading: Option<Leading>,
 }
 
-/// What another member's clock said.
+/// A sample of a peer's wall clock.
 #[derive(Clone, Copy, Debug)]
 struct Other {
-    /// `None`: it runs release 0.1.0, which does not tell.
+    /// `None` if the peer runs release 0.1.0, which does not report its clock.
     offset: Option<i64>,
     heard: Instant,
 }
 
-/// The time of a term in which this member leads.
+/// The clock's state during a term in which this member leads.
 #[derive(Clone, Copy, Debug)]
 struct Leading {
     term: u64,
     offset: i64,
     bounds: Bounds,
-    /// When time was at `offset`.
+    /// When `offset` was last updated.
     since: Instant,
-    /// When the bounds were drawn.
+    /// When `bounds` was last computed.
     looked: Instant,
     last: Timestamp,
 }
 
-/// Where the clock in the middle is.
+/// The range of offsets that contains the median of the voters' clocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bounds {
     low: i64,
@@ -76,26 +76,27 @@ struct Bounds {
 impl Bounds {
     const NONE: Bounds = Bounds { low: i64::MIN, high: i64::MAX };
 
-    /// From the clocks known of so many voters. A member that has just started may know of none yet.
+    /// Computes the bounds from the known clock offsets of `voters` voters. Without a majority of them, there
+    /// are no bounds.
     fn of(mut clocks: Vec<i64>, voters: usize) -> Bounds {
         let majority = voters / 2 + 1;
         if voters == 0 || clocks.len() < majority {
             return Bounds::NONE;
         }
         clocks.sort_unstable();
-        // Clocks that are not known may be before or behind all others.
+        // An unknown clock may be earlier or later than all known ones.
         let unknown = voters.saturating_sub(clocks.len());
         Bounds { low: clocks[(voters - majority).saturating_sub(unknown)], high: clocks[majority - 1] }
     }
 
-    /// Where time is after `elapsed`, if it was at this offset.
+    /// Returns `offset` corrected towards the bounds, after `elapsed` microseconds.
     fn correct(self, offset: i64, elapsed: i64) -> i64 {
         if offset > self.high { (offset - elapsed / 2).max(self.high) } else { offset.max(self.low) }
     }
 }
 
 impl ClusterClock {
-    /// Goes on from the time of the local state.
+    /// Creates a clock that continues from the time of the local state.
     pub fn new(environment: Environment, local: Arc<LocalState>) -> ClusterClock {
         ClusterClock {
             environment,
@@ -106,12 +107,13 @@ impl ClusterClock {
         }
     }
 
-    /// What this member's wall clock shows.
+    /// Returns this member's wall clock time.
     pub fn wall(&self) -> Timestamp {
         self.environment.wall_clock()
     }
 
-    /// Another member's wall clock showed this at some moment between the two; `None` if its release does not tell.
+    /// Records a peer's wall clock, read between `sent` and `received`. `wall_ms` is `None` if its release
+    /// does not report it.
     pub fn heard(&self, member: u64, wall_ms: Option<i64>, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
         let offset = wall_ms.map(|wall_ms| wall_ms.saturating_mul(1000).saturating_sub(at));
@@ -119,7 +121,8 @@ impl ClusterClock {
         self.news.notify_waiters();
     }
 
-    /// Waits a moment for the clocks of a majority, if the cluster has no time yet: a new one begins with the right one.
+    /// If the cluster has no time yet, waits briefly for the clocks of a majority, so that a new cluster
+    /// starts with the correct time.
     pub async fn settle(&self, voters: &[u64]) {
         if self.local.time().0 != Timestamp(0) {
             return;
@@ -137,12 +140,12 @@ impl ClusterClock {
         };
         if timeout(SETTLES, settled).await.is_err() {
             tracing::warn!(
-                "the clocks of a majority are not known: the cluster's time begins with this member's"
+                "the clocks of a majority are unknown; cluster time starts from this member's clock"
             );
         }
     }
 
-    /// The next stamp of a leader. `voters` are asked for about once a second.
+    /// Returns the timestamp for the leader's next entry. Calls `voters` about once per second.
     pub fn stamp(&self, term: u64, voters: impl Fn() -> Vec<u64>) -> Timestamp {
         let now = Instant::now();
         let mut known = self.lock();
@@ -166,18 +169,19 @@ impl ClusterClock {
         leading.last
     }
 
-    /// The cluster's time, as far as this member knows: what the leader would stamp now.
+    /// Returns this member's estimate of the current cluster time.
     pub fn time(&self, voters: &[u64]) -> Timestamp {
         let now = Instant::now();
         Timestamp((self.monotonic(now) + self.offset(voters, now)) / 1000)
     }
 
-    /// A cluster that stood still, or was off, is behind until its next write.
+    /// Returns the offset of cluster time. It is corrected here because the applied time lags after a pause
+    /// or shutdown, until the next write.
     fn offset(&self, voters: &[u64], now: Instant) -> i64 {
         self.bounds(&self.lock(), voters, now).correct(self.followed().0, 0)
     }
 
-    /// How far the wall clocks of this member and of others are ahead of the cluster's time, in milliseconds.
+    /// Returns how far each known member's wall clock is ahead of cluster time, in milliseconds.
     pub fn ahead(&self, member: u64, voters: &[u64]) -> BTreeMap<u64, i64> {
         let now = Instant::now();
         let offset = self.offset(voters, now);
@@ -188,7 +192,8 @@ impl ClusterClock {
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
     }
 
-    /// The offset of the time that has applied here, and that time. A state without any has this member's own.
+    /// Returns the offset and the value of the last applied time. A new state uses the offset of this
+    /// member's wall clock.
     fn followed(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {
@@ -203,7 +208,8 @@ impl ClusterClock {
             heard.filter(|other| now - other.heard < FRESH).map(|other| other.offset).collect();
         let own = self.own(now);
         match Bounds::of(fresh.iter().flatten().copied().chain([own]).collect(), voters.len()) {
-            // Among members that do not tell, a leader goes by its own clock, as they do.
+            // Release 0.1.0 does not report its clock and uses its own when it leads. Do the same among such
+            // peers.
             Bounds::NONE if fresh.contains(&None) => Bounds { low: own, ..Bounds::NONE },
             bounds => bounds,
         }
@@ -245,7 +251,7 @@ mod tests {
         let bounds = Bounds::of(vec![0, DAY], 3);
         assert_eq!(bounds, Bounds { low: 0, high: DAY });
         assert_eq!(bounds.correct(3, 1000), 3);
-        assert_eq!(bounds.correct(-DAY, 1000), 0, "time that stood still meanwhile");
+        assert_eq!(bounds.correct(-DAY, 1000), 0, "time that is behind jumps to the lower bound");
         assert_eq!(Bounds::of(vec![0], 3), Bounds::NONE);
         assert_eq!(Bounds::of(vec![7], 1), Bounds { low: 7, high: 7 });
         assert_eq!(Bounds::of(vec![7], 0), Bounds::NONE, "the voters are not known yet");

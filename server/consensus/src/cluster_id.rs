@@ -1,7 +1,7 @@
-//! A cluster's id: members of different clusters refuse each other by it.
+//! Cluster ids, by which members reject messages from other clusters.
 //!
-//! A cluster is known by its name and its founders' births, which no other cluster has. One whose founders
-//! include a member of release 0.1.0 is known by its name alone, for all its life.
+//! The id is a hash of the cluster name and the initial members' incarnation ids, so it is unique. If an
+//! initial member ran release 0.1.0, the id is permanently a hash of the name alone.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use sha2::{Digest, Sha256};
 
 use quorate_storage::bootstrap_file::Birth;
 
-/// The id by the name alone.
+/// Derives the id from the cluster name alone.
 pub fn by_name(name: &str) -> u128 {
     first_half(Sha256::new_with_prefix(name))
 }
 
-/// The id by the name and the founders.
+/// Derives the id from the cluster name and the initial members' incarnation ids.
 pub fn by_founders(name: &str, births: &BTreeMap<u64, Birth>) -> u128 {
     let mut hash = Sha256::new_with_prefix(name);
     for (member, birth) in births {
@@ -24,7 +24,7 @@ pub fn by_founders(name: &str, births: &BTreeMap<u64, Birth>) -> u128 {
     first_half(hash)
 }
 
-/// Whether a cluster of this name and these founders may have this id.
+/// Returns whether `id` is valid for a cluster with this name and these initial members.
 pub fn fits(id: u128, name: &str, births: &BTreeMap<u64, Birth>) -> bool {
     id == by_name(name) || id == by_founders(name, births)
 }

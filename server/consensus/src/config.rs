@@ -35,11 +35,12 @@ pub struct ReplicaConfig {
 /// Raft's timing. docs/decisions/0003-timeouts.md explains the defaults.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// Between a leader's heartbeats.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
     /// The shortest random time that a follower waits before an election, after the lease.
     pub election_min: Duration,
-    /// The longest, and also the lease: the time for which followers respect a silent leader.
+    /// The maximum of that random time. It is also the leader lease: how long followers reject other
+    /// candidates after a heartbeat.
     pub election_max: Duration,
 }
 
@@ -53,12 +54,12 @@ impl Default for Timing {
     }
 }
 
-/// When checkpoints are written.
+/// The conditions that trigger a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct Checkpoints {
-    /// After this many bytes of log.
+    /// Write a checkpoint after this many bytes have been appended to the log.
     pub log_bytes: u64,
-    /// After this long, if anything changed.
+    /// Write a checkpoint after this interval, if the state has changed.
     pub interval: Duration,
 }
 

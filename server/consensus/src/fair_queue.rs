@@ -1,8 +1,8 @@
-//! Whose commands are next when many wait: those of each lane in turn, and those of a session in their order.
+//! Fair queuing of proposals by deficit round robin. The commands of one session stay in order.
 //!
-//! A tenant is a path with a quota; what belongs to none is the tenant "". Each has a lane for small commands and one for large
-//! ones, so a small one waits for one large command, not for all. A lane whose command was larger than its turn sits out until
-//! the others have had as much.
+//! A tenant is a path with a quota; commands outside all quotas belong to the tenant "". Each tenant has one
+//! queue for small commands and one for large ones, so a small command waits for at most one large one. A
+//! queue that has exceeded its quantum is skipped until the others have sent as many bytes.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -13,18 +13,18 @@ use quorate_core::command::{Command, Origin};
 use quorate_core::id::SessionId;
 use quorate_core::tenants::{Tenants, deepest};
 
-/// Bytes that a lane gives in its turn, and the command that passes them.
+/// The bytes that one queue may send per round. The last command may exceed this.
 const TURN: usize = 16 << 10;
-/// A command of more bytes is large: it takes the time of hundreds of small ones.
+/// Commands above this size in bytes count as large: one takes as long as hundreds of small ones.
 const LARGE: usize = 64 << 10;
 
 /// Waiting commands, by tenant and size.
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     lanes: BTreeMap<Name, Lane>,
-    /// Where a session's commands wait, and how many do.
+    /// For each session, the queue that holds its commands and their number.
     homes: HashMap<SessionId, (Name, usize)>,
-    /// Who had the last turn.
+    /// The queue that was served last.
     last: Option<Name>,
     count: usize,
 }
@@ -38,11 +38,11 @@ struct Name {
 #[derive(Debug, Default)]
 struct Lane {
     waiting: VecDeque<(Option<SessionId>, Bytes)>,
-    /// Bytes that it may still give, or has given too many.
+    /// The deficit counter: bytes that this queue may still send. Negative if it has exceeded its quantum.
     left: i64,
 }
 
-/// Whether smaller commands should pass this one.
+/// Returns whether a command is large enough that small ones should overtake it.
 pub(super) fn is_large(command: &Bytes) -> bool {
     command.len() > LARGE
 }
@@ -52,7 +52,7 @@ impl Lanes {
         self.count
     }
 
-    /// Adds a command behind all others of its lane.
+    /// Appends a command to its queue.
     pub fn push(&mut self, tenants: &Tenants, command: Bytes) {
         let session = match Command::decode_origin(&command) {
             Ok(Origin::Session { session, .. }) => Some(session),
@@ -70,7 +70,7 @@ impl Lanes {
         self.count += 1;
     }
 
-    /// Takes commands until they hold so many bytes.
+    /// Dequeues commands in round-robin order until they total at least `bytes_max` bytes.
     pub fn take(&mut self, bytes_max: usize) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_max {
@@ -101,7 +101,7 @@ impl Lanes {
 
 /// Returns the deepest path with a quota that a command writes below.
 fn tenant_of<'a>(tenants: &'a Tenants, command: &[u8]) -> Option<&'a str> {
-    // Decoding copies the command's values.
+    // Avoid decoding if possible, because it copies the command's values.
     if tenants.is_empty() {
         return None;
     }
@@ -190,14 +190,10 @@ mod tests {
         while taken.iter().filter(|(session, _)| *session == 1).count() < 3 {
             taken.extend(sessions(&lanes.take(1 << 20)));
         }
-        assert!(taken.iter().position(|(session, _)| *session == 1) > Some(0), "a small one comes first");
-        assert!(
-            taken.len() > 1800,
-            "between two large ones come as many bytes of small ones: {}",
-            taken.len()
-        );
+        assert!(taken.iter().position(|(session, _)| *session == 1) > Some(0), "a small command comes first");
+        assert!(taken.len() > 1800, "small commands get as many bytes as large ones: {}", taken.len());
         lanes.push(&Tenants::new(), write(1, 10, "/small", 1));
         let last = sessions(&lanes.take(usize::MAX)).into_iter().rfind(|(session, _)| *session == 1);
-        assert_eq!(last, Some((1, 10)), "a session's own order stays");
+        assert_eq!(last, Some((1, 10)), "a session's commands stay in order");
     }
 }

@@ -1,10 +1,10 @@
-//! Succession: standing for election as early as the lease of a leader that died allows.
+//! Fast failover: starts an election as soon as the lease of a crashed leader expires.
 //!
-//! Raft's own timer waits for the lease and then for a random election timeout. A killed leader,
-//! though, closes its connections at once. That proves nothing (others may still follow it), so no
-//! lease is cut short; but the moment it ends, a pre-vote costs nothing: voters that still hear the
-//! leader refuse it, and no term is used up. Followers take turns by rank, so that two don't split
-//! the vote. A leader that only hangs is left to Raft's timer, see docs/decisions/0003.
+//! Raft's own timer waits for the lease and then for a random election timeout. A killed leader, however,
+//! closes its connections at once. That does not prove that it is down, so the lease is never shortened. But
+//! once the lease expires, a pre-vote is harmless: voters that still hear from the leader reject it, and the
+//! term does not increase. Followers campaign in order of rank to avoid a split vote. A leader that hangs is
+//! left to Raft's timer; see docs/decisions/0003.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,33 +16,34 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::Inner;
 use crate::lease::Lease;
 
-/// What Raft needs to note a heartbeat, after this member has received it.
+/// The time that Raft needs to process a heartbeat after this member has received it.
 const SLACK: Duration = Duration::from_millis(5);
-/// Between the first, second, … follower's turn; and between two tries of one.
+/// The delay between the campaigns of successive followers, and the base delay between one follower's
+/// attempts.
 const TURN: Duration = Duration::from_millis(30);
-/// How often one follower tries; afterwards Raft's own timer is due anyway.
+/// The number of attempts per follower. After these, Raft's own election timer is due anyway.
 const TRIES: u32 = 4;
 
-/// What is known of the leader's connection.
+/// Tracks the leader's lease and the end of its append stream.
 #[derive(Debug)]
 pub struct Succession {
     lease: Lease,
-    /// How many append streams have ended, and whose the last one was.
+    /// The number of append streams that have ended, and the sender of the last one.
     ended: watch::Sender<(u64, u64)>,
 }
 
 impl Succession {
-    /// Under leases of this length.
+    /// Creates the tracker for leases of the given length.
     pub fn new(lease: Duration) -> Succession {
         Succession { lease: Lease::new(lease), ended: watch::Sender::new((0, 0)) }
     }
 
-    /// A leader has just sent entries or a heartbeat.
+    /// Records that a leader has just sent entries or a heartbeat.
     pub fn heard(&self) {
         self.lease.renew();
     }
 
-    /// The stream of entries from this member has ended.
+    /// Records that the append stream from member `from` has ended.
     pub fn stream_ended(&self, from: u64) {
         self.ended.send_modify(|(count, last)| (*count, *last) = (*count + 1, from));
     }
@@ -52,7 +53,7 @@ impl Succession {
     }
 }
 
-/// Stands for election when the leader's stream has ended, for as long as the member lives.
+/// Starts an election whenever the leader's append stream ends. Runs until shutdown.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut ended = inner.succession.ended.subscribe();
     while ended.changed().await.is_ok() {
@@ -76,8 +77,8 @@ pub(super) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// How many voters take their turn before this member, when that leader is gone; `None` if it does
-/// not lead or this member has no vote.
+/// Returns how many voters campaign before this member if `leader` fails. Returns `None` if `leader` is not
+/// the current leader or this member is not a voter.
 fn rank_behind(inner: &Inner, leader: u64) -> Option<u32> {
     if inner.leadership.borrow().leader != Some(MemberId(leader)) {
         return None;

@@ -1,8 +1,9 @@
-//! The greeting: what members tell each other of release, rules, cluster, starts and addresses.
+//! The peer handshake, in which members exchange release, cluster version, cluster id, boot counters and
+//! addresses.
 //!
-//! It is asked and answered in every phase of a member's life, across clusters and releases, so it is protobuf
-//! and no cluster's envelope keeps it out. Release 0.1.0 does not know it, and says so. What follows from a
-//! greeting is decided in [`crate::peer_table`] and [`crate::bootstrap`].
+//! It must work in every phase of startup and across clusters and releases, so it is protobuf and is exempt
+//! from the cluster id check. Release 0.1.0 rejects it as malformed. [`crate::peer_table`] and
+//! [`crate::bootstrap`] act on the result.
 
 use std::time::Duration;
 
@@ -17,22 +18,22 @@ use crate::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, en
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{PeerError, PeerTransport};
 
-/// How long a member may take to answer.
+/// The timeout of one handshake.
 pub const PATIENCE: Duration = Duration::from_millis(500);
 
 /// This build's release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// Who answered.
+/// A peer's response to a handshake.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
-    /// A member that knows greetings.
+    /// The peer's handshake message.
     Greeting(Box<Greeting>),
-    /// A member of a release that does not: it follows rules 1.
+    /// The peer runs release 0.1.0, which has no handshake and supports only cluster version 1.
     Old,
 }
 
-/// What every greeting of this build says.
+/// Returns a handshake message with only the member id and this build's versions set.
 pub fn of(member: u64) -> Greeting {
     Greeting {
         member,
@@ -44,10 +45,10 @@ pub fn of(member: u64) -> Greeting {
     }
 }
 
-/// Greets whoever is at `address`.
+/// Sends a handshake to `address` and returns the response.
 ///
 /// # Errors
-/// Nobody answered, or not with a greeting.
+/// The request failed, or the response is not a handshake.
 pub async fn ask(
     transport: &dyn PeerTransport,
     address: &str,
@@ -61,24 +62,24 @@ pub async fn ask(
     };
     match decode::<PeerResponse>(&answer)?.1 {
         PeerResponse::Greeted(bytes) => Ok(Answer::Greeting(Box::new(read(&bytes)?))),
-        other => Err(PeerError::Refused(format!("unexpected answer {other:?}"))),
+        other => Err(PeerError::Refused(format!("unexpected response {other:?}"))),
     }
 }
 
-/// Reads a greeting.
+/// Decodes a handshake message.
 ///
 /// # Errors
-/// It is none.
+/// The bytes are malformed.
 pub fn read(bytes: &[u8]) -> Result<Greeting, PeerError> {
     Greeting::decode(bytes).map_err(|error| PeerError::Refused(format!("{MALFORMED}: {error}")))
 }
 
-/// An id as greetings carry it.
+/// Encodes a cluster id for a handshake.
 pub fn id_bytes(id: u128) -> bytes::Bytes {
     bytes::Bytes::copy_from_slice(&id.to_be_bytes())
 }
 
-/// The id that a greeting carries, if it has one.
+/// Decodes a cluster id from a handshake. Returns `None` if the field is not set.
 pub fn id_of(bytes: &[u8]) -> Option<u128> {
     bytes.try_into().ok().map(u128::from_be_bytes)
 }
@@ -93,12 +94,12 @@ pub fn address_from_wire(Address { name, peer, client, http }: Address) -> Membe
     MemberAddress { name, peer, client, http }
 }
 
-/// A start as greetings carry it.
+/// Converts a boot record to its wire form.
 pub fn told(Start { number, mark }: Start) -> Option<wire::Start> {
     Some(wire::Start { number, mark })
 }
 
-/// The start that a greeting tells of.
+/// Converts a boot record from its wire form. An absent record becomes the default.
 pub fn start_of(told: Option<wire::Start>) -> Start {
     told.map_or_else(Start::default, |wire::Start { number, mark }| Start { number, mark })
 }

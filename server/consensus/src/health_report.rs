@@ -1,6 +1,6 @@
 //! Exchanges health reports and test messages with other members, and exposes the leader's replication progress.
 //!
-//! A report is protobuf, so that later releases can extend it. The coordinator's monitor fills and evaluates reports.
+//! A report is protobuf, so that later releases can extend it. The cluster monitor fills and evaluates reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -38,9 +38,9 @@ pub enum PeerReport {
 pub struct LeaderProgress {
     /// The leader's term.
     pub term: u64,
-    /// The last entry of its log.
+    /// The index of the last entry in the leader's log.
     pub last_index: u64,
-    /// The last committed entry.
+    /// The index of the last committed entry.
     pub committed_index: u64,
     /// All members by id, the leader included.
     pub members: BTreeMap<u64, MemberProgress>,
@@ -49,11 +49,11 @@ pub struct LeaderProgress {
 /// How far a leader has replicated to one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberProgress {
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub is_voter: bool,
-    /// The last entry that it has stored.
+    /// The index of the last entry that the member has stored.
     pub matched_index: u64,
-    /// Grows while an append or snapshot is arriving there.
+    /// A byte counter that grows while the member is receiving an append or a snapshot.
     pub bytes_acknowledged: u64,
 }
 
@@ -92,7 +92,7 @@ impl Replica {
     /// Sends `size` bytes to a member and receives them back. A release before 0.3.0 only receives them.
     ///
     /// # Errors
-    /// That did not complete within `timeout`.
+    /// The exchange did not complete within `timeout`.
     pub async fn echo(&self, member: MemberId, size: usize, timeout: Duration) -> Result<(), PeerError> {
         let request = PeerRequest::Echo(vec![0; size].into());
         match within(timeout, self.inner.ask_member(member.0, &request, timeout)).await {
@@ -110,7 +110,7 @@ impl Replica {
         join_all(failures).await.into_iter().flatten().collect()
     }
 
-    /// Returns the progress of replication, if Raft has this member as its leader.
+    /// Returns the replication progress, or `None` if this member is not the Raft leader.
     pub fn leader_progress(&self) -> Option<LeaderProgress> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,17 +1,16 @@
-//! Whether this member still leads: a majority of the voters says so, each from Raft's own state.
+//! The read index check: confirms with a majority of the voters that this member is still the leader.
 //!
 //! ```text
 //!   leader                                   voters
-//!     index to apply = what is committed, or the first entry of its own term
-//!     "have you a vote above mine?" ────────▶ Raft's vote, as it is when the question comes
-//!     a majority has none ◀────────────────── so nobody else had committed anything before the question
+//!     read index = the commit index, or the first entry of its own term
+//!     "do you have a higher vote?" ─────────▶ compare with Raft's current vote
+//!     a majority has none ◀────────────────── so no newer leader had committed before the request
 //! ```
-//! openraft has such a confirmation too; docs/decisions/0021-confirmed-reads.md tells why it is not enough. Members
-//! of release 0.1.0 do not know the question. Where it takes them to make a majority, the leader commits an empty
-//! entry instead: nobody but a leader can.
+//! docs/decisions/0021-confirmed-reads.md explains why openraft's own check is not sufficient. Release 0.1.0
+//! does not support this request. If such members are needed for a majority, the leader commits an empty
+//! entry instead, which only a leader can do.
 //!
-//! Each voter has one task, and so at most one question under way: one that answers slowly is asked next for
-//! the newest round only.
+//! One task per voter keeps at most one request in flight. A slow voter skips to the newest round.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,17 +29,17 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::PeerError;
 
-/// How long a voter may take to answer.
+/// The timeout of one request to a voter.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a majority may take to answer before an entry is committed instead, if some voters do not know the
-/// question.
+/// If some voters do not support the request, how long to wait for a majority of the rest before committing
+/// an empty entry instead.
 const SOME_DO_NOT_KNOW: Duration = Duration::from_millis(100);
-/// Pause before a voter is asked again that could not be reached.
+/// The pause before retrying an unreachable voter.
 const RETRY: Duration = Duration::from_millis(50);
-/// Answers that wait for the round to read them; there is at most one a voter.
+/// The capacity of the response channel. It holds at most one response per voter.
 const ANSWERS_MAX: usize = 64;
 
-/// Asks the voters, round after round.
+/// Runs rounds of leadership checks against the voters.
 #[derive(Debug)]
 pub(super) struct Confirmation {
     inner: Arc<Inner>,
@@ -61,16 +60,16 @@ struct Question {
 struct Answer {
     round: u64,
     voter: u64,
-    /// `None`: it did not answer.
+    /// `None` if the voter did not respond.
     agrees: Option<bool>,
 }
 
-/// What a leader holds for true until a majority has been asked.
+/// The leader's vote and read index, which a majority has yet to confirm.
 #[derive(Clone, Debug)]
 struct Claim {
     vote: Vote,
     index: u64,
-    /// One set of voters, or both during a change of members.
+    /// One set of voters, or two during a membership change.
     voters: Vec<BTreeSet<u64>>,
 }
 
@@ -82,7 +81,8 @@ impl Claim {
         }
         let term = vote.leader_id().to_committed();
         let committed = state.cluster_committed().filter(|log_id| *log_id.committed_leader_id() == term);
-        // Before its first entry is committed, a leader does not know what others have committed before it.
+        // Until it has committed an entry of its own term, a leader does not know what earlier leaders
+        // committed.
         let index = committed.or(state.log_ids.last())?.index();
         Some(Claim { vote, index, voters: state.membership_state.effective().get_joint_config().clone() })
     }
@@ -93,18 +93,18 @@ impl Claim {
 }
 
 impl Confirmation {
-    /// Has asked nobody yet.
+    /// Creates the checker. The tasks for the voters start with the first round.
     pub fn new(inner: Arc<Inner>) -> Confirmation {
         let (answer, answers) = mpsc::channel(ANSWERS_MAX);
         let questions = watch::Sender::new(None);
         Confirmation { inner, round: 0, questions, answers, answer, voters: BTreeMap::new() }
     }
 
-    /// The index to apply before answering a read that arrived before this call; `None` if this member does not
-    /// lead, or a majority does not say so.
+    /// Returns the index to apply before serving a read that arrived before this call. Returns `None` if this
+    /// member is not the leader or no majority confirms it.
     ///
     /// # Cancel safety
-    /// The next round takes nothing over from one that was dropped.
+    /// Cancel safe: the next round ignores responses to a cancelled one.
     pub async fn round(&mut self) -> Option<u64> {
         let member = self.inner.member.0;
         let claim = self.inner.raft.with_raft_state(move |state| Claim::of(state, member)).await.ok()??;
@@ -127,7 +127,7 @@ impl Confirmation {
         Some(committed.log_id().index())
     }
 
-    /// Asks those who know the question, until a majority agrees or cannot any more.
+    /// Queries the voters that support the request, until a majority agrees or no longer can.
     async fn majority_agrees(&mut self, claim: &Claim, knowing: BTreeSet<u64>) -> bool {
         self.ask(&knowing, claim.vote);
         let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), knowing);
@@ -158,21 +158,21 @@ impl Confirmation {
     }
 }
 
-/// Asks one voter the newest question whenever it has answered the one before.
+/// Sends the newest request to one voter whenever the previous one has completed.
 async fn ask(
     inner: Arc<Inner>,
     voter: u64,
     mut questions: watch::Receiver<Option<Question>>,
     answers: mpsc::Sender<Answer>,
 ) {
-    // The question that it was made for may be there already.
+    // The request for which this task was spawned may already have been published.
     questions.mark_changed();
     while questions.changed().await.is_ok() {
         let Some(Question { round, vote }) = *questions.borrow_and_update() else { continue };
         let agrees = match inner.ask_member(voter, &PeerRequest::Confirm(vote), PATIENCE).await {
             Ok(PeerResponse::Confirmed(agrees)) => Some(agrees),
             Err(PeerError::Refused(why)) if why.starts_with(MALFORMED) => {
-                // It went back to release 0.1.0.
+                // The voter was downgraded to release 0.1.0.
                 inner.acquaintances.forget_greeting(voter);
                 None
             }
@@ -188,7 +188,7 @@ async fn ask(
 }
 
 impl Inner {
-    /// Whether this member has no vote above a leader's.
+    /// Returns whether this member has no vote higher than the leader's `vote`.
     pub(super) async fn confirms(&self, vote: Vote) -> Result<bool, Fatal<TypeConfig>> {
         self.raft.with_raft_state(move |state| *state.vote_ref() <= vote).await
     }

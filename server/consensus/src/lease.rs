@@ -1,11 +1,11 @@
-//! A leader's lease, as a follower counts it: from the last word that renewed it.
+//! The leader's lease as a follower measures it: from the last message that renewed it.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// See the file's comment.
+/// A period of fixed length that restarts on each renewal.
 #[derive(Debug)]
 pub(super) struct Lease {
     length: Duration,
@@ -13,32 +13,32 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// One of this length, which nobody has yet.
+    /// Creates a lease of the given length that is not yet held.
     pub(super) fn new(length: Duration) -> Lease {
         Lease { length, renewed: Mutex::new(None) }
     }
 
-    /// How long it lasts.
+    /// Returns how long the lease lasts after a renewal.
     pub(super) fn length(&self) -> Duration {
         self.length
     }
 
-    /// Begins it again now.
+    /// Restarts the lease from now.
     pub(super) fn renew(&self) {
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    /// Ends it now.
+    /// Ends the lease immediately.
     pub(super) fn revoke(&self) {
         *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Returns whether it has been renewed and has not ended.
+    /// Returns whether the lease is held and has not expired.
     pub(super) fn is_valid(&self) -> bool {
         self.end().is_some_and(|end| end > Instant::now())
     }
 
-    /// When it ends if nothing renews it; `None` if nothing ever did.
+    /// Returns when the lease expires, or `None` if it was never renewed or has been revoked.
     pub(super) fn end(&self) -> Option<Instant> {
         let renewed = *self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
         renewed.map(|renewed| renewed + self.length)

@@ -97,55 +97,56 @@ use quorate_storage::log_store::LogReader;
 use quorate_storage::types::{EntryPayload, TypeConfig};
 use quorate_transport::peer::{PeerError, PeerTransport, StreamKind, StreamProgress};
 
-/// A member that has not answered its leader for so long does not follow it.
+/// A member that has not responded to the leader for this long does not count as following it.
 const FOLLOWS: Duration = Duration::from_secs(2);
-/// What of this room's engine belongs in a member's log: what stops it. It would tell of a member that does not answer
-/// several times a second, and complain of every orderly stop; [`quorate_runtime::log_throttle`] tells of lasting states.
+/// The log filter for openraft: only fatal errors. Otherwise it would log an unreachable member several times
+/// per second, and an error on every clean shutdown. [`quorate_runtime::log_throttle`] reports persistent
+/// conditions instead.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
 
-/// Raft, with our types.
+/// openraft's `Raft` with Quorate's types.
 pub type QuorateRaft = openraft::Raft<TypeConfig, StateMachine>;
 
-/// How long a leader may take to answer heartbeats.
+/// How long the leader may take to confirm session heartbeats.
 const TOUCH_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a member may take to say how it is.
+/// The timeout of a status request to a peer.
 const STATUS_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a member may take to recompute its digest.
+/// How long a digest request waits for its mark to be applied.
 const DIGEST_PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long a checkpoint for a snapshot may take.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(60);
-/// How long a snapshot of a new cluster waits for the cluster's id.
+/// How long a snapshot of a new cluster waits for the cluster id to be stored in the state.
 const ID_PATIENCE: Duration = Duration::from_secs(5);
-/// Pause between looks at whether it is durable.
+/// The interval at which a snapshot request polls for a durable checkpoint.
 const SNAPSHOT_LOOK: Duration = Duration::from_millis(100);
 
-/// Who leads, as far as this member knows.
+/// The current leader and term, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The leader, if one is known.
     pub leader: Option<MemberId>,
-    /// The term it leads in.
+    /// The current term.
     pub term: u64,
 }
 
-/// Told which sessions are alive; only a leader is. An implementer records it and returns at once.
+/// Receives session heartbeats on the leader. Implementations must not block.
 pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
-    /// These sessions' members heard of them. Gives those that are being ended: their heartbeats may not
-    /// be answered, for the end may come whatever is heard now.
+    /// Records a heartbeat for each session. Returns the sessions that are already being expired: their
+    /// heartbeats must not be acknowledged, because the expiry may still commit.
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)>;
 
-    /// For how long nothing was heard of a session.
+    /// Returns the time since the session's last heartbeat.
     fn silence(&self, session: SessionId) -> Option<Duration>;
 }
 
-/// This member's part in the agreement. Cheap to clone.
+/// A handle to this member's Raft node and its background tasks. Cheap to clone.
 #[derive(Clone)]
 pub struct Replica {
     inner: Arc<Inner>,
 }
 
-/// Everything that the room's files share.
+/// The state that this crate's modules share.
 pub(crate) struct Inner {
     member: MemberId,
     cluster: u128,
@@ -163,16 +164,16 @@ pub(crate) struct Inner {
     lost: watch::Sender<u64>,
     births: BTreeMap<u64, Birth>,
     acquaintances: Arc<Acquaintances>,
-    /// What the log said of members' starts when this one started.
+    /// The latest boot of each member that was found in the unapplied log at startup.
     starts_in_log: BTreeMap<u64, Start>,
     starts_file: StartsFile,
-    /// By which members that found or join call the cluster.
+    /// The cluster id derived from the name alone, which bootstrapping and joining members use.
     name_id: u128,
-    /// Why this member must stop, once it must.
+    /// Set to the reason when this member must stop.
     fatal: watch::Sender<Option<String>>,
-    /// How much room this member's machine has left.
+    /// Whether this machine is low on disk space or memory.
     room_left: watch::Sender<Room>,
-    /// Why nothing can be written now, as far as this member knows.
+    /// Why the leader currently rejects all writes, if it does.
     refusal: watch::Sender<Option<String>>,
     clock: Arc<ClusterClock>,
     link_lags: LinkLags,
@@ -181,50 +182,51 @@ pub(crate) struct Inner {
     timeouts: Timeouts,
     serving: ServingState,
     suspension: Arc<Suspension>,
-    /// Valid while an incomplete append keeps arriving. On a slow link it delays the heartbeats, but proves as well
-    /// as they do that the leader is alive. So this member neither campaigns nor grants pre-votes meanwhile.
+    /// Valid while an incomplete append keeps arriving. On a slow link such an append delays heartbeats, but
+    /// equally shows that the leader is alive. So this member neither campaigns nor grants pre-votes
+    /// meanwhile.
     append_arriving: lease::Lease,
-    /// For how long the write to the log that is in progress has not completed.
+    /// How long the current log write has been stalled.
     disk_stall: watch::Sender<Duration>,
 }
 
-/// What a replica is wired from.
+/// The components from which a [`Replica`] is built.
 pub struct Wiring {
-    /// This member.
+    /// This member's id.
     pub member: MemberId,
     /// The cluster's id.
     pub cluster: u128,
-    /// Raft, started.
+    /// The running Raft node.
     pub raft: QuorateRaft,
     /// Carries messages to peers.
     pub transport: Arc<dyn PeerTransport>,
-    /// Told which sessions are alive.
+    /// Receives session heartbeats.
     pub touches: Arc<dyn SessionTouches>,
-    /// The next room.
+    /// The local state to which committed entries are applied.
     pub local: Arc<LocalState>,
     /// The durable checkpoint.
     pub snapshots: Arc<Snapshots>,
-    /// The founders' births.
+    /// The incarnation ids of the initial members.
     pub births: BTreeMap<u64, Birth>,
-    /// The cluster's id by its name alone.
+    /// The cluster id derived from the name alone.
     pub name_id: u128,
-    /// This member and its peers.
+    /// The peer table.
     pub acquaintances: Arc<Acquaintances>,
-    /// What the log says of members' starts above what had applied.
+    /// The latest boot of each member that is recorded in the unapplied log.
     pub starts_in_log: BTreeMap<u64, Start>,
-    /// This member's count of its starts.
+    /// The file with this member's boot counter.
     pub starts_file: StartsFile,
     /// A reader of Raft's log.
     pub log: LogReader,
     /// Shared with Raft's network.
     pub suspension: Arc<Suspension>,
-    /// How long followers honour a silent leader.
+    /// The length of the leader lease.
     pub lease: Duration,
-    /// From one of a leader's heartbeats to the next.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
     /// Clock and randomness.
     pub environment: Environment,
-    /// The member's meters.
+    /// The member's metrics.
     pub metrics: Metrics,
 }
 
@@ -241,7 +243,7 @@ impl fmt::Debug for Inner {
 }
 
 impl Replica {
-    /// Wires the room and starts its tasks, which end with the guards.
+    /// Builds the replica and spawns its background tasks. Dropping the guards stops them.
     pub fn start(wiring: Wiring) -> (Replica, Vec<TaskGuard>) {
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let (queue, queued) = proposal_queue(wiring.local.tenants());
@@ -304,58 +306,58 @@ impl Replica {
             TaskGuard::spawn("proposer", proposer.run()),
             TaskGuard::spawn("read barrier", read_barrier::run(inner.clone(), leadership)),
             TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), asked)),
-            TaskGuard::spawn("succession", fast_failover::run(inner.clone())),
-            TaskGuard::spawn("pacemaker", raft_ticker::run(inner.clone())),
+            TaskGuard::spawn("fast failover", fast_failover::run(inner.clone())),
+            TaskGuard::spawn("raft ticker", raft_ticker::run(inner.clone())),
             TaskGuard::spawn("serving state", serving::run(inner.clone())),
             TaskGuard::spawn("watchdog", watchdog::run(inner.clone())),
             TaskGuard::spawn("disk monitor", watchdog::monitor_disk(inner.clone(), wiring.log)),
             TaskGuard::spawn("checkpoints", snapshots::run_checkpoints(inner.clone())),
-            TaskGuard::spawn("acquaintances", peer_table::run(inner.clone())),
-            TaskGuard::spawn("starts", peer_table::count_start(inner.clone())),
+            TaskGuard::spawn("handshakes", peer_table::run(inner.clone())),
+            TaskGuard::spawn("boot counter", peer_table::count_start(inner.clone())),
         ];
         (Replica { inner }, tasks)
     }
 
-    /// Returns the beat that this member's periodic tasks share.
+    /// Returns the ticker that this member's periodic tasks share.
     pub fn beat(&self) -> Beat {
         self.inner.beat
     }
 
-    /// Greets all other members, once. A member serves after that.
+    /// Attempts one handshake with every peer. Call this before serving clients.
     ///
     /// # Errors
-    /// It must not take part; says why, and what to do.
+    /// This member must not take part in the cluster.
     pub async fn greet_everybody(&self) -> Result<(), FoundingError> {
         self.inner.greet_everybody().await
     }
 
-    /// Which rules each member can follow, in id order.
+    /// Returns the newest cluster version that each member supports, in id order.
     pub async fn rules_of_members(&self) -> Vec<MemberRules> {
         let greetings = self.inner.greetings().await.into_iter();
         greetings.map(|(member, answer)| MemberRules::new(MemberId(member), answer)).collect()
     }
 
-    /// Whether the cluster has an id of its own, or is known by its name alone.
+    /// Returns whether the cluster has a unique id, rather than one derived from its name alone.
     pub fn has_own_id(&self) -> bool {
         self.inner.cluster != self.inner.name_id
     }
 
-    /// Answers peers; goes behind the peer port.
+    /// Returns the handler for requests on the peer port.
     pub fn peer_service(&self) -> PeerService {
         PeerService { inner: self.inner.clone() }
     }
 
-    /// The cluster's time, as far as this member knows.
+    /// Returns this member's estimate of the current cluster time.
     pub fn time(&self) -> Timestamp {
         self.inner.clock.time(&self.inner.voters())
     }
 
-    /// How many milliseconds each member's wall clock is ahead of the cluster's time, of those that are known.
+    /// Returns how far each known member's wall clock is ahead of cluster time, in milliseconds.
     pub fn clocks_ahead(&self) -> BTreeMap<u64, i64> {
         self.inner.clock.ahead(self.inner.member.0, &self.inner.voters())
     }
 
-    /// Whether a member of this id answers at a peer address, in the cluster or waiting to be added.
+    /// Returns whether `member` responds at a peer address. It need not have been added to the cluster yet.
     pub async fn is_at(&self, member: u64, address: &str) -> bool {
         let envelope = self.inner.envelope(member);
         let greeting = handshake::of(self.inner.member.0);
@@ -366,38 +368,38 @@ impl Replica {
         })
     }
 
-    /// Where ZooKeeper's clients connect to each member of which it is known.
+    /// Returns each member's ZooKeeper client address, where known.
     pub fn zookeeper_doors(&self) -> BTreeMap<u64, String> {
         self.inner.acquaintances.zookeeper_doors()
     }
 
-    /// The cluster's id.
+    /// Returns the cluster id.
     pub fn cluster(&self) -> u128 {
         self.inner.cluster
     }
 
-    /// Follows who leads.
+    /// Subscribes to leader changes.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
     }
 
-    /// Follows the count of times that proposed commands may have been lost.
+    /// Subscribes to a counter that increases whenever proposed commands may have been lost.
     pub fn lost(&self) -> watch::Receiver<u64> {
         self.inner.lost.subscribe()
     }
 
-    /// Queues commands that belong together, waiting for room.
+    /// Queues a group of commands in order, waiting while the queue is full.
     pub async fn propose(&self, group: Group) -> Result<(), Error> {
         self.inner.queue.push(group).await
     }
 
-    /// Queues one command if there is room now; `Overloaded` otherwise.
+    /// Queues one command, or fails with `Overloaded` if the queue is full.
     pub fn try_propose(&self, command: Bytes) -> Result<(), Error> {
         self.inner.queue.try_push(vec![command])
     }
 
-    /// Queues one command that this member judged as the leader of `term`; it is dropped, here, if that is
-    /// no longer so when its turn comes. `Overloaded` if there is no room.
+    /// Queues a leader-only command, fenced by `term`: it is dropped unless this member still leads in that
+    /// term when it is dequeued. Fails with `Overloaded` if the queue is full.
     pub fn try_propose_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
         self.inner.queue.try_push_as_leader(term, command)
     }
@@ -413,7 +415,7 @@ impl Replica {
             || leader.is_some_and(|leader| inner.stream_progress(leader.0, StreamKind::Propose).in_flight > 0)
     }
 
-    /// Groups waiting to be proposed.
+    /// Returns the number of command groups waiting to be proposed.
     pub fn proposal_queue_depth(&self) -> usize {
         self.inner.queue.depth()
     }
@@ -426,31 +428,31 @@ impl Replica {
         self.inner.read_barrier().await
     }
 
-    /// Tells the leader that these sessions are alive; returns once it has completed a quorum round after
-    /// that. What the leader knew then has applied here once this member reaches the index returned: a
-    /// session that is still attached then, and not among those being ended, is alive.
+    /// Sends session heartbeats to the leader, and returns once the leader has then confirmed its leadership
+    /// with a quorum. A session is alive if it is not listed as ending, and is still attached after this
+    /// member has applied the returned index.
     ///
     /// # Errors
-    /// `Unavailable`: no leader or no quorum, or another leader meanwhile; ask again.
+    /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.
     pub async fn touch(&self, sessions: Vec<(SessionId, AttachEpoch)>) -> Result<Touched, Error> {
         let mut leadership = self.inner.leadership.clone();
         let leader = leadership.borrow_and_update().leader;
         tokio::select! {
             biased;
-            // One that no longer leads may never answer.
+            // A deposed leader may never respond.
             Ok(()) = leadership.changed() => {
-                Err(Error::new(ErrorKind::Unavailable, "the leader changed meanwhile; ask again"))
+                Err(Error::new(ErrorKind::Unavailable, "the leader changed during the request; retry"))
             }
             touched = self.inner.touch_at(leader, sessions) => touched,
         }
     }
 
-    /// This member's own view.
+    /// Returns this member's status.
     pub fn own_status(&self) -> MemberStatus {
         self.inner.own_status()
     }
 
-    /// Every member's digest at a mark, in id order; why there is none for those that don't answer.
+    /// Returns every member's digest at a mark, or the error from that member, in id order.
     pub async fn digests_at(
         &self,
         mark: u64,
@@ -464,7 +466,7 @@ impl Replica {
                 let request = PeerRequest::Digest { mark, recompute };
                 match self.inner.ask_member(member.id.0, &request, patience).await {
                     Ok(PeerResponse::Digest(digest, again)) => Ok((digest, again)),
-                    Ok(other) => Err(format!("unexpected answer {other:?}")),
+                    Ok(other) => Err(format!("unexpected response {other:?}")),
                     Err(error) => Err(error.to_string()),
                 }
             };
@@ -473,12 +475,12 @@ impl Replica {
         futures_util::future::join_all(asked).await
     }
 
-    /// What this member, if it leads, knows of its lag behind linked clusters.
+    /// Returns the replication lag behind linked clusters. Only the leader maintains it.
     pub fn link_lags(&self) -> &LinkLags {
         &self.inner.link_lags
     }
 
-    /// How far the leader is behind each linked cluster, in milliseconds. Nothing if it does not say.
+    /// Fetches the leader's lag behind each linked cluster, in milliseconds. Returns an empty map on failure.
     pub async fn ask_link_lags(&self) -> BTreeMap<String, u64> {
         let Some(MemberId(leader)) = self.inner.leadership.borrow().leader else { return BTreeMap::new() };
         if leader == self.inner.member.0 {
@@ -490,13 +492,14 @@ impl Replica {
         }
     }
 
-    /// How far each follower's log matches, as far as this member, if it leads, knows.
+    /// Returns each follower's matched log index. Empty unless this member is the leader.
     pub fn matched_indexes(&self) -> BTreeMap<MemberId, u64> {
         let matched = self.inner.matched().into_iter();
         matched.filter_map(|(id, index)| Some((MemberId(id), index?))).collect()
     }
 
-    /// The members that have answered this one lately, if it leads, and have almost all of its log.
+    /// Returns the followers that have responded recently and are nearly caught up. Empty unless this member
+    /// is the leader.
     pub fn following(&self) -> BTreeSet<MemberId> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -512,7 +515,7 @@ impl Replica {
         near.map(|(id, _)| MemberId(*id)).filter(|id| *id != self.inner.member).collect()
     }
 
-    /// The voter, other than the leader, that is furthest ahead.
+    /// Returns the voter with the highest last log index, excluding the leader.
     pub async fn furthest_follower(&self) -> Result<MemberId, Error> {
         let leader = self.inner.leadership.borrow().leader;
         let mut best: Option<(u64, MemberId)> = None;
@@ -533,17 +536,17 @@ impl Replica {
             }
         }
         best.map(|(_, member)| member)
-            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "no other voter answers"))
+            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "no other voter responds"))
     }
 
-    /// The last committed index that this member knows of.
+    /// Returns the highest committed index that this member knows of.
     pub fn committed_index(&self) -> u64 {
         let metrics = self.inner.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         metrics.local_committed.as_ref().map_or(0, |log_id| log_id.index())
     }
 
-    /// A consistent copy of everything applied here by now, as a snapshot file.
+    /// Exports a snapshot file that includes everything applied on this member so far.
     ///
     /// # Errors
     /// `Unavailable` if no checkpoint became durable in time.
@@ -554,7 +557,10 @@ impl Replica {
         let deadline = Instant::now() + SNAPSHOT_PATIENCE;
         while self.inner.snapshots.durable_index() < applied {
             if Instant::now() >= deadline {
-                return Err(unavailable(format!("no checkpoint within {} s", SNAPSHOT_PATIENCE.as_secs())));
+                return Err(unavailable(format!(
+                    "no checkpoint completed within {} s",
+                    SNAPSHOT_PATIENCE.as_secs()
+                )));
             }
             self.inner.raft.trigger().snapshot().await.map_err(|fatal| unavailable(fatal.to_string()))?;
             tokio::time::sleep(SNAPSHOT_LOOK).await;
@@ -562,10 +568,11 @@ impl Replica {
         self.inner.snapshots.export().await.map_err(unavailable)
     }
 
-    /// What the log's entries from `first` on carry, up to `last` or as much as one message takes; and up to where that is.
+    /// Returns the payloads of log entries `first..=last`, limited to the size of one message, and the last
+    /// index covered.
     ///
     /// # Errors
-    /// `WatchGap` if the log begins later.
+    /// `WatchGap` if entry `first` has been purged.
     pub fn log_entries(&self, first: u64, last: u64) -> Result<(Vec<(u64, Bytes)>, u64), Error> {
         let entries = self.inner.snapshots.entries(first, last)?;
         let through = entries.last().map_or(last, |entry| entry.log_id.index);
@@ -576,8 +583,8 @@ impl Replica {
         Ok((commands.collect(), through))
     }
 
-    /// Gives a new cluster a moment to write its id into the state: whoever is restored from the snapshot must know
-    /// where it came from.
+    /// Waits briefly for a new cluster to store its id in the state, so that a cluster restored from the
+    /// snapshot knows its origin.
     async fn wait_for_id(&self) {
         let mut progress = self.inner.local.progress();
         let is_there = || self.inner.local.with_state(|state| state.cluster().id != 0);
@@ -586,7 +593,7 @@ impl Replica {
         }
     }
 
-    /// Tells members whose digest at a mark is not the majority's to stop.
+    /// Orders `members` to stop if their digest at `mark` differs from the majority's.
     pub async fn stop_different(&self, mark: u64, majority: u128, members: &[MemberId]) {
         for member in members {
             if *member == self.inner.member {
@@ -595,25 +602,27 @@ impl Replica {
             }
             let request = PeerRequest::Differs { mark, majority };
             if let Err(error) = self.inner.ask_member(member.0, &request, STATUS_PATIENCE).await {
-                tracing::error!(%member, %error, "a member's state differs from the majority's, and it cannot be told");
+                tracing::error!(%member, %error, "a member's state differs from the majority's, but the request to stop it failed");
             }
         }
     }
 
-    /// Why nothing can be written now, if the leader has said so.
+    /// Returns why the leader currently rejects all writes, if it does.
     pub fn refusal(&self) -> Option<String> {
         self.inner.refusal.borrow().clone()
     }
 
-    /// What is wrong with this member, for its operator.
+    /// Returns descriptions of this member's current problems, for the operator.
     pub fn problems(&self) -> Vec<String> {
         let room = match *self.inner.room_left.borrow() {
             Room::Enough => None,
-            Room::LittleMemory => Some("next to no memory is left; delete data, or give it more"),
-            Room::LittleDisk => Some("free disk space is below the reserve (disk_reserve_mb); make room"),
-            Room::NoDisk => {
-                Some("free disk space is below a quarter of the reserve (disk_reserve_mb); make room")
+            Room::LittleMemory => Some("memory is almost exhausted; delete data or add memory"),
+            Room::LittleDisk => {
+                Some("free disk space is below the reserve (disk_reserve_mb); free up disk space")
             }
+            Room::NoDisk => Some(
+                "free disk space is below a quarter of the reserve (disk_reserve_mb); free up disk space",
+            ),
         };
         let disk = self.disk_stalled_for().map(|duration| {
             format!("this member's disk has not completed a write for {} s", duration.as_secs())
@@ -624,7 +633,8 @@ impl Replica {
         room.map(str::to_owned).into_iter().chain(self.refusal()).chain(disk).chain(suspended).collect()
     }
 
-    /// How much disk there is from now on: what this member refuses to propose while it leads.
+    /// Sets the remaining disk and memory capacity, which determines the writes that this member rejects as
+    /// leader.
     pub fn set_room(&self, room: Room) {
         self.inner.room_left.send_if_modified(|known| std::mem::replace(known, room) != room);
     }
@@ -645,8 +655,8 @@ impl Replica {
     }
 
     async fn raft_failed(&self) -> String {
-        // Only the full metrics have the reason, but they change with every entry. openraft writes it there before it
-        // closes both (`RaftCore::main`).
+        // Only the full metrics contain the error, but they change with every entry, so wait on the server
+        // metrics. openraft stores the error before it closes both channels (`RaftCore::main`).
         let mut rare = self.inner.raft.server_metrics();
         while rare.changed().await.is_ok() {}
         let metrics = self.inner.raft.metrics();
@@ -654,7 +664,7 @@ impl Replica {
         fatal.unwrap_or_else(|| "raft has stopped".into())
     }
 
-    /// Hands the leadership to another voter, if this member has it and somebody can take it.
+    /// If this member is the leader, transfers leadership to the most up-to-date reachable voter.
     pub async fn hand_over(&self) {
         if self.inner.leadership.borrow().leader != Some(self.inner.member) {
             return;
@@ -663,7 +673,7 @@ impl Replica {
         if let Some(to) = best {
             let change = membership::MembershipChange::Transfer { to };
             if let Err(error) = self.inner.change_membership_here(change, Healthy::Stays).await {
-                tracing::warn!(%error, to, "leadership could not be handed over; an election follows");
+                tracing::warn!(%error, to, "leadership transfer failed; the remaining members will hold an election");
             }
         }
     }
@@ -677,8 +687,7 @@ impl Replica {
 }
 
 impl Inner {
-    /// How far each other member's log matches, where that is known; empty where this member does not
-    /// lead.
+    /// Returns each member's matched log index, where known. Empty unless this member is the leader.
     fn matched(&self) -> BTreeMap<u64, Option<u64>> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -723,7 +732,8 @@ impl Inner {
             None => Err(Error::new(ErrorKind::Unavailable, "no leader")),
             Some(leader) if leader == self.member => {
                 let touched = tokio::time::timeout(TOUCH_PATIENCE, self.touch_here(&sessions)).await;
-                touched.map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum answered; ask again"))?
+                touched
+                    .map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum responded in time; retry"))?
             }
             Some(MemberId(leader)) => self
                 .ask_member(leader, &PeerRequest::Touch(sessions), TOUCH_PATIENCE)
@@ -731,27 +741,29 @@ impl Inner {
                 .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
                 .and_then(|answer| match answer {
                     PeerResponse::Touched(touched) => Ok(touched),
-                    other => Err(Error::new(ErrorKind::Unavailable, format!("unexpected answer {other:?}"))),
+                    other => {
+                        Err(Error::new(ErrorKind::Unavailable, format!("unexpected response {other:?}")))
+                    }
                 }),
         }
     }
 
-    /// Tells what judges the sessions here that these are alive, and shows that this member still leads.
+    /// Records session heartbeats on the leader, then confirms its leadership with a quorum.
     async fn touch_here(&self, sessions: &[(SessionId, AttachEpoch)]) -> Result<Touched, Error> {
         let unavailable = |why| Error::new(ErrorKind::Unavailable, why);
         let leading = *self.leadership.borrow();
         if leading.leader != Some(self.member) {
-            return Err(unavailable("this member does not lead"));
+            return Err(unavailable("this member is not the leader"));
         }
         let ending = self.touches.touch(sessions);
         if is_broken(Break::HeartbeatWithoutQuorum) {
             return Ok(Touched::default());
         }
-        // The touch counts only if we still lead *after* it: one more quorum round.
+        // The heartbeats count only if this member is still the leader *after* recording them.
         let index = self.barrier.index().await?;
-        // A round that another leader has confirmed says nothing of a touch that it never heard.
+        // If another leader confirmed the round, that leader has not seen these heartbeats.
         if *self.leadership.borrow() != leading {
-            return Err(unavailable("the leader changed meanwhile; ask again"));
+            return Err(unavailable("the leader changed during the request; retry"));
         }
         Ok(Touched { index, ending })
     }
@@ -760,7 +772,7 @@ impl Inner {
         Envelope { cluster: self.cluster, from: self.member.0, to }
     }
 
-    /// Asks another member by id.
+    /// Sends a request to a member by id and returns the response.
     async fn ask_member(
         &self,
         member: u64,
@@ -804,8 +816,8 @@ impl Inner {
 }
 
 impl Inner {
-    /// This member's digest at a mark; recomputed, it is what all records give *now*, corrected by
-    /// what has changed since the mark.
+    /// Returns this member's digest at a mark. With `recompute`, also returns a digest computed from all
+    /// current records and adjusted for the changes since the mark.
     async fn digest_at(&self, mark: u64, recompute: bool) -> Result<(u128, Option<u128>), String> {
         let mut progress = self.local.progress();
         let applied = progress.wait_for(|_| self.local.digest_at_mark(mark).is_some());
@@ -814,7 +826,9 @@ impl Inner {
             Ok(Err(_)) | Err(_) => None,
         };
         let Some(digest) = digest else {
-            return Err("has not applied the mark (it lags, or installed a snapshot since); ask again".into());
+            return Err(
+                "has not applied the digest mark (it lags, or has since installed a snapshot); retry".into(),
+            );
         };
         let again = recompute.then(|| {
             self.local.with_state(|state| {
@@ -836,7 +850,7 @@ impl Inner {
         }
     }
 
-    /// What this member tells one that founds or joins.
+    /// Builds the response to a bootstrapping or joining member's `Hello`.
     fn hello(&self) -> Hello {
         let stored = self.membership();
         let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
@@ -845,14 +859,14 @@ impl Inner {
     }
 }
 
-/// Which rules a member can follow.
+/// A member's release and the newest cluster version that it supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberRules {
-    /// The member.
+    /// The member's id.
     pub member: MemberId,
-    /// The release that it runs; empty if it does not answer.
+    /// The member's release; empty if it is unreachable.
     pub release: String,
-    /// The newest rules that it knows; `None` if it does not answer.
+    /// The newest cluster version that the member supports; `None` if it is unreachable.
     pub newest: Option<Rules>,
 }
 
@@ -870,13 +884,13 @@ impl MemberRules {
 /// One member's digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberDigest {
-    /// As maintained, at the mark.
+    /// The incrementally maintained digest at the mark.
     pub digest: u128,
-    /// Equal to `digest` exactly if the records give what is maintained.
+    /// The digest recomputed from all records. It differs from `digest` if the state is corrupt.
     pub recomputed: Option<u128>,
 }
 
-/// Turns Raft's metrics into our own words.
+/// Publishes leader changes from openraft's metrics as [`Leadership`] values.
 async fn follow_leadership(raft: QuorateRaft, sender: watch::Sender<Leadership>) {
     let mut metrics = raft.server_metrics();
     loop {

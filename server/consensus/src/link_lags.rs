@@ -1,27 +1,28 @@
-//! How far a leader is behind each linked cluster. Only it knows: said through the log, this would cost a write each second.
+//! The replication lag behind each linked cluster. Only the leader tracks it: replicating it would cost a
+//! write per second.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use tokio::time::Instant;
 
-/// See the file's comment.
+/// For each link, the time up to which its exports have been imported.
 #[derive(Debug, Default)]
 pub struct LinkLags(Mutex<BTreeMap<String, Instant>>);
 
 impl LinkLags {
-    /// What a linked cluster exported at this moment stands here.
+    /// Records that everything `link` had exported at `moment` has been imported.
     pub fn reached(&self, link: &str, moment: Instant) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(link.to_owned(), moment);
     }
 
-    /// Forgets all other links.
+    /// Removes all links except `links`.
     pub fn keep(&self, links: &[&str]) {
         let mut moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         moments.retain(|link, _| links.contains(&link.as_str()));
     }
 
-    /// By link, in milliseconds.
+    /// Returns the current lag of each link, in milliseconds.
     pub fn now(&self) -> BTreeMap<String, u64> {
         let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lag = |moment: &Instant| u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX);

@@ -1,11 +1,10 @@
-//! Holds on the log: what a peer needs next that is being sent a snapshot, or has just got one.
+//! Log retention for peers that are receiving a snapshot or catching up after one.
 //!
-//! The log is purged behind each checkpoint. Where those follow each other faster than a snapshot
-//! travels and is installed, its receiver would find the entries behind it gone, and need the next
-//! snapshot, and so on for ever. So the log is kept from the snapshot on until the receiver has
-//! caught up; but for a bounded time, for it may never, and for a bounded growth, for a log that is
-//! kept for one member must not fill the disk of another. When to purge is
-//! [`snapshots`](crate::snapshots)' business.
+//! The log is purged after each checkpoint. If checkpoints come faster than a snapshot is transferred and
+//! installed, the receiver would find the following entries purged and need another snapshot, indefinitely.
+//! So a *hold* retains the log from the snapshot's index until the receiver has caught up. A hold is limited
+//! in time, because the receiver may never catch up, and in size, so that it cannot fill the leader's disk.
+//! [`snapshots`](crate::snapshots) decides when to purge.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,13 +12,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The longest that the log is kept for one sending: a peer that stands still in the midst of it has
-/// to begin anew.
+/// The maximum time that the log is retained during one transfer. A peer that stalls for longer needs a new
+/// snapshot.
 const SENDING_MAX: Duration = Duration::from_secs(600);
-/// How long a peer may take to install what has arrived, and to catch up.
+/// How long a peer may take to install a received snapshot and catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
-/// Who is held for, from which log index on.
+/// The log index from which entries are retained for each peer.
 #[derive(Debug)]
 pub struct LogHolds {
     holds: Mutex<Holds>,
@@ -34,27 +33,28 @@ struct Holds {
 
 #[derive(Debug)]
 struct Hold {
-    /// Which sending began it.
+    /// The number of the transfer that created this hold.
     sending: u64,
     index: u64,
-    /// Bytes that had been appended to the log when it began.
+    /// The total bytes appended to the log when the hold was created.
     appended: u64,
     has_arrived: bool,
     until: Instant,
 }
 
-/// The log, and its readers, when it is to be purged.
+/// The state of the log and of replication at the time of a purge.
 #[derive(Clone, Copy, Debug)]
 pub struct Log<'a> {
-    /// Up to here it could be purged.
+    /// The index up to which the log could be purged without holds.
     pub purgeable: u64,
-    /// Bytes that were ever appended to it.
+    /// The total bytes ever appended to the log.
     pub appended: u64,
-    /// How far the peers of this member are known to have it; none that is no member any more.
+    /// Each peer's matched index, if known. Removed members are absent.
     pub matched: &'a BTreeMap<u64, Option<u64>>,
 }
 
-/// A snapshot on its way; dropping it ends its hold. A newer one to the same peer takes the hold over.
+/// A snapshot transfer in progress. Dropping it releases its hold. A newer transfer to the same peer takes
+/// over the hold.
 #[derive(Debug)]
 #[must_use = "dropping it ends the hold"]
 pub struct Sending {
@@ -64,12 +64,13 @@ pub struct Sending {
 }
 
 impl LogHolds {
-    /// None yet. For nobody the log is kept once it has grown by more bytes than `growth_max`.
+    /// Creates an empty set of holds. A hold is released once the log has grown by more than `growth_max`
+    /// bytes.
     pub fn new(growth_max: u64) -> LogHolds {
         LogHolds { holds: Mutex::default(), growth_max }
     }
 
-    /// A snapshot that stands at `index` is being sent to this peer; so many bytes have been appended
+    /// Creates a hold for sending the snapshot at `index` to `peer`. `appended` is the total bytes appended
     /// to the log so far.
     pub fn begin(self: &Arc<Self>, peer: u64, index: u64, appended: u64) -> Sending {
         let mut holds = self.lock();
@@ -80,7 +81,7 @@ impl LogHolds {
         Sending { holds: self.clone(), peer, number }
     }
 
-    /// Up to where the log may be purged.
+    /// Releases finished or expired holds, and returns the index up to which the log may be purged.
     pub fn limit(&self, log: Log<'_>) -> u64 {
         let now = Instant::now();
         let mut holds = self.lock();
@@ -94,7 +95,7 @@ impl LogHolds {
                 tracing::warn!(
                     peer,
                     grown_mb = grown >> 20,
-                    "the log kept for a member that installs a snapshot has grown too large and is purged: it will need a newer snapshot"
+                    "the log retained for a member that is installing a snapshot has grown too large and will be purged; the member will need a newer snapshot"
                 );
             }
             now < hold.until && !has_caught_up && grown <= self.growth_max
@@ -102,7 +103,7 @@ impl LogHolds {
         holds.by_peer.values().map(|hold| hold.index).fold(log.purgeable, u64::min)
     }
 
-    /// Ends all of them: the disk is full.
+    /// Releases all holds. Called when disk space is low.
     pub fn clear(&self) {
         self.lock().by_peer.clear();
     }
@@ -113,7 +114,7 @@ impl LogHolds {
 }
 
 impl Sending {
-    /// The snapshot has arrived whole.
+    /// Records that the peer has received the whole snapshot. The hold remains while it catches up.
     pub fn arrived(self) {
         if let Some(hold) = self.own(&mut self.holds.lock()) {
             hold.has_arrived = true;
@@ -141,7 +142,8 @@ mod tests {
 
     use super::*;
 
-    /// Of a log of one byte an entry; members 2 and 3 have so much of it.
+    /// Returns the purge limit for a log with one byte per entry. `matched` holds the indexes of members 2
+    /// and 3.
     fn limit(holds: &LogHolds, purgeable: u64, matched: [u64; 2]) -> u64 {
         limit_among(holds, purgeable, [(2, Some(matched[0])), (3, Some(matched[1]))])
     }
@@ -161,31 +163,31 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_log_is_kept_from_a_snapshot_on_until_its_receiver_has_caught_up() {
         let holds = holds();
-        assert_eq!(limit(&holds, 500, [900, 10]), 500, "nobody is sent anything");
+        assert_eq!(limit(&holds, 500, [900, 10]), 500, "no transfer is in progress");
         let sending = holds.begin(3, 600, 600);
-        assert_eq!(limit(&holds, 500, [900, 10]), 500, "below it");
+        assert_eq!(limit(&holds, 500, [900, 10]), 500, "the purge ends before the hold");
         assert_eq!(limit(&holds, 800, [900, 10]), 600);
         sending.arrived();
-        assert_eq!(limit(&holds, 900, [900, 10]), 600, "it installs");
-        assert_eq!(limit(&holds, 900, [900, 700]), 700, "it catches up");
+        assert_eq!(limit(&holds, 900, [900, 10]), 600, "the peer is installing the snapshot");
+        assert_eq!(limit(&holds, 900, [900, 700]), 700, "the peer is catching up");
         assert_eq!(limit(&holds, 900, [950, 900]), 900);
-        assert_eq!(limit(&holds, 990, [990, 950]), 990, "the hold is over");
+        assert_eq!(limit(&holds, 990, [990, 950]), 990, "the hold is released");
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_hold_ends_with_a_sending_that_fails_and_with_time() {
         let holds = holds();
         drop(holds.begin(3, 600, 600));
-        assert_eq!(limit(&holds, 800, [900, 10]), 800, "it failed");
+        assert_eq!(limit(&holds, 800, [900, 10]), 800, "the transfer failed");
         let sending = holds.begin(3, 600, 600);
         advance(SENDING_MAX).await;
-        assert_eq!(limit(&holds, 800, [900, 10]), 800, "it stands still");
+        assert_eq!(limit(&holds, 800, [900, 10]), 800, "the transfer stalled");
         drop(sending);
         holds.begin(3, 600, 600).arrived();
         advance(CATCH_UP_MAX - Duration::from_secs(1)).await;
         assert_eq!(limit(&holds, 800, [900, 10]), 600);
         advance(Duration::from_secs(1)).await;
-        assert_eq!(limit(&holds, 800, [900, 10]), 800, "it does not come");
+        assert_eq!(limit(&holds, 800, [900, 10]), 800, "the peer never caught up");
     }
 
     #[tokio::test(start_paused = true)]
@@ -193,12 +195,16 @@ mod tests {
         let holds = holds();
         let sending = holds.begin(3, 600, 600);
         assert_eq!(limit(&holds, 1600, [1600, 10]), 600);
-        assert_eq!(limit(&holds, 1601, [1601, 10]), 1601, "1,001 bytes");
-        assert_eq!(limit(&holds, 1602, [1602, 10]), 1602, "and not again for the same sending");
+        assert_eq!(limit(&holds, 1601, [1601, 10]), 1601, "the log grew by 1,001 bytes");
+        assert_eq!(limit(&holds, 1602, [1602, 10]), 1602, "the hold stays released");
         drop(sending);
         let sending = holds.begin(3, 1600, 1600);
-        assert_eq!(limit_among(&holds, 1800, [(2, Some(1800)), (3, None)]), 1600, "nothing is known yet");
-        assert_eq!(limit_among(&holds, 1800, [(2, Some(1800))]), 1800, "it was taken out");
+        assert_eq!(
+            limit_among(&holds, 1800, [(2, Some(1800)), (3, None)]),
+            1600,
+            "the matched index is unknown"
+        );
+        assert_eq!(limit_among(&holds, 1800, [(2, Some(1800))]), 1800, "the peer was removed");
         drop(sending);
         let sending = holds.begin(3, 1800, 1800);
         assert_eq!(limit(&holds, 1900, [1900, 10]), 1800);
@@ -213,10 +219,10 @@ mod tests {
         let (older, late) = (holds.begin(3, 500, 500), holds.begin(3, 550, 550));
         let newer = holds.begin(3, 600, 600);
         drop(older);
-        assert_eq!(limit(&holds, 800, [900, 10]), 600, "the newer one is on its way");
+        assert_eq!(limit(&holds, 800, [900, 10]), 600, "the newer transfer is in flight");
         late.arrived();
         advance(CATCH_UP_MAX).await;
-        assert_eq!(limit(&holds, 800, [900, 10]), 600, "it is still on its way");
+        assert_eq!(limit(&holds, 800, [900, 10]), 600, "the newer transfer is still in flight");
         drop(newer);
         assert_eq!(limit(&holds, 800, [900, 10]), 800);
     }

@@ -1,7 +1,7 @@
-//! Membership: adding, promoting, removing members and moving the leadership.
+//! Membership changes: adding, promoting and removing members, and transferring leadership.
 //!
-//! A change asked of a follower is carried to the leader. Ids are never reused: adding one that was
-//! removed is refused. [`reconfiguration`] takes the steps, one at a time.
+//! A follower forwards a change to the leader. Member ids are never reused, so adding a removed id is
+//! rejected. [`reconfiguration`] executes the Raft steps one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,24 +25,24 @@ pub(super) const PROMOTE_LAG_MAX: u64 = 1_000;
 const CATCH_UP: Duration = Duration::from_secs(120);
 /// How long a forwarded change may take.
 const PATIENCE: Duration = Duration::from_secs(150);
-/// How long a change of members waits for a quorum.
+/// How long a membership change waits for a quorum.
 const CONFIRMED: Duration = Duration::from_secs(2);
 
-/// How long a member may take to show that it is not lost.
+/// A member that does not respond within this time may be replaced as lost.
 const SILENT: Duration = Duration::from_secs(1);
 
-/// How long the leader may take to note that a learner begins anew.
+/// How long the leader may take to reset a learner's replication progress.
 const BEGINS_ANEW: Duration = Duration::from_millis(500);
 
-/// How long a removal waits until the member's id is published: the leader looks twice a second.
+/// How long a removal waits until the member's id is published. The leader publishes changes twice a second.
 const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
-/// Between two looks of one that waits for that.
+/// The interval at which a removal polls for the published id.
 const LOOK: Duration = Duration::from_millis(50);
 
-/// Where the leader publishes the membership.
+/// The path of the znode in which the leader publishes the membership.
 pub const PUBLISHED: &str = "/zookeeper/config";
 
-/// The ids that a published membership says were ever used.
+/// Parses the set of all member ids ever used from the published membership.
 pub fn used_ids(published: &str) -> BTreeSet<u64> {
     let line = published.lines().find_map(|line| line.strip_prefix("used="));
     line.unwrap_or_default().split(',').filter_map(|id| id.parse().ok()).collect()
@@ -52,11 +52,11 @@ pub fn used_ids(published: &str) -> BTreeSet<u64> {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum MembershipChange {
     // The order is part of the wire format: append only.
-    /// Add a member that receives everything and votes on nothing.
+    /// Adds a learner, which receives the log but does not vote.
     AddLearner {
-        /// Its id: never used before.
+        /// The new member's id, which must never have been used.
         member: u64,
-        /// Where it is reached.
+        /// The new member's addresses.
         address: MemberAddress,
     },
     /// Make a learner a voter, once it has caught up.
@@ -69,66 +69,66 @@ pub enum MembershipChange {
         /// The member.
         member: u64,
     },
-    /// Replace a lost disk: add `member`, let it catch up, and put it in the place of `lost`.
+    /// Replaces a member that lost its disk: adds `member`, waits for it to catch up, and swaps it for
+    /// `lost`.
     Replace {
         /// The member whose disk is lost.
         lost: u64,
         /// The new member's id.
         member: u64,
-        /// Where it is reached.
+        /// The new member's addresses.
         address: MemberAddress,
     },
-    /// Move the leadership to this voter.
+    /// Transfers leadership to a voter.
     Transfer {
         /// The voter.
         to: u64,
     },
 }
 
-/// What becomes of a member that is to be replaced, but answers.
+/// The policy for replacing a member that still responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Healthy {
-    /// The replacement is refused.
+    /// Reject the replacement.
     Stays,
-    /// The operator has said that it goes.
+    /// Replace the member anyway, as the operator has requested.
     MayGo,
 }
 
-/// One member as the membership has it.
+/// One member's entry in the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
-    /// Its id.
+    /// The member's id.
     pub id: MemberId,
-    /// Where it is reached.
+    /// The member's addresses.
     pub address: MemberAddress,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub is_voter: bool,
 }
 
 impl Replica {
-    /// The members, in id order, as this member's log has them: a change that is not committed yet
-    /// counts, and may be undone.
+    /// Returns the effective membership in id order. It includes uncommitted changes, which may still be
+    /// reverted.
     pub fn members(&self) -> Vec<Member> {
         members_of(&self.inner.membership())
     }
 
-    /// The members that the cluster has agreed on, in id order, and the log index of that membership.
+    /// Returns the committed membership in id order, and its log index.
     pub fn agreed_members(&self) -> (Vec<Member>, u64) {
         let agreed = self.inner.raft.server_metrics().borrow_watched().committed_membership_config.clone();
         (members_of(&agreed), agreed.log_id().as_ref().map_or(0, |log_id| log_id.index()))
     }
 
-    /// Whether both sets of voters of an unfinished change are in force.
+    /// Returns whether the cluster is in joint consensus, with both the old and the new voters in effect.
     pub fn is_between_members(&self) -> bool {
         reconfiguration::is_joint(&self.inner)
     }
 
-    /// Changes the membership, here or at the leader.
+    /// Changes the membership, forwarding the change to the leader if necessary.
     ///
     /// # Errors
-    /// `BadArguments` for a change that makes no sense; `NewConfigNoQuorum` if it would stop the cluster; `Unavailable`
-    /// without a leader;
-    /// `OutcomeUnknown` if the leader did not answer (look at the status before repeating).
+    /// `BadArguments` for an invalid change; `NewConfigNoQuorum` if it would stop the cluster; `Unavailable`
+    /// without a leader; `OutcomeUnknown` if the leader did not respond (check the status before retrying).
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Error> {
         self.change(change, Healthy::Stays).await
     }
@@ -144,7 +144,7 @@ impl Replica {
     async fn change(&self, change: MembershipChange, healthy: Healthy) -> Result<(), Error> {
         let confirmed = timeout(CONFIRMED, self.read_barrier()).await;
         confirmed.map_err(|_| {
-            unavailable("no quorum answers, and a change of members needs one; start more of the members")
+            unavailable("no quorum is reachable, and a membership change needs one; start more members")
         })??;
         let leader = self.inner.leadership.borrow().leader;
         match leader {
@@ -162,9 +162,11 @@ impl Replica {
                 match self.inner.ask_member(leader, &request, PATIENCE).await {
                     Ok(PeerResponse::Done) => Ok(()),
                     Ok(PeerResponse::Failed(error)) => Err(error),
-                    Ok(other) => Err(Error::new(ErrorKind::Internal, format!("unexpected answer {other:?}"))),
+                    Ok(other) => {
+                        Err(Error::new(ErrorKind::Internal, format!("unexpected response {other:?}")))
+                    }
                     Err(PeerError::Refused(reason)) if reason.starts_with(MALFORMED) => Err(bad(format!(
-                        "member {leader} leads and runs an older release, which does not know this; upgrade it first"
+                        "member {leader} is the leader and runs an older release that does not support this change; upgrade it first"
                     ))),
                     Err(PeerError::Refused(reason)) => Err(Error::new(ErrorKind::BadArguments, reason)),
                     Err(error) => Err(Error::new(ErrorKind::OutcomeUnknown, error.to_string())),
@@ -179,7 +181,7 @@ impl Inner {
         self.raft.server_metrics().borrow_watched().membership_config.clone()
     }
 
-    /// Changes the membership; only a leader can.
+    /// Executes a membership change. This member must be the leader.
     pub(super) async fn change_membership_here(
         &self,
         change: MembershipChange,
@@ -211,7 +213,7 @@ impl Inner {
                     return Err(bad(format!("member {member} is not in the cluster")));
                 }
                 if voters.len() == 1 && voters.contains(&member) {
-                    return Err(bad(format!("member {member} is the only voter; the cluster would end")));
+                    return Err(bad(format!("member {member} is the only voter and cannot be removed")));
                 }
                 self.remove(member).await
             }
@@ -220,12 +222,13 @@ impl Inner {
                     return Err(bad(format!("member {lost} is not in the cluster and never was")));
                 }
                 if lost == self.member.0 {
-                    return Err(bad(format!("member {lost} leads, so its disk is not lost")));
+                    return Err(bad(format!("member {lost} is the leader, so its disk is not lost")));
                 }
                 if known.contains_key(&lost) && healthy == Healthy::Stays {
                     self.check_silent(lost).await?;
                 }
-                // One that was cut short, by a leader change say, goes on where it stood.
+                // A replacement that was interrupted, for example by a leader change, resumes where it
+                // stopped.
                 let has_begun = known.get(&member).is_some_and(|known| known.peer == address.peer);
                 if !has_begun {
                     self.check_new(member, &known).await?;
@@ -235,9 +238,9 @@ impl Inner {
             }
             MembershipChange::Transfer { to } => {
                 if !voters.contains(&to) {
-                    return Err(bad(format!("member {to} is no voter")));
+                    return Err(bad(format!("member {to} is not a voter")));
                 }
-                // Raft would elect somebody else.
+                // On a transfer to the leader itself, Raft would elect another member.
                 if to == self.member.0 {
                     return Ok(());
                 }
@@ -256,18 +259,18 @@ impl Inner {
         }
     }
 
-    /// A member that answers is not lost.
+    /// Fails if `member` responds, because it is then not lost.
     async fn check_silent(&self, member: u64) -> Result<(), Error> {
         match self.ask_member(member, &PeerRequest::Status, SILENT).await {
             Ok(_) => Err(bad(format!(
-                "member {member} answers, so its disk is not lost; to replace it all the same, ask for that \
+                "member {member} responds, so its disk is not lost; to replace it anyway, confirm that it is healthy \
                  (quorate cluster replace --healthy)"
             ))),
             Err(_) => Ok(()),
         }
     }
 
-    /// Gives a learner that has caught up the vote of `lost`, in one change, and removes `lost`.
+    /// Waits for learner `member` to catch up, then promotes it and removes `lost` in one change.
     async fn put_in_place_of(&self, lost: u64, member: u64) -> Result<(), Error> {
         self.wait_caught_up(member).await?;
         let remove = self.membership().membership().get_node(&lost).map(|_| lost);
@@ -284,17 +287,17 @@ impl Inner {
         if known.contains_key(&member) {
             return Err(bad(format!("member {member} is in the cluster already")));
         }
-        // What was published anywhere before this.
+        // Catch up first, so that the list of used ids is current.
         self.read_barrier().await?;
         if self.ids_used().contains(&member) {
             return Err(bad(format!(
-                "member id {member} was used before; ids are never reused, take a new one"
+                "member id {member} was used before; ids are never reused, choose a new one"
             )));
         }
         Ok(())
     }
 
-    /// Every id that was ever a member's, as published in the tree.
+    /// Returns all member ids ever used, as published in the tree.
     fn ids_used(&self) -> BTreeSet<u64> {
         used_ids(&self.local.with_state(|state| state.published_members()))
     }
@@ -321,8 +324,8 @@ impl Inner {
         }
     }
 
-    /// Waits until a member's id is published: of one that is removed before, nothing would tell that it
-    /// was ever used.
+    /// Waits until a member's id is published. If the member were removed earlier, no record would prevent
+    /// reuse of its id.
     async fn wait_published(&self, member: u64) -> Result<(), Error> {
         let published = async {
             while !self.ids_used().contains(&member) {
@@ -334,9 +337,9 @@ impl Inner {
         })
     }
 
-    /// A member begins with an empty disk. If it is a learner that had some of the log, the leader must
-    /// not go on believing that it has: it would send what comes behind that, again and again. (A voter
-    /// does not begin: it is refused.)
+    /// Resets the leader's replication progress for a learner that restarts with an empty disk. Otherwise the
+    /// leader would keep sending entries that the learner cannot append. Does nothing for a voter, which may
+    /// not restart empty.
     pub(super) async fn begins_anew(&self, member: u64) -> Result<(), Error> {
         let stored = self.membership();
         let is_learner = stored.membership().get_node(&member).is_some()
@@ -356,7 +359,10 @@ impl Inner {
     /// The leader's part of [`Inner::begins_anew`].
     pub(super) async fn begins_anew_here(&self, learner: u64) -> Result<(), Error> {
         if self.matched().get(&learner).is_some_and(Option::is_some) {
-            tracing::info!(learner, "a learner begins anew with an empty disk");
+            tracing::info!(
+                learner,
+                "a learner restarted with an empty disk; resetting its replication progress"
+            );
             self.raft
                 .trigger()
                 .allow_next_revert(&learner, true)
@@ -367,7 +373,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Waits until a learner has nearly everything.
+    /// Waits until a learner lags by at most [`PROMOTE_LAG_MAX`] entries.
     async fn wait_caught_up(&self, member: u64) -> Result<(), Error> {
         let mut metrics = self.raft.metrics();
         let caught_up = async {

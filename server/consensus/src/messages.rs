@@ -1,11 +1,11 @@
-//! What members say to each other, and the two ways they say it.
+//! The messages that members exchange, and their encoding.
 //!
-//! A [`PeerTransport`] carries opaque bytes: single calls and two-way streams. The wire is that of
-//! [`quorate_transport::frames`], or the simulator's. The messages themselves (postcard, see docs/formats.md) are
-//! here, so that every wire carries the same ones.
+//! A [`PeerTransport`](quorate_transport::peer::PeerTransport) carries opaque bytes, as unary calls or
+//! bidirectional streams. The messages are defined here (postcard, see docs/formats.md), so that all
+//! transports carry the same ones.
 //!
-//! Each message names the cluster, its sender and the member it is meant for; a listener refuses
-//! all others, so a stale address or a foreign cluster can do no harm.
+//! Each message names the cluster, the sender and the recipient. A member rejects messages meant for others,
+//! so a stale address or a foreign cluster can do no harm.
 
 use std::collections::BTreeMap;
 
@@ -22,76 +22,76 @@ use quorate_storage::types::{MemberAddress, SnapshotMeta, TypeConfig, Vote};
 /// How the refusal begins of whoever does not know a message: release 0.1.0 says so of all that came after it.
 pub const MALFORMED: &str = "malformed peer message";
 
-/// Who speaks to whom.
+/// The header of every peer message: cluster, sender and recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Envelope {
     /// The cluster's id.
     pub cluster: u128,
-    /// The sender.
+    /// The sender's member id.
     pub from: u64,
-    /// Whom it is meant for.
+    /// The recipient's member id.
     pub to: u64,
 }
 
-/// A question to a peer.
+/// A request to a peer.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
     // The order is part of the wire format: append only.
-    /// Raft: entries outside a stream (heartbeats).
+    /// Raft's AppendEntries outside a stream, used for heartbeats.
     Append(AppendEntriesRequest<TypeConfig>),
-    /// Raft: a vote.
+    /// Raft's RequestVote.
     Vote(VoteRequest<TypeConfig>),
-    /// Raft: would you vote.
+    /// Raft's PreVote.
     PreVote(VoteRequest<TypeConfig>),
-    /// Raft: take over.
+    /// Asks the recipient to take over leadership.
     TransferLeader(TransferLeaderRequest<TypeConfig>),
-    /// To the leader: up to where must I apply before I read?
+    /// Asks the leader for the index to apply before serving a read.
     ReadIndex,
-    /// To the leader: these sessions are alive.
+    /// Sends session heartbeats to the leader.
     Touch(Vec<(SessionId, AttachEpoch)>),
-    /// How are you?
+    /// Requests the recipient's [`MemberStatus`].
     Status,
-    /// What was your digest at this mark?
+    /// Requests the recipient's digest at a mark.
     Digest {
         /// The ticket of the call that set the mark.
         mark: u64,
-        /// Recompute it from all records too.
+        /// Whether to also recompute the digest from all records.
         recompute: bool,
     },
-    /// To the leader: change the membership.
+    /// Asks the leader to change the membership.
     Membership(crate::membership::MembershipChange),
-    /// Your digest at this mark is not the majority's: stop.
+    /// Orders the recipient to stop if its digest at the mark differs from the majority's.
     Differs {
         /// The ticket of the call that set the mark.
         mark: u64,
-        /// The majority's digest there.
+        /// The majority's digest at the mark.
         majority: u128,
     },
-    /// My disk is empty: may I take part?
+    /// Asks whether the sender, whose disk is empty, may bootstrap or join.
     Hello {
-        /// Drawn when the empty directory was first used.
+        /// The sender's incarnation id.
         birth: quorate_storage::bootstrap_file::Birth,
-        /// Whether the asker founds, or joins.
+        /// Whether the sender is an initial member rather than a joining one.
         is_founder: bool,
     },
-    /// To the leader: this learner begins with an empty disk.
+    /// Notifies the leader that this learner has restarted with an empty disk.
     BeginsAnew(u64),
-    /// A [`Greeting`](crate::handshake::Greeting).
+    /// A handshake: a protobuf [`Greeting`](crate::handshake::Greeting).
     Greet(Bytes),
-    /// To the leader: replace a member although it is healthy.
+    /// Asks the leader to replace a member even if it is healthy.
     ReplaceHealthy {
         /// The member to remove.
         lost: u64,
         /// The new member's id.
         member: u64,
-        /// Where it is reached.
+        /// The new member's addresses.
         address: MemberAddress,
     },
-    /// From a leader: have you no vote above this one?
+    /// Asks a voter to confirm that it has no vote higher than the leader's.
     Confirm(Vote),
-    /// To the leader: how far are you behind each linked cluster?
+    /// Requests the leader's lag behind each linked cluster.
     LinkLags,
-    /// What do you know of these sessions?
+    /// Requests the recipient's local details of these sessions.
     Sessions(Vec<SessionId>),
     /// Requests a health report: a protobuf `ReportRequest`.
     Report(Bytes),
@@ -99,83 +99,83 @@ pub enum PeerRequest {
     Echo(Bytes),
 }
 
-/// The answer to a question of the same name.
+/// The response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
     // The order is part of the wire format: append only.
-    /// To an append.
+    /// The result of an append.
     Append(openraft::raft::AppendEntriesResponse<TypeConfig>),
-    /// To a vote or pre-vote.
+    /// The result of a vote or pre-vote.
     Vote(VoteResponse<TypeConfig>),
-    /// To a transfer; the refusal as text.
+    /// The result of a leadership transfer, with any rejection as text.
     TransferLeader(Result<(), String>),
-    /// The index to apply first.
+    /// The index to apply before serving the read.
     ReadIndex(u64),
-    /// Done.
+    /// The request succeeded and has no result.
     Done,
-    /// A member's own view.
+    /// The responder's status.
     Status(Box<MemberStatus>),
-    /// The digest at the mark, and recomputed.
+    /// The digest at the mark, and the recomputed digest if requested.
     Digest(u128, Option<u128>),
-    /// What the asked one knows of founders and members.
+    /// The responder's bootstrap state or membership.
     Hello(crate::bootstrap::Hello),
-    /// Why a change of members was not made, or may not have been.
+    /// The membership change failed, or its outcome is unknown.
     Failed(Error),
-    /// To a touch.
+    /// The leader's acknowledgement of session heartbeats.
     Touched(Touched),
-    /// To a greeting: a greeting.
+    /// The responder's handshake message.
     Greeted(Bytes),
-    /// Whether the leader's vote is the highest here.
+    /// Whether the responder has no vote higher than the leader's.
     Confirmed(bool),
-    /// By link, in milliseconds.
+    /// The lag of each link, in milliseconds.
     LinkLags(BTreeMap<String, u64>),
-    /// To a question about sessions.
+    /// The responder's local details of the requested sessions.
     Sessions(BTreeMap<SessionId, SessionFacts>),
     /// A health report: a protobuf `StatusResponse`.
     Report(Bytes),
     /// The bytes of the request.
     Echo(Bytes),
-    /// To a read index request from a member that is not in the membership.
+    /// Rejects a read index request because the sender is not in the membership.
     NotMember,
 }
 
-/// What a leader says of sessions that it was told of.
+/// The leader's acknowledgement of session heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Touched {
-    /// The index to apply first.
+    /// The index to apply before acknowledging the heartbeats to clients.
     pub index: u64,
-    /// Those that are being ended whatever is heard of them now, in order.
+    /// The sessions that are being expired regardless of these heartbeats, in order.
     pub ending: Vec<(SessionId, AttachEpoch)>,
 }
 
-/// A member's own view of itself.
+/// The status that a member reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// The member.
+    /// The member's id.
     pub member: u64,
-    /// Its server's version.
+    /// The member's release.
     pub version: String,
-    /// Its term.
+    /// The member's current term.
     pub term: u64,
-    /// Whom it holds for the leader.
+    /// The leader, as known to the member.
     pub leader: Option<u64>,
     /// The last applied log index.
     pub applied_index: u64,
     /// The last log index.
     pub last_log_index: u64,
-    /// The last transaction.
+    /// The zxid of the last applied transaction.
     pub zxid: u64,
-    /// The digest of content at `applied_index`.
+    /// The digest of the state at `applied_index`.
     pub digest: u128,
-    /// Znodes.
+    /// The number of znodes.
     pub znodes: u64,
-    /// Sessions attached to it.
+    /// The number of sessions attached to the member.
     pub sessions: u64,
-    /// Up to where its checkpoint is durable.
+    /// The log index of the durable checkpoint.
     pub checkpoint_index: u64,
-    /// Up to where its log is gone.
+    /// The index up to which the log has been purged.
     pub purged_index: u64,
-    /// Bytes of its log on disk.
+    /// The size of the log on disk, in bytes.
     pub log_bytes: u64,
 }
 
@@ -184,20 +184,21 @@ pub struct MemberStatus {
 pub struct SnapshotOffer {
     /// The leader's vote.
     pub vote: Vote,
-    /// What the snapshot stands for.
+    /// The snapshot's last log id and membership.
     pub meta: SnapshotMeta,
 }
 
-/// Encodes a message behind its envelope. It is measured first, because a growing buffer would copy large entries twice.
+/// Encodes an envelope and a message. The size is computed first, because a growing buffer would copy large
+/// entries twice.
 pub fn encode<M: Serialize>(envelope: &Envelope, message: &M) -> Bytes {
     let both = (envelope, message);
     let bytes = postcard::serialize_with_flavor(&both, postcard::ser_flavors::Size::default())
         .and_then(|length| postcard::to_extend(&both, Vec::with_capacity(length)))
-        .expect("peer messages hold nothing that postcard cannot encode");
+        .expect("postcard can encode every peer message");
     bytes.into()
 }
 
-/// Takes a message out of its envelope.
+/// Decodes an envelope and the message that follows it.
 pub fn decode<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(Envelope, M), PeerError> {
     postcard::take_from_bytes::<Envelope>(bytes)
         .and_then(|(envelope, rest)| Ok((envelope, postcard::from_bytes(rest)?)))

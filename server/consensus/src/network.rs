@@ -1,9 +1,9 @@
-//! openraft's network, spoken over a [`PeerTransport`].
+//! Implements openraft's network traits over a [`PeerTransport`].
 //!
-//! Entries travel on one stream a peer, requests pipelined, answers in order; a request that only
-//! tells of a newer commit gets none. The transport notices a lost connection; here a stream is also
-//! given up when the peer is alive but has stopped consuming it. Every failure is reported as `Unreachable`, which makes
-//! openraft back off instead of spinning.
+//! Entries are pipelined on one stream per peer, with responses in order. A request that only advances the
+//! commit index gets no response. The transport detects lost connections; this module also abandons a stream
+//! whose peer is alive but has stopped reading. Every failure is reported as `Unreachable`, so that openraft
+//! backs off instead of spinning.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -32,13 +32,14 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 
-/// An append stream is given up when the peer neither responds nor receives more of it for this long.
+/// An append stream is abandoned when the peer neither responds nor acknowledges more bytes for this long.
 const APPEND_STALL: Duration = Duration::from_secs(5);
-/// The same for a snapshot, which the peer installs before it responds. The leader keeps its log meanwhile.
+/// The stall timeout of a snapshot stream. It is longer because the peer installs the snapshot before it
+/// responds.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
-/// The least time that a heartbeat gets, although openraft waits for only one heartbeat interval.
+/// The minimum timeout of a heartbeat, although openraft waits for only one heartbeat interval.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
-/// The most heartbeats to one peer that stay in flight after openraft has stopped waiting for them.
+/// The maximum number of heartbeats per peer that stay in flight after openraft has stopped waiting for them.
 const LATE_HEARTBEATS_MAX: usize = 8;
 
 /// Makes a [`PeerNetwork`] for each peer.
@@ -46,19 +47,19 @@ const LATE_HEARTBEATS_MAX: usize = 8;
 pub struct PeerNetworkFactory {
     /// Carries the messages.
     pub transport: Arc<dyn PeerTransport>,
-    /// Makes the files that lagging peers get.
+    /// Builds the snapshot files for lagging peers.
     pub snapshots: Arc<Snapshots>,
     /// The cluster's id.
     pub cluster: u128,
-    /// This member.
+    /// This member's id.
     pub member: u64,
-    /// Whom it may speak to, and where.
+    /// Provides each peer's handshake state and current address.
     pub acquaintances: Arc<Acquaintances>,
-    /// Whether it may send at all.
+    /// Blocks outgoing messages while this member is suspended.
     pub suspension: Arc<Suspension>,
 }
 
-/// openraft's way to one peer.
+/// openraft's client for one peer.
 #[derive(Debug)]
 pub struct PeerNetwork {
     is_for_heartbeats: bool,
@@ -99,7 +100,7 @@ impl PeerNetworkFactory {
 }
 
 impl PeerNetwork {
-    /// Where the peer is now, once it may be spoken to.
+    /// Returns the peer's current address. Fails if this member is suspended or the handshake is incomplete.
     async fn address(&self) -> Result<String, PeerError> {
         if let Some(reason) = self.suspension.reason() {
             return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
@@ -155,12 +156,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         if self.is_for_heartbeats {
-            // One request at a time: a call each costs less than a stream each.
+            // Heartbeats are sent one at a time, so a unary call is cheaper than a new stream.
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft pauses after a failure where it is asked for the first request: a connection that
-            // failed before that would be tried again at once, tens of thousands of times a second.
+            // openraft applies its backoff when the first request is polled, so poll it before connecting.
+            // Otherwise a failed connection would be retried tens of thousands of times per second.
             let mut input = input;
             let Some(first) = input.next().await else {
                 let nothing: BoxStream<'s, _> = Box::pin(futures_util::stream::empty());
@@ -175,7 +176,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let mut before = None;
             let outbound = input.map(move |request| {
                 let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-                // What adds nothing to the request before it, but tells of a newer commit, is not answered.
+                // A request that only advances the commit index gets no response, so it is not counted.
                 if before.replace(last) != Some(last) {
                     counter.fetch_add(1, Ordering::Relaxed);
                 }
@@ -222,7 +223,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                     }
                 }
             });
-            // Entries renew the follower's lease, and closing the stream starts its election early.
+            // End the stream on suspension: entries would renew the follower's lease, while closing the
+            // stream triggers an early election.
             let mut suspension = self.suspension.subscribe();
             let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
             let answers: BoxStream<'s, _> = Box::pin(answers.take_until(suspended));
@@ -259,13 +261,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        drop(snapshot); // stands for "the durable checkpoint"; the file may be newer, never older
+        drop(snapshot); // only a marker; the file that is sent may be newer, never older
         let send = async {
             let address = self.address().await?;
             let opened = self.snapshots.open_for_peer(self.envelope.to).await;
             let (meta, chunks, sending) = opened.map_err(PeerError::Refused)?;
             let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
-            // Of a file that cannot be read to its end the receiver misses the footer, and refuses the rest.
+            // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
             let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
             let chunks_sent = Arc::new(AtomicU64::new(0));
             let counter = chunks_sent.clone();
@@ -273,14 +275,16 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
             let mut inbound =
                 self.transport.stream(&address, StreamKind::Snapshot, Box::pin(outbound)).await?;
-            // Older releases acknowledge no bytes; for them, taking chunks is the only sign of progress.
+            // Older releases do not acknowledge bytes, so consumed chunks also count as progress.
             let position = || {
                 let acknowledged = self.transport.progress(&address, StreamKind::Snapshot).acknowledged;
                 Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
             };
             let answer: Bytes = match next_response(&mut inbound, SNAPSHOT_STALL, position).await {
                 Some(answer) => answer?,
-                None => return Err(PeerError::Unreachable("snapshot stream ended without an answer".into())),
+                None => {
+                    return Err(PeerError::Unreachable("snapshot stream ended without a response".into()));
+                }
             };
             let (_, vote) = decode::<Vote>(&answer)?;
             sending.arrived();
@@ -289,7 +293,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = send => sent.map_err(|error: PeerError| {
-                tracing::warn!(%error, peer = self.envelope.to, "snapshot did not arrive");
+                tracing::warn!(%error, peer = self.envelope.to, "failed to send a snapshot");
                 StreamingError::Unreachable(Unreachable::new(&error))
             }),
         }
@@ -366,5 +370,5 @@ fn unreachable(error: PeerError) -> RPCError<TypeConfig> {
 }
 
 fn unexpected(answer: &PeerResponse) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected answer {answer:?}"))))
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected response {answer:?}"))))
 }

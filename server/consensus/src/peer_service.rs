@@ -1,6 +1,6 @@
-//! Answers to peers: Raft's questions, commands forwarded to a leader, read indexes, heartbeats.
+//! Handles requests from peers: Raft RPCs, forwarded proposals, read index requests and session heartbeats.
 //!
-//! Not here: how the messages travel ([`quorate_transport::grpc_server`], or the simulator).
+//! The transport is in [`quorate_transport::frames`], or in the simulator.
 
 use std::sync::Arc;
 
@@ -20,10 +20,10 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
 
-/// Requests of one append stream that may be in Raft's hands at once.
+/// The maximum number of requests from one append stream that are queued for Raft.
 const APPEND_DEPTH: usize = 64;
 
-/// Answers peers for one member.
+/// The [`PeerHandler`] of a running member.
 #[derive(Clone, Debug)]
 pub struct PeerService {
     pub(super) inner: Arc<Inner>,
@@ -35,9 +35,9 @@ impl PeerHandler for PeerService {
         async move {
             let (envelope, request) = decode::<PeerRequest>(&request)?;
             match &request {
-                // Members of other clusters, too, may learn whom they have reached.
+                // Handshakes are accepted from any cluster, so that the sender can report a mismatch.
                 PeerRequest::Greet(_) => {}
-                // One that founds or joins does not know the cluster's id yet.
+                // A bootstrapping or joining member does not know the cluster id yet.
                 PeerRequest::Hello { .. } if envelope.cluster == service.inner.name_id => {}
                 _ => service.check(&envelope)?,
             }
@@ -84,13 +84,19 @@ impl PeerService {
         Envelope { to: envelope.from, from: self.inner.member.0, ..*envelope }
     }
 
-    /// Whether this member knows now who the members are, and the leader that this one begins anew.
+    /// Confirms the membership with a quorum and resets the joining member's replication progress. Returns
+    /// whether both succeeded.
     async fn may_begin(&self, joiner: u64) -> bool {
         let begun = async {
             self.inner.read_barrier().await?;
             self.inner.begins_anew(joiner).await
         };
-        begun.await.inspect_err(|error| tracing::debug!(%error, joiner, "a joiner must ask again")).is_ok()
+        begun
+            .await
+            .inspect_err(
+                |error| tracing::debug!(%error, joiner, "cannot admit a joining member yet; it will retry"),
+            )
+            .is_ok()
     }
 
     async fn answer(&self, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
@@ -156,8 +162,8 @@ impl PeerService {
             }
             PeerRequest::Hello { is_founder, .. } => {
                 inner.check_release(from)?;
-                // Who was a learner yesterday may be a voter: a joiner hears only what is agreed on now.
-                // It gives up on an answer that waits for a quorum, and asks again.
+                // A former learner may have become a voter, so a joining member must get the current,
+                // committed membership. Without a quorum its request times out, and it retries.
                 if !is_founder && !self.may_begin(from).await {
                     return Ok(PeerResponse::Hello(Hello::Unsure));
                 }
@@ -185,7 +191,7 @@ impl PeerService {
         if self.inner.leadership.borrow().leader == Some(self.inner.member) {
             Ok(())
         } else {
-            Err(PeerError::Refused(format!("member {} does not lead", self.inner.member)))
+            Err(PeerError::Refused(format!("member {} is not the leader", self.inner.member)))
         }
     }
 
@@ -219,8 +225,8 @@ impl PeerService {
                 futures_util::pin_mut!(results);
                 let mut told = None;
                 while let Some(result) = results.next().await {
-                    // Word of a newer commit alone ends where the request before it did: its answer
-                    // would tell the leader nothing (which knows that none comes, see network).
+                    // Skip the response if the matched log id is unchanged: the request only advanced the
+                    // commit index, and the leader expects no response (see `network`).
                     if let Ok(Ok(matching)) = &result
                         && told.replace(*matching) == Some(*matching)
                     {
@@ -235,8 +241,8 @@ impl PeerService {
                     }
                 }
             };
-            // The leader ending its side lets what it sent be answered; anything else ends both sides,
-            // and the leader opens a new stream.
+            // If the leader closes its side, respond to the remaining requests. Any other end closes both
+            // sides, and the leader opens a new stream.
             futures_util::pin_mut!(feed, answer);
             tokio::select! {
                 fed = &mut feed => match fed {
@@ -258,7 +264,8 @@ impl PeerService {
             let mut room_left = service.inner.room_left.subscribe();
             loop {
                 if leadership.borrow_and_update().leader != Some(service.inner.member) {
-                    let error = PeerError::Refused(format!("member {} does not lead", service.inner.member));
+                    let error =
+                        PeerError::Refused(format!("member {} is not the leader", service.inner.member));
                     let _ = answers.send(Err(error)).await;
                     return;
                 }
@@ -281,8 +288,8 @@ impl PeerService {
                             Ok(group) => group,
                             Err(error) => { let _ = answers.send(Err(error)).await; return }
                         };
-                        // A queue may stay full for as long as this member does not lead; the group then
-                        // ends with the stream, and its sender proposes it again.
+                        // The queue may stay full after this member loses leadership. The group is then
+                        // dropped with the stream, and the sender proposes it again.
                         tokio::select! {
                             biased;
                             _ = lost.changed() => return,
@@ -313,7 +320,7 @@ impl PeerService {
             };
             let answer = installed.await;
             if let Err(error) = &answer {
-                tracing::warn!(%error, "a snapshot from the leader was not installed");
+                tracing::warn!(%error, "failed to install a snapshot from the leader");
             }
             let _ = answers.send(answer).await;
         };
@@ -321,13 +328,13 @@ impl PeerService {
     }
 }
 
-/// Whether a question belongs to the agreement: only members that have greeted each other ask it.
+/// Returns whether a request is part of the Raft protocol, and so requires a completed handshake.
 fn is_of_raft(request: &PeerRequest) -> bool {
     use PeerRequest::{Append, Confirm, PreVote, TransferLeader, Vote};
     matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
 }
 
-/// Notes that a stream of entries has ended, also when the connection took its task along.
+/// Reports the end of an append stream on drop, so that it also works if the task is aborted.
 struct StreamEnd {
     inner: Arc<Inner>,
     from: Option<u64>,
@@ -342,7 +349,7 @@ impl Drop for StreamEnd {
     }
 }
 
-/// A receiver's messages; dropping the stream ends the task that makes them.
+/// Wraps a receiver in a stream that aborts the producing task when dropped.
 fn guarded(receiver: mpsc::Receiver<Result<Bytes, PeerError>>, guard: TaskGuard) -> Inbound {
     let mut messages = ReceiverStream::new(receiver);
     Box::pin(futures_util::stream::poll_fn(move |context| {

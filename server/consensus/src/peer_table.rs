@@ -1,20 +1,22 @@
-//! Acquaintances: after each start members greet each other, before they exchange a word of Raft.
+//! The peer table. After each boot, a member completes a handshake with a peer before they exchange Raft
+//! messages.
 //!
 //! ```text
-//!   member 3, started ── Greet{cluster, starts found on the disk, present addresses} ──▶ every other member
-//!        I know a later start of yours   → its disk was put back from an older copy: it stops
-//!        I was restored from your cluster → it does not serve until the operator chooses
-//!        another cluster                 → nothing is said to each other, both ids are logged
-//!        else                            → it may vote here, send entries and acknowledge them
+//!   booting member ── handshake{cluster id, boot counter on disk, addresses} ──▶ every other member
+//!        peer knows a later boot             → the disk was rolled back: the member stops
+//!        peer was restored from this cluster → the member does not serve until the operator chooses
+//!        peer is in another cluster          → no messages are exchanged, both ids are logged
+//!        otherwise                           → the two may exchange Raft messages
 //! ```
-//! Once a majority has answered, the member counts this start: on its disk first, then through the log, so that
-//! all know it. What nobody notices is in docs/operations.md: a copy made since the latest start, and peers that
-//! have not heard of that start.
+//! Once a majority has responded, the member increments its boot counter: first on disk, then through the
+//! log. A rollback goes undetected if the copy was made since the latest boot, or if the peers have not
+//! learned of that boot; see docs/operations.md.
 //!
-//! A directory with no counted start is either a bootstrap that was interrupted, or a copy from that time. Unless this
-//! process created it, it exchanges no Raft messages until enough peers have responded to include one from every quorum.
+//! A directory with no recorded boot is either an interrupted bootstrap or a copy from that time. Unless this
+//! process created it, it exchanges no Raft messages until enough peers have responded to include one from
+//! every quorum.
 //!
-//! What a member says of its addresses is used once somebody has reached it there. The leader then writes it
+//! An address that a member announces is used once a peer has reached it there. The leader then writes it
 //! into the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,49 +43,50 @@ use quorate_storage::boot_counter_file::Starts;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerError;
 
-/// Pause before a member that did not answer is greeted again; it doubles up to [`REFRESH`].
+/// The initial delay before a failed handshake is retried. It doubles up to [`REFRESH`].
 const AGAIN: Duration = Duration::from_millis(100);
-/// Pause before a member is greeted of whom there is news.
+/// The delay before a handshake with a peer whose state has changed.
 const SOON: Duration = Duration::from_millis(10);
-/// How often members that have answered are greeted: addresses and releases change.
+/// How often a successful handshake is repeated, because addresses and releases change.
 const REFRESH: Duration = Duration::from_secs(10);
-/// How long a word of Raft waits for the greeting that must come before it.
+/// How long a Raft message waits for the handshake with its peer.
 const WORD_WAITS: Duration = Duration::from_millis(50);
-/// How often a start is proposed until it has applied here.
+/// The interval at which the boot record is proposed until it has been applied locally.
 const COUNT_AGAIN: Duration = Duration::from_secs(1);
-/// Least pause before the rules are looked at again, which may not know of starts yet.
+/// The minimum pause before rechecking whether the cluster version supports boot records.
 const COUNT_SOON: Duration = Duration::from_millis(20);
 
-/// How the refusal of a release begins that cannot follow the cluster's rules.
+/// The prefix of the rejection of a member whose release does not support the cluster version.
 pub const TOO_OLD: &str = "this cluster needs release";
 
-/// What a member knows of itself when it starts.
+/// This member's identity and boot state at startup.
 #[derive(Debug)]
 pub struct Introduction {
-    /// This member.
+    /// This member's id.
     pub member: u64,
-    /// Its cluster's id.
+    /// The cluster id.
     pub cluster: u128,
-    /// What it found on its disk.
+    /// The boot counter found on disk.
     pub starts: Starts,
     /// See [`Founded::is_verified`](crate::bootstrap::Founded::is_verified).
     pub is_verified: bool,
-    /// Drawn for this start.
+    /// A random value that identifies this boot.
     pub mark: u64,
-    /// Where it is reached now.
+    /// This member's configured addresses.
     pub address: PresentAddress,
-    /// The members that the configuration names.
+    /// The initial members listed in the configuration.
     pub named: BTreeMap<u64, MemberAddress>,
 }
 
 impl Introduction {
-    /// Whether a start that the cluster knows of is one that this disk should know, but does not.
+    /// Returns whether the cluster has recorded a boot that is missing from this disk, which indicates a
+    /// rollback.
     fn has_forgotten(&self, known: Start) -> bool {
         let found = self.found();
         known.mark != self.mark && known != found && known.number >= found.number
     }
 
-    /// Returns the latest start on the disk. A start is written there before it is proposed.
+    /// Returns the latest boot on disk. A boot is written there before it is proposed.
     fn found(&self) -> Start {
         match self.starts {
             Starts::Latest(found) => found,
@@ -96,84 +99,87 @@ impl Introduction {
         if self.is_verified || self.starts != Starts::Anew {
             return 0;
         }
-        // A quorum that committed this member's first start consists of this member and `members / 2` peers.
+        // A quorum that committed this member's first boot consists of this member and `members / 2` peers.
         let members = self.named.len();
         (members - members / 2).min(members.saturating_sub(1))
     }
 }
 
-/// Where this member is reached, as far as its configuration says.
+/// The addresses that this member announces, from its configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PresentAddress {
-    /// What other members call.
+    /// The address for peers.
     pub peer: String,
-    /// What clients call.
+    /// The address for clients.
     pub client: String,
-    /// Where ZooKeeper's clients connect, as ZooKeeper writes it; empty if nowhere.
+    /// The address for ZooKeeper clients, in ZooKeeper's format; empty if there is none.
     pub zookeeper: String,
-    /// Whether it was only taken from what the member listens on.
+    /// Whether the addresses were inferred from the listen addresses.
     pub is_guess: bool,
 }
 
-/// What this member knows of the others, and they of it, since it started.
+/// The handshake state and addresses of each peer, collected since this member started.
 #[derive(Debug)]
 pub struct Acquaintances {
     own: Introduction,
     others: Mutex<BTreeMap<u64, Other>>,
-    /// Counts what changes in `others`.
+    /// A counter that increases when `others` changes, to wake waiting tasks.
     news: watch::Sender<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Other {
-    /// It has greeted this member: it runs no release older than 0.2.0.
+    /// Whether the peer has sent a handshake, which implies release 0.2.0 or later.
     has_greeted: bool,
-    /// It has answered this member's greeting, and had nothing against it.
+    /// Whether the peer has accepted this member's handshake.
     has_answered: bool,
-    /// The peer address at which it answered last.
+    /// The address at which the peer last responded.
     reached_at: Option<String>,
-    /// The peer address at which it has reached this member.
+    /// The address at which the peer has reached this member.
     reaches_us_at: String,
-    /// Where it says that it is reached.
+    /// The addresses that the peer announces.
     says: Option<MemberAddress>,
-    /// Where ZooKeeper's clients connect to it; empty if nowhere, or not known.
+    /// The peer's ZooKeeper client address; empty if it has none or it is unknown.
     zookeeper: String,
-    /// What was logged of it last.
+    /// The last warning logged about the peer, to suppress repeats.
     complaint: String,
 }
 
 impl Acquaintances {
-    /// Of a member that has just started.
+    /// Creates an empty table.
     pub fn new(own: Introduction) -> Acquaintances {
         Acquaintances { own, others: Mutex::default(), news: watch::Sender::new(0) }
     }
 
-    /// Where to call a member that the membership has at `stored`.
+    /// Returns the address at which `member` last responded, or else `stored`, its address in the membership.
     pub fn address_of(&self, member: u64, stored: &str) -> String {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let reached_at = others.get(&member).and_then(|other| other.reached_at.clone());
         reached_at.unwrap_or_else(|| stored.to_owned())
     }
 
-    /// Waits a moment until a member has answered this one's greeting: before that no word of Raft passes.
+    /// Waits briefly until `member` has accepted this member's handshake, which must precede any Raft
+    /// message.
     ///
     /// # Errors
-    /// `Unreachable`: it has not.
+    /// `Unreachable` if the handshake does not complete in time.
     pub async fn check(&self, member: u64) -> Result<(), PeerError> {
         if self.has_answered(member) {
             return Ok(());
         }
         let mut news = self.news.subscribe();
-        // Whoever has something to say to it is a reason to greet it now.
+        // Wake the handshake task, so that it retries this peer now.
         self.news.send_modify(|news| *news += 1);
         let answered = news.wait_for(|_| self.has_answered(member));
         match timeout(WORD_WAITS, answered).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(PeerError::Unreachable(format!("member {member} has not answered a greeting yet"))),
+            _ => Err(PeerError::Unreachable(format!(
+                "the handshake with member {member} has not completed yet"
+            ))),
         }
     }
 
-    /// Whether a member has greeted this one: it runs no release older than 0.2.0.
+    /// Returns whether `member` has sent a handshake, which implies release 0.2.0 or later.
     pub fn has_greeted(&self, member: u64) -> bool {
         self.others
             .lock()
@@ -182,7 +188,7 @@ impl Acquaintances {
             .is_some_and(|other| other.has_greeted)
     }
 
-    /// A member runs release 0.1.0 again, until it greets.
+    /// Treats `member` as running release 0.1.0 until its next handshake.
     pub fn forget_greeting(&self, member: u64) {
         self.note(member, |other| other.has_greeted = false);
     }
@@ -215,7 +221,7 @@ impl Acquaintances {
         }
     }
 
-    /// Where ZooKeeper's clients connect to each member of which it is known.
+    /// Returns each member's ZooKeeper client address, where known.
     pub fn zookeeper_doors(&self) -> BTreeMap<u64, String> {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let own = (self.own.member, self.own.address.zookeeper.clone());
@@ -223,7 +229,7 @@ impl Acquaintances {
         known.chain([own]).filter(|(_, door)| !door.is_empty()).collect()
     }
 
-    /// Logs what is wrong with a member, once.
+    /// Logs a warning about a peer, unless it repeats the previous one.
     fn complain(&self, member: u64, complaint: String) {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let other = others.entry(member).or_default();
@@ -234,17 +240,17 @@ impl Acquaintances {
     }
 }
 
-/// How a greeting ended.
+/// The outcome of a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Met {
-    /// It has answered, and had nothing against this member.
+    /// The peer responded and accepted this member.
     Yes,
-    /// Nobody that belongs here has answered.
+    /// The expected peer did not respond.
     No,
 }
 
 impl Inner {
-    /// Answers a greeting.
+    /// Handles a peer's handshake and returns the encoded response.
     pub(super) fn greeted(&self, from: u64, bytes: &[u8]) -> Result<Bytes, PeerError> {
         let theirs = handshake::read(bytes)?;
         if !self.acquaintances.has_greeted(from) {
@@ -258,15 +264,15 @@ impl Inner {
             answer.reached_you_at = known.reached_at.unwrap_or_default();
             let says = theirs.address.map(handshake::address_from_wire);
             if !known.has_answered || known.says != says {
-                // Greeted at once in return, at this address too.
+                // This triggers an immediate handshake in return, which also tries the announced address.
                 self.acquaintances.note(from, |other| other.says = says);
             }
         }
         Ok(answer.encode_to_vec().into())
     }
 
-    /// Refuses one that wants to found or join, and cannot follow the cluster's rules: before it gets anything that
-    /// it would not understand.
+    /// Rejects a bootstrapping or joining member whose release does not support the cluster version, before
+    /// it receives entries that it cannot decode.
     pub(super) fn check_release(&self, member: u64) -> Result<(), PeerError> {
         let rules = self.local.with_state(|state| state.rules());
         if rules == Rules::FIRST || self.acquaintances.has_greeted(member) {
@@ -297,18 +303,19 @@ impl Inner {
         }
     }
 
-    /// The latest start of a member that this one knows of.
+    /// Returns the latest known boot of `member`.
     fn start_of(&self, member: u64) -> Start {
         let applied = self.local.with_state(|state| state.cluster().starts.get(&member).copied());
         applied.max(self.starts_in_log.get(&member).copied()).unwrap_or_default()
     }
 
-    /// Where this member is reached now; `None` if its configuration does not say.
+    /// Returns the addresses that this member announces, or `None` if neither the configuration nor the
+    /// membership has any.
     fn present_address(&self) -> Option<MemberAddress> {
         let present = &self.acquaintances.own.address;
         let stored = self.membership().membership().get_node(&self.member.0).cloned();
         match stored {
-            // A name that others know is worth more than the number listened on.
+            // Prefer a host name in the membership to an IP address inferred from the listener.
             Some(stored) if present.is_guess && !is_number(&stored.peer) => Some(stored),
             _ if present.peer.is_empty() => stored,
             stored => Some(MemberAddress {
@@ -319,8 +326,8 @@ impl Inner {
         }
     }
 
-    /// All others that this member knows of, from the membership, its configuration or themselves, and where
-    /// each may be.
+    /// Returns each known peer's candidate addresses: announced, from the membership, and from the
+    /// configuration.
     fn others(&self) -> BTreeMap<u64, Vec<String>> {
         let mut others: BTreeMap<u64, Vec<String>> = BTreeMap::new();
         let mut add = |member: u64, address: &str| {
@@ -342,7 +349,7 @@ impl Inner {
             add(*member, &address.peer);
         }
         for (member, address) in &self.acquaintances.own.named {
-            // The configuration may name members that are gone.
+            // The configuration may still list removed members.
             if members.is_empty() || members.contains(member) {
                 add(*member, &address.peer);
             }
@@ -351,7 +358,8 @@ impl Inner {
         others
     }
 
-    /// Greets one member wherever it may be; gives its answer, and where it came from.
+    /// Tries a handshake with `member` at each address. Returns the first address at which it responds, and
+    /// the response.
     async fn find(
         &self,
         member: u64,
@@ -368,7 +376,7 @@ impl Inner {
                     return Ok(Some((address, Answer::Old)));
                 }
                 Err(error) => {
-                    tracing::debug!(%error, member, address, "no answer to a greeting");
+                    tracing::debug!(%error, member, address, "handshake failed");
                     continue;
                 }
             };
@@ -385,7 +393,7 @@ impl Inner {
                 self.acquaintances.complain(
                     member,
                     format!(
-                        "at {address}, where member {member} of this cluster ({:032x}) should be, answers member {} of \
+                        "expected member {member} of this cluster ({:032x}) at {address}, but found member {} of \
                          another cluster ({:032x}); check initial_cluster on both",
                         self.cluster,
                         theirs.member,
@@ -395,7 +403,12 @@ impl Inner {
                 continue;
             }
             if cluster.is_none() || theirs.member != member {
-                tracing::debug!(member, address, answered = theirs.member, "not the member that was greeted");
+                tracing::debug!(
+                    member,
+                    address,
+                    answered = theirs.member,
+                    "the handshake reached a different or still starting member"
+                );
                 continue;
             }
             self.clock.heard(member, theirs.wall_clock_ms, sent, Instant::now());
@@ -405,7 +418,7 @@ impl Inner {
         Ok(None)
     }
 
-    /// Greets one member, and takes its word on this member's disk.
+    /// Performs a handshake with one peer, and checks this member's boot counter against the peer's record.
     async fn greet(&self, member: u64, places: Vec<String>) -> Result<Met, FoundingError> {
         let Some((address, answer)) = self.find(member, places).await? else { return Ok(Met::No) };
         let (known, reaches_us_at) = match answer {
@@ -417,7 +430,7 @@ impl Inner {
         Ok(Met::Yes)
     }
 
-    /// Refuses this member's disk for good if it does not know a start that it should.
+    /// Permanently marks this member's disk as rolled back if it lacks the boot `known`.
     fn check_remembered(&self, known: Start) -> Result<(), FoundingError> {
         if !self.acquaintances.own.has_forgotten(known) {
             return Ok(());
@@ -426,13 +439,14 @@ impl Inner {
         Err(FoundingError::turned_back(self.member.0, self.starts_file.directory(), known.number))
     }
 
-    /// What every member says of itself now, this one included; `None` for those that do not answer.
+    /// Returns a fresh handshake response from every member, including this one; `None` for unreachable
+    /// members.
     pub(super) async fn greetings(&self) -> BTreeMap<u64, Option<Answer>> {
         let stored = self.membership();
         let others =
             self.others().into_iter().filter(|(member, _)| stored.membership().get_node(member).is_some());
         let asked = others.map(|(member, places)| async move {
-            // One that belongs to another cluster does not answer for this one.
+            // A member of another cluster counts as unreachable.
             (member, self.find(member, places).await.ok().flatten().map(|(_, answer)| answer))
         });
         let mut answers: BTreeMap<u64, Option<Answer>> =
@@ -455,10 +469,10 @@ impl Inner {
         }
     }
 
-    /// Greets everybody once. A member does not serve before that.
+    /// Attempts one handshake with every peer. The member does not serve before this returns.
     ///
     /// # Errors
-    /// [`FoundingError`]: this member must not take part, and what to do.
+    /// [`FoundingError`] if this member must not take part in the cluster.
     pub(super) async fn greet_everybody(&self) -> Result<(), FoundingError> {
         let greetings = self.others().into_iter().map(|(member, places)| self.greet(member, places));
         for met in futures_util::future::join_all(greetings).await {
@@ -475,7 +489,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Whether more than half of the voters, this member among them, have nothing against it.
+    /// Returns whether a majority of the voters, counting this member, have accepted its handshake.
     fn is_trusted(&self) -> bool {
         let stored = self.membership();
         let mut voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
@@ -489,8 +503,8 @@ impl Inner {
         trusting * 2 > voters.len() || voters.is_empty()
     }
 
-    /// Whether words of Raft from a member may be heard. One that this member cannot greet, because it does not
-    /// know where, is heard once a majority of those that it knows has answered.
+    /// Checks that Raft messages from `member` may be accepted. A sender whose address is unknown cannot get
+    /// a handshake, so it is accepted once a majority of the known voters has completed one.
     pub(super) async fn may_hear(&self, member: u64) -> Result<(), PeerError> {
         match self.acquaintances.check(member).await {
             Err(_) if self.is_trusted() && !self.others().contains_key(&member) => Ok(()),
@@ -498,7 +512,7 @@ impl Inner {
         }
     }
 
-    /// Brings the membership up to date with where members are.
+    /// On the leader, writes changed and verified member addresses into the membership.
     async fn settle_addresses(&self) {
         let leadership = *self.leadership.borrow();
         if leadership.leader != Some(self.member) {
@@ -527,24 +541,23 @@ impl Inner {
             return;
         }
         for (member, address) in &moved {
-            tracing::info!(member, %address, "a member is reached elsewhere");
+            tracing::info!(member, %address, "a member's address has changed");
         }
         if let Err(error) = self.steps.take(Change::Addresses { term: leadership.term, moved }).await {
-            tracing::debug!(%error, "addresses could not be written; trying again");
+            tracing::debug!(%error, "failed to update member addresses; will retry");
         }
     }
 }
 
-/// When a member is greeted next.
+/// The handshake schedule for one peer.
 struct Turn {
     due: Instant,
-    /// How long after a greeting that nobody answered.
+    /// The current backoff after a failed handshake.
     pause: Duration,
     is_under_way: bool,
 }
 
-/// Greets the others for as long as the member lives: those that have not answered again and again, the rest from
-/// time to time.
+/// Runs handshakes until shutdown: with backoff for unreachable peers, and periodically for the rest.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut news = inner.acquaintances.news.subscribe();
     let mut leadership = inner.leadership.clone();
@@ -553,7 +566,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
     loop {
         let now = Instant::now();
         let others = inner.others();
-        // Members that are removed have no turn any more.
+        // Drop the schedules of removed members.
         turns.retain(|member, _| others.contains_key(member));
         for (member, places) in others {
             let turn = turns.entry(member).or_insert(Turn { due: now, pause: AGAIN, is_under_way: false });
@@ -571,7 +584,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
                 let has_met = match met {
                     Ok(met) => met == Met::Yes,
                     Err(error @ FoundingError::ClusterRestored { .. }) => {
-                        // A member that runs already only reports it.
+                        // A member that is already running only logs this error.
                         inner.acquaintances.complain(member, error.to_string());
                         true
                     }
@@ -610,7 +623,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Counts this start, once a majority had nothing against it: on the disk, then in the cluster.
+/// Increments the boot counter once a majority has accepted this member: first on disk, then through the log.
 pub(super) async fn count_start(inner: Arc<Inner>) {
     let mut news = inner.acquaintances.news.subscribe();
     while !inner.is_trusted() {
@@ -620,7 +633,7 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
     }
     let own = &inner.acquaintances.own;
     if own.is_verified || own.starts == Starts::Anew {
-        // The first start counts once the member has caught up, so that every copy from before then is detected.
+        // Record the first boot only after catching up, so that every copy from before then is detected.
         while inner.read_barrier().await.is_err() {
             sleep(COUNT_AGAIN).await;
         }
@@ -646,19 +659,20 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
         if let Some(known) = known
             && known.number >= number
         {
-            // What has applied here may tell of a start that no peer has told of.
+            // The applied state may contain a boot that no peer has reported.
             if let Err(error) = inner.check_remembered(known) {
                 inner.fatal.send_replace(Some(error.to_string()));
             }
             return;
         }
         if keeps && let Err(error) = inner.queue.try_push(vec![encoded.clone()]) {
-            tracing::debug!(%error, "this start could not be counted in the cluster; trying again");
+            tracing::debug!(%error, "failed to propose the boot record; will retry");
         }
         if keeps {
             sleep(COUNT_AGAIN).await;
         } else {
-            // The entry that raises the rules may be the next one: a log is still being applied after a start.
+            // The next entry may raise the cluster version, because the log is still being replayed after a
+            // restart.
             sleep(COUNT_SOON).await;
             if progress.changed().await.is_err() {
                 return;
@@ -667,7 +681,7 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
     }
 }
 
-/// Whether the host in `host:port` is an IP address.
+/// Returns whether the host in `host:port` is an IP address.
 fn is_number(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok()
@@ -690,13 +704,16 @@ mod tests {
             named: BTreeMap::new(),
         };
         let latest = own(Starts::Latest(start(2, 20)));
-        assert!(!latest.has_forgotten(Start::default()), "nobody knows of any");
+        assert!(!latest.has_forgotten(Start::default()), "the cluster has recorded no boot");
         assert!(!latest.has_forgotten(start(1, 10)) && !latest.has_forgotten(start(2, 20)));
-        assert!(!latest.has_forgotten(start(3, 30)), "this very start");
-        assert!(latest.has_forgotten(start(3, 31)), "a later one");
-        assert!(latest.has_forgotten(start(2, 21)), "another copy's second start");
-        assert!(own(Starts::Anew).has_forgotten(start(1, 10)), "a copy from before the first start");
+        assert!(!latest.has_forgotten(start(3, 30)), "the current boot");
+        assert!(latest.has_forgotten(start(3, 31)), "a later boot");
+        assert!(latest.has_forgotten(start(2, 21)), "another copy's second boot");
+        assert!(own(Starts::Anew).has_forgotten(start(1, 10)), "a copy from before the first boot");
         assert!(!own(Starts::Anew).has_forgotten(Start::default()), "an interrupted bootstrap");
-        assert!(!own(Starts::Latest(Start::default())).has_forgotten(Start::default()), "never counted");
+        assert!(
+            !own(Starts::Latest(Start::default())).has_forgotten(Start::default()),
+            "no boot was ever recorded"
+        );
     }
 }

@@ -1,13 +1,13 @@
-//! Proposals: commands become log entries here if this member leads, or travel to the leader's.
+//! The proposer: batches commands into log entries on the leader, or forwards them to the leader.
 //!
-//! One queue, one task. On the leader it gathers whatever waits, bounded by bytes and count, stamps
-//! it with time and entropy, and hands it to Raft as one entry; two entries are under way at
-//! once, so that the next group forms while the last one is synced. Elsewhere it forwards groups on
-//! one stream to the leader, in order.
+//! One task serves one queue. On the leader it batches the waiting commands, bounded by bytes and count, adds
+//! a header with time and entropy, and submits them to Raft as one entry. Two entries are in flight at once,
+//! so that the next batch forms while the previous one is synced. A follower forwards commands to the leader
+//! in order, on one stream.
 //!
-//! Raft's answer tells nothing but "committed" or "unknown": callers learn from apply. When
-//! commands may have been lost (a broken stream, a leader that stepped down) the `lost` counter
-//! grows, and the coordinator proposes again what has not applied.
+//! Callers get their results when the entry is applied, not from Raft's response. When commands may have been
+//! lost (a broken stream, a leader that stepped down), the `lost` counter increases, and the coordinator
+//! proposes the unapplied commands again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,45 +40,47 @@ use quorate_runtime::metrics::Metrics;
 use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
 use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
 
-/// Groups that may wait; beyond this sessions wait and calls are refused.
+/// The maximum number of queued groups. Beyond this, session writes wait and sessionless calls are rejected.
 const QUEUE_GROUPS: usize = 8192;
-/// Bytes of them that may wait; beyond this as well.
+/// The maximum bytes of queued groups. Beyond this, session writes wait and sessionless calls are rejected.
 const QUEUE_BYTES: usize = 64 << 20;
-/// Judged commands that may wait; beyond this they are judged again later.
+/// The maximum number of queued leader-only commands. Beyond this, the caller retries later.
 const QUEUE_JUDGED: usize = 8192;
-/// Groups taken from the queue at once.
+/// The maximum number of groups dequeued at once.
 const TAKE_GROUPS: usize = 1024;
-/// Groups taken without a look at their size.
+/// The number of groups dequeued between size checks.
 const TAKE_STEP: usize = 16;
-/// Judged commands taken at once: some of them end a session with all its ephemerals.
+/// The maximum number of leader-only commands dequeued at once. Each may delete a session with all its
+/// ephemeral nodes.
 const TAKE_JUDGED: usize = 256;
 /// An entry is closed when it holds this many bytes.
 const ENTRY_BYTES: usize = 512 << 10;
-/// Entries of this leader under way at once: one is synced, the next one travels, and what comes
-/// meanwhile gathers. More of them would be smaller, and each costs all members the same.
+/// The maximum number of entries in flight: one being synced and one being sent, while new commands
+/// accumulate. More entries would be smaller, and each has a fixed cost on every member.
 const ENTRIES_UNDER_WAY: usize = 2;
-/// No more groups are taken once these hold so many bytes: the rest waits where it is counted.
+/// Dequeuing stops at this many bytes, so that the remainder stays subject to the queue's limit.
 const TAKE_BYTES: usize = ENTRIES_UNDER_WAY * ENTRY_BYTES;
-/// Messages on the way to a leader before this member waits.
+/// The number of messages buffered for the leader before forwarding blocks.
 const FORWARD_DEPTH: usize = 16;
-/// Pause before asking a leader again that refused for want of a quorum.
+/// The pause before retrying after the leader rejected proposals or was unreachable.
 const RETRY: Duration = Duration::from_millis(10);
-/// A leader that has not refused commands by then takes them; and pause after it has.
+/// The pause after the leader reports a full disk. A new stream that is not rejected within this time clears
+/// that condition.
 const TAKEN: Duration = Duration::from_millis(200);
 
-/// Commands that belong together in order.
+/// Commands that are proposed together, in order.
 pub type Group = Vec<Bytes>;
 
-/// How much room the leader's machine has left.
+/// The disk space and memory left on a member's machine. On the leader it limits writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Room {
-    /// More than the reserves.
+    /// Both are above their reserves.
     Enough,
-    /// Enough disk, but little memory: what makes the tree larger is refused.
+    /// Memory is low: writes that grow the tree are rejected.
     LittleMemory,
-    /// Less disk than the reserve: what makes the tree larger is refused.
+    /// Disk space is below the reserve: writes that grow the tree are rejected.
     LittleDisk,
-    /// Next to no disk: nothing is proposed. What waits stays in the queue, and new calls are refused.
+    /// The disk is almost full: nothing is proposed. Queued commands wait, and new calls are rejected.
     NoDisk,
 }
 
@@ -86,7 +88,7 @@ pub enum Room {
 #[derive(Clone, Debug)]
 pub struct ProposalQueue {
     sender: mpsc::Sender<Group>,
-    /// Commands that have left the channel, and wait for their turn.
+    /// The number of commands that have moved from the channel to the fair queues.
     in_lanes: Arc<AtomicUsize>,
     room: Arc<Semaphore>,
     judged: mpsc::Sender<Judged>,
@@ -95,25 +97,25 @@ pub struct ProposalQueue {
 /// The queue's receiving end.
 pub struct Queued {
     groups: mpsc::Receiver<Group>,
-    /// Used while there are quotas or large commands wait: tenants take turns, and small ones pass between large ones.
+    /// Per-tenant queues, used only while quotas exist or large commands are waiting.
     lanes: Lanes,
-    /// Room that those in the lanes still have.
+    /// Queue bytes held by commands waiting in the per-tenant queues.
     held: usize,
     in_lanes: Arc<AtomicUsize>,
     tenants: watch::Receiver<Arc<Tenants>>,
-    /// In bytes; whoever takes groups gives their room back.
+    /// The free queue capacity in bytes. Dequeuing a group returns its permits.
     room: Arc<Semaphore>,
     judged: mpsc::Receiver<Judged>,
 }
 
-/// A command that a leader judged by what it alone knows, and the term in which it did.
+/// A leader-only command, fenced by the term in which the leader decided on it.
 pub struct Judged {
     term: u64,
     command: Bytes,
 }
 
 impl ProposalQueue {
-    /// Queues a group, waiting for room.
+    /// Queues a group, waiting while the queue is full.
     pub async fn push(&self, group: Group) -> Result<(), Error> {
         let room = tokio::select! {
             biased;
@@ -125,21 +127,21 @@ impl ProposalQueue {
         Ok(())
     }
 
-    /// Queues a group if there is room now.
+    /// Queues a group without waiting.
     ///
     /// # Errors
-    /// `Overloaded`: nothing happened, retry with backoff.
+    /// `Overloaded` if the queue is full. Retry with backoff.
     pub fn try_push(&self, group: Group) -> Result<(), Error> {
         let Ok(room) = self.room.try_acquire_many(room_of(&group)) else {
             return Err(Error::new(
                 ErrorKind::Overloaded,
-                format!("proposal queue: {} MiB wait; retry with backoff", QUEUE_BYTES >> 20),
+                format!("proposal queue is full ({} MiB); retry with backoff", QUEUE_BYTES >> 20),
             ));
         };
         self.sender.try_send(group).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::new(
                 ErrorKind::Overloaded,
-                format!("proposal queue: {QUEUE_GROUPS} groups wait; retry with backoff"),
+                format!("proposal queue is full ({QUEUE_GROUPS} command groups); retry with backoff"),
             ),
             mpsc::error::TrySendError::Closed(_) => stopped(),
         })?;
@@ -147,28 +149,28 @@ impl ProposalQueue {
         Ok(())
     }
 
-    /// Queues a command judged as the leader of `term` if there is room now.
+    /// Queues a leader-only command for `term` without waiting.
     ///
     /// # Errors
-    /// `Overloaded`: nothing happened, judge again later.
+    /// `Overloaded` if the queue is full. The caller should decide again later.
     pub fn try_push_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
         self.judged.try_send(Judged { term, command }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::new(
                 ErrorKind::Overloaded,
-                format!("proposal queue: {QUEUE_JUDGED} judged commands wait"),
+                format!("proposal queue is full ({QUEUE_JUDGED} leader-only commands)"),
             ),
             mpsc::error::TrySendError::Closed(_) => stopped(),
         })
     }
 
-    /// Groups waiting.
+    /// Returns the number of waiting groups, plus the commands in the fair queues.
     pub fn depth(&self) -> usize {
         self.sender.max_capacity() - self.sender.capacity() + self.in_lanes.load(Ordering::Relaxed)
     }
 }
 
 impl Queued {
-    /// Takes what waits behind these groups, up to the bounds, and gives back the room of all of them.
+    /// Dequeues more groups into `taken`, up to the limits, and releases the queue capacity of all of them.
     fn take_more(&mut self, taken: &mut Vec<Group>) {
         let tenants = self.tenants.borrow_and_update().clone();
         if !tenants.is_empty() || self.lanes.count() > 0 {
@@ -191,7 +193,8 @@ impl Queued {
         self.room.add_permits(bytes);
     }
 
-    /// The same, each lane in turn: all that waits is looked at, so that nobody's is hidden behind another's.
+    /// Dequeues in round-robin order. First moves all waiting commands to the fair queues, to avoid
+    /// head-of-line blocking.
     fn take_turns(&mut self, tenants: &Tenants, taken: &mut Vec<Group>) {
         loop {
             for group in taken.drain(..) {
@@ -214,10 +217,10 @@ impl Queued {
     }
 }
 
-/// Waits for groups; those in the lanes wait already. Gives 0 if the queue has ended.
+/// Waits for groups, unless the fair queues already hold commands. Returns 0 if the channel is closed.
 ///
 /// # Cancel safety
-/// Nothing is lost.
+/// Cancel safe: no group is lost.
 async fn next(groups: &mut mpsc::Receiver<Group>, in_lanes: &AtomicUsize, taken: &mut Vec<Group>) -> usize {
     match in_lanes.load(Ordering::Relaxed) {
         0 => groups.recv_many(taken, TAKE_STEP).await,
@@ -225,7 +228,7 @@ async fn next(groups: &mut mpsc::Receiver<Group>, in_lanes: &AtomicUsize, taken:
     }
 }
 
-/// The room that a group takes; one that is larger than all the room takes all of it.
+/// Returns the queue bytes that a group occupies, capped at the queue's capacity.
 fn room_of(group: &[Bytes]) -> u32 {
     group.iter().map(Bytes::len).sum::<usize>().min(QUEUE_BYTES) as u32
 }
@@ -234,7 +237,7 @@ fn stopped() -> Error {
     Error::new(ErrorKind::Unavailable, "this member is stopping")
 }
 
-/// The queue's task.
+/// The task that serves the proposal queue.
 pub struct Proposer {
     pub(super) raft: QuorateRaft,
     pub(super) transport: Arc<dyn PeerTransport>,
@@ -246,13 +249,13 @@ pub struct Proposer {
     pub(super) metrics: Metrics,
     pub(super) lost: watch::Sender<u64>,
     pub(super) room_left: watch::Receiver<Room>,
-    /// Why nothing is proposed now, here or at the leader.
+    /// Why the leader currently rejects all writes, if it does.
     pub(super) refusal: watch::Sender<Option<String>>,
     pub(super) queue: Queued,
     pub(super) throttle: Throttle,
 }
 
-/// Makes the queue; its receiving end goes to the [`Proposer`].
+/// Creates the proposal queue. Its receiving end goes to the [`Proposer`].
 pub fn proposal_queue(tenants: watch::Receiver<Arc<Tenants>>) -> (ProposalQueue, Queued) {
     let (sender, groups) = mpsc::channel(QUEUE_GROUPS);
     let (judged, judged_receiver) = mpsc::channel(QUEUE_JUDGED);
@@ -272,21 +275,21 @@ pub fn proposal_queue(tenants: watch::Receiver<Arc<Tenants>>) -> (ProposalQueue,
 
 /// Why leading or forwarding ended.
 enum Turn {
-    /// Somebody else leads now, or nobody.
+    /// The leader has changed or is unknown.
     LeaderChanged,
-    /// The member stops.
+    /// The member is shutting down.
     Stopped,
 }
 
 type UnderWay = futures_util::future::BoxFuture<'static, (Payload, Option<ClientWriteResult<TypeConfig>>)>;
 
 impl Proposer {
-    /// Serves the queue for as long as the member lives.
+    /// Serves the queue until shutdown.
     pub async fn run(mut self) {
         loop {
             let leadership = *self.leadership.borrow_and_update();
             if leadership.leader.is_none_or(|leader| leader.0 == self.envelope.from) {
-                // Whoever refused leads no more.
+                // A previous leader's rejection no longer applies.
                 self.refuse(None);
             }
             let turn = match leadership.leader {
@@ -311,7 +314,8 @@ impl Proposer {
         }
     }
 
-    /// A new member may hear its leader before it has the entry that says where the leader is.
+    /// Waits for the leader's address. A new member may learn of the leader before it has the membership
+    /// entry with that address.
     async fn wait_for_address(&mut self, leader: u64) -> Turn {
         let mut metrics = self.raft.server_metrics();
         while self.address_of(leader).is_none() {
@@ -368,7 +372,8 @@ impl Proposer {
                     if count == 0 {
                         return Turn::Stopped;
                     }
-                    // What clients ask for goes with them: thousands of sessions may end at once.
+                    // Include client commands, so that they are not starved when thousands of sessions expire
+                    // at once.
                     self.queue.take_more(&mut taken);
                     let of_this_term = judged.drain(..).filter(|judged| judged.term == leadership.term);
                     taken.insert(0, of_this_term.map(|judged| judged.command).collect());
@@ -392,7 +397,7 @@ impl Proposer {
         }
     }
 
-    /// Stamps commands into as few entries as the bounds allow.
+    /// Batches commands into as few entries as the size limit allows.
     fn gather(&self, term: u64, commands: impl Iterator<Item = Bytes>) -> Vec<Payload> {
         let time = self.clock.stamp(term, || self.voters());
         let stamp = Stamp { time, entropy: self.environment.entropy() };
@@ -417,7 +422,7 @@ impl Proposer {
         payloads
     }
 
-    /// `None` if Raft has stopped.
+    /// Batches and proposes the commands. Returns `None` if Raft has stopped.
     async fn propose_all(
         &self,
         term: u64,
@@ -438,8 +443,8 @@ impl Proposer {
         Some(answer.map(move |result| (payload, result.ok())).boxed())
     }
 
-    /// A leader without a fresh quorum refused: proposes the refused entries again, in order, until
-    /// it accepts them or no longer leads (`None`).
+    /// Proposes again, in order, the entries that Raft rejected for lack of a recent quorum. Returns `None`
+    /// if this member is no longer the leader.
     async fn propose_again(
         &mut self,
         leadership: Leadership,
@@ -476,7 +481,7 @@ impl Proposer {
         let mut inbound = match opened {
             Ok(inbound) => inbound,
             Err(error) => {
-                tracing::debug!(%error, leader, "leader cannot be reached with proposals");
+                tracing::debug!(%error, leader, "failed to open a proposal stream to the leader");
                 self.refuse(None);
                 sleep(RETRY).await;
                 return Turn::LeaderChanged;
@@ -553,15 +558,16 @@ impl Proposer {
 /// How the refusal begins of a leader whose disk is as good as full.
 const NO_DISK: &str = "disk: ";
 
-/// Why a leader proposes nothing.
+/// Returns the error text for a leader whose disk is almost full.
 pub(super) fn no_disk_room(leader: MemberId) -> String {
     format!(
         "{NO_DISK}free space on the leader, {leader}, is below a quarter of its reserve (disk_reserve_mb), so nothing \
-         can be written; make room there"
+         can be written; free up disk space on that member"
     )
 }
 
-/// The commands of these groups, in order, as far as the disk has room for them.
+/// Flattens the groups in order. If disk space or memory is low, replaces commands that grow the tree with
+/// rejections.
 fn admitted(groups: &mut Vec<Group>, room: Room) -> impl Iterator<Item = Bytes> {
     groups.drain(..).flatten().map(move |command| match room {
         Room::Enough => command,
@@ -570,11 +576,11 @@ fn admitted(groups: &mut Vec<Group>, room: Room) -> impl Iterator<Item = Bytes> 
     })
 }
 
-const LITTLE_DISK: &str =
-    "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or make room there";
-const LITTLE_MEMORY: &str = "memory: the leader has next to none left; delete data, or give the members more";
+const LITTLE_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
+const LITTLE_MEMORY: &str =
+    "memory: the leader is almost out of memory; delete data or give the members more memory";
 
-/// The command, or its refusal if it would make the tree larger.
+/// Returns the command unchanged, or a rejection if it would grow the tree.
 fn without_growth(encoded: Bytes, why: &'static str) -> Bytes {
     let Ok(mut command) = Command::decode(&encoded) else { return encoded };
     if !command.operation.grows() {
@@ -584,7 +590,7 @@ fn without_growth(encoded: Bytes, why: &'static str) -> Bytes {
     command.encoded()
 }
 
-/// Cuts commands into messages of bounded size, in order.
+/// Splits commands into messages of bounded size, in order.
 fn parts(commands: Group) -> Vec<Group> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
@@ -603,7 +609,7 @@ fn parts(commands: Group) -> Vec<Group> {
     parts
 }
 
-/// Whether Raft refused the entry before appending it: nothing happened, it may be proposed again.
+/// Returns whether Raft rejected the entry without appending it, so that it is safe to propose again.
 fn is_refused(result: &Option<ClientWriteResult<TypeConfig>>) -> bool {
     matches!(result, Some(Err(ClientWriteError::ForwardToLeader(_))))
 }
@@ -625,7 +631,7 @@ mod tests {
         const PIECE: usize = 64 << 10;
         let (queue, mut queued) = proposal_queue(nobody());
         for _ in 0..QUEUE_BYTES / PIECE {
-            queue.push(group(PIECE)).await.expect("there is room");
+            queue.push(group(PIECE)).await.expect("the queue has capacity");
         }
         let refused = queue.try_push(group(1)).map_err(|error| error.kind);
         assert_eq!(refused, Err(ErrorKind::Overloaded));
@@ -633,9 +639,9 @@ mod tests {
         assert!(tokio::time::timeout(Duration::from_secs(60), &mut next).await.is_err());
         let mut taken = Vec::new();
         queued.take_more(&mut taken);
-        assert_eq!(taken.len(), TAKE_BYTES / PIECE, "as much as may be under way is taken");
-        next.await.expect("room again");
-        queue.try_push(group(8)).expect("room for others too");
+        assert_eq!(taken.len(), TAKE_BYTES / PIECE, "dequeuing stops at the in-flight limit");
+        next.await.expect("capacity was released");
+        queue.try_push(group(8)).expect("capacity remains for other senders");
         while taken.len() < QUEUE_BYTES / PIECE + 2 {
             let mut more = Vec::new();
             queued.take_more(&mut more);
@@ -650,11 +656,14 @@ mod tests {
         let tenants = Arc::new(Tenants::from([("/a".into(), Default::default())]));
         let (queue, mut queued) = proposal_queue(watch::channel(tenants).1);
         for _ in 0..QUEUE_BYTES / ENTRY_BYTES {
-            queue.push(group(ENTRY_BYTES)).await.expect("there is room");
+            queue.push(group(ENTRY_BYTES)).await.expect("the queue has capacity");
         }
         let (mut taken, mut count) = (Vec::new(), 0);
         queued.take_more(&mut taken);
-        assert!(queue.try_push(group(TAKE_BYTES + ENTRY_BYTES)).is_err(), "most of them still wait");
+        assert!(
+            queue.try_push(group(TAKE_BYTES + ENTRY_BYTES)).is_err(),
+            "most commands still hold queue capacity"
+        );
         while queue.depth() > 0 {
             count += taken.drain(..).flatten().count();
             queued.take_more(&mut taken);
@@ -668,10 +677,10 @@ mod tests {
     async fn who_gives_up_waiting_takes_no_room_along() {
         let (queue, mut queued) = proposal_queue(nobody());
         for _ in 0..QUEUE_GROUPS {
-            queue.try_push(group(1)).expect("there is room");
+            queue.try_push(group(1)).expect("the queue has capacity");
         }
         assert!(tokio::time::timeout(Duration::from_secs(1), queue.push(group(1))).await.is_err());
-        queue.try_push(group(1)).expect_err("so many groups wait");
+        queue.try_push(group(1)).expect_err("the group limit is reached");
         while queue.depth() > 0 {
             queued.take_more(&mut Vec::new());
             tokio::task::yield_now().await;
@@ -682,7 +691,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn whoever_waits_for_room_hears_of_the_end() {
         let (queue, queued) = proposal_queue(nobody());
-        queue.push(group(QUEUE_BYTES + 1)).await.expect("one of any size");
+        queue.push(group(QUEUE_BYTES + 1)).await.expect("an empty queue accepts a group of any size");
         let waits = queue.push(group(1));
         let ends = async { drop(queued) };
         assert_eq!(tokio::join!(waits, ends).0.map_err(|error| error.kind), Err(ErrorKind::Unavailable));

@@ -1,8 +1,9 @@
 //! Checks that members replicate now, before the cluster comes to depend on them.
 //!
-//! A membership takes effect when it is appended, and only a quorum of the new voters can commit or undo it. If they
-//! have none, the cluster stops. Heartbeats do not prove that they have one: a member may have died since the last, or
-//! may respond while its disk hangs. So the leader appends an empty entry and waits for the acknowledgements.
+//! A membership takes effect when it is appended, and only a quorum of the new voters can commit or undo it.
+//! Without that quorum the cluster stops. Heartbeats do not prove that it exists: a member may have crashed
+//! since the last one, or may respond while its disk hangs. So the leader appends an empty entry and waits
+//! for the acknowledgements.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -47,7 +48,7 @@ impl Inner {
     /// Checks that both halves of the joint configuration have a quorum that replicates, and that every new voter does.
     ///
     /// # Errors
-    /// `NewConfigNoQuorum`; `Unavailable` if the current voters commit nothing.
+    /// `NewConfigNoQuorum`; `Unavailable` if the current voters cannot commit an entry.
     pub(super) async fn check_new_voters(
         &self,
         old: &BTreeSet<u64>,
@@ -56,7 +57,7 @@ impl Inner {
         let unavailable = |detail| Error::new(ErrorKind::Unavailable, detail);
         let committed = timeout(PROGRESS_TIMEOUT, self.raft.write_blank()).await;
         let committed = committed
-            .map_err(|_| unavailable("the current voters commit nothing; see quorate cluster check".into()))?
+            .map_err(|_| unavailable("the current voters cannot commit; run quorate cluster check".into()))?
             .map_err(|error| unavailable(error.to_string()))?;
         let check = |replicating: &BTreeSet<u64>| {
             if let Some(member) = new.difference(old).find(|member| !replicating.contains(member)) {
@@ -73,10 +74,10 @@ impl Inner {
 
     /// Checks that a voter can take over the leadership. A transfer stops writes until some member wins an election.
     ///
-    /// It appends nothing, because a leader with a full disk transfers its leadership, too.
+    /// The check appends no entry, because it must also work on a leader with a full disk.
     ///
     /// # Errors
-    /// `Unavailable`.
+    /// `Unavailable` if the target is unreachable or not replicating.
     pub(super) async fn check_transfer_target(&self, target: u64) -> Result<(), Error> {
         let unreachable = || {
             let detail = format!(
@@ -104,7 +105,7 @@ impl Inner {
         loop {
             self.check_leader()?;
             let matched = self.matched();
-            // Entries after `index` are no progress towards it.
+            // Entries after `index` do not count as progress.
             let position = |member: &u64| matched.get(member).copied().flatten().map(|at| at.min(index));
             // A large append on a slow link is progress before it completes.
             let received = |member: &u64| {

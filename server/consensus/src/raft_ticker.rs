@@ -1,8 +1,9 @@
-//! Lets openraft's timer rest while nothing depends on it.
+//! Pauses openraft's tick timer while nothing depends on it.
 //!
-//! openraft looks at the time a hundred times a second, for the leader's heartbeats and for elections. In a cluster
-//! at rest that is most of the work. So a leader gets its heartbeats from here, and a follower's timer rests while
-//! the lease of its leader lasts. No election begins earlier or later for it: one is due only after the lease.
+//! openraft ticks a hundred times per second to drive heartbeats and elections, which is most of an idle
+//! cluster's work. So this module triggers the leader's heartbeats itself, and pauses a follower's timer
+//! while the leader's lease is valid. Election timing is unaffected, because an election is due only after
+//! the lease expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,32 +13,32 @@ use tokio::time::{Instant, sleep};
 use crate::Inner;
 use crate::lease::Lease;
 
-/// The times by which Raft is paced.
+/// The heartbeat interval and leader lease that control openraft's timer.
 #[derive(Debug)]
 pub struct Pacemaker {
     heartbeat: Duration,
-    /// Renewed only by heartbeats that Raft has accepted: who is replaced may go on sending.
+    /// Renewed only by heartbeats that Raft has accepted, because a deposed leader may keep sending.
     lease: Lease,
 }
 
 impl Pacemaker {
-    /// For leaders with this time between heartbeats, and leases of this length.
+    /// Creates a ticker with the given heartbeat interval and lease length.
     pub fn new(heartbeat: Duration, lease: Duration) -> Pacemaker {
         Pacemaker { heartbeat, lease: Lease::new(lease) }
     }
 
-    /// Raft has accepted a heartbeat: its sender leads.
+    /// Records that Raft has accepted a heartbeat from the current leader.
     pub fn accepted(&self) {
         self.lease.renew();
     }
 
-    /// How long the leader's lease lasts if nothing more is heard.
+    /// Returns the remaining time of the leader's lease.
     fn lease_left(&self) -> Duration {
         self.lease.end().map_or(Duration::ZERO, |end| end.saturating_duration_since(Instant::now()))
     }
 }
 
-/// Paces Raft for as long as the member lives.
+/// Triggers heartbeats, and pauses or resumes openraft's timer, until shutdown.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut leadership = inner.leadership.clone();
     let pacemaker = &inner.pacemaker;

@@ -1,8 +1,8 @@
 //! The read barrier: one quorum round, shared by all reads that wait at that moment.
 //!
-//! Reads that arrive while a round is under way wait for the next one: a round that began before a
-//! read arrived proves nothing for it. The leader asks a majority whether it still leads
-//! ([`crate::leadership_check`]); elsewhere the leader is asked, and its own rounds are shared by all members that ask.
+//! Reads that arrive while a round is in flight wait for the next one, because a round that began earlier may
+//! miss a write. The leader confirms its leadership with a majority (`leadership_check`). A follower requests
+//! the read index from the leader, which batches the requests of all members into its own rounds.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::leadership_check::Confirmation;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Leadership};
 
-/// Reads that may wait for a round.
+/// The maximum number of reads that wait for a round. Further reads are rejected.
 const WAITING_MAX: usize = 200_000;
 /// Pause after a failed round.
 const RETRY: Duration = Duration::from_millis(10);
@@ -26,7 +26,7 @@ const REMOVED_RETRY: Duration = Duration::from_secs(1);
 /// How long a round may take.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Who waits for the next round.
+/// The queue of reads that wait for the next read index round.
 #[derive(Debug, Default)]
 pub struct Barrier {
     waiting: Mutex<Vec<oneshot::Sender<u64>>>,
@@ -34,10 +34,10 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// The log index to apply before answering a read that arrived before this call.
+    /// Returns the log index to apply before serving a read that arrived before this call.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the queue as it was for the others.
+    /// Cancel safe: other waiting reads are not affected.
     pub async fn index(&self) -> Result<u64, Error> {
         let (sender, receiver) = oneshot::channel();
         {
@@ -45,7 +45,7 @@ impl Barrier {
             if waiting.len() >= WAITING_MAX {
                 return Err(Error::new(
                     ErrorKind::Overloaded,
-                    format!("read barrier: {WAITING_MAX} reads wait; retry with backoff"),
+                    format!("read barrier: {WAITING_MAX} reads are already waiting; retry with backoff"),
                 ));
             }
             waiting.push(sender);
@@ -59,7 +59,7 @@ impl Barrier {
     }
 }
 
-/// Runs rounds for as long as the member lives.
+/// Runs read index rounds on demand until shutdown.
 pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leadership>) {
     let mut confirmation = Confirmation::new(inner.clone());
     loop {
@@ -69,7 +69,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leade
             let leader = leadership.borrow_and_update().leader;
             let index = tokio::select! {
                 biased;
-                // One that no longer leads may never answer: another is asked.
+                // A deposed leader may never respond, so retry with the new one.
                 Ok(()) = leadership.changed() => None,
                 index = round(&inner, &mut confirmation, leader) => index,
             };

@@ -1,13 +1,13 @@
-//! Reconfiguration: the steps in which Raft changes its members, taken one at a time by one task.
+//! Executes Raft membership changes, one step at a time in a single task.
 //!
 //! ```text
 //!   voters 1 2 3  ──▶  1 2 3 and 1 2  ──▶  1 2        each arrow a log entry (joint consensus)
 //!                      both must agree
 //! ```
-//! Whoever asks may go away: the task takes the second step all the same. A leader that ends between
-//! the two leaves both sets of voters in force, those too that are lost; its successor takes the second
-//! step as soon as it can. What a change is made of, and whether it makes sense, is
-//! [`membership`](crate::membership)'s.
+//! The task completes the second step even if the caller has gone away. If the leader fails between the two
+//! steps, the joint configuration stays in effect, including any lost voters, and the next leader completes
+//! the change as soon as it can. [`membership`](crate::membership) validates changes and splits them into
+//! steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,13 +23,14 @@ use tokio::time::sleep;
 use crate::Inner;
 use quorate_storage::types::MemberAddress;
 
-/// Steps that may wait for their turn; further callers wait for room.
+/// The maximum number of queued steps. Further callers wait.
 const WAITING_MAX: usize = 16;
-/// Pause before a step that a new leader owes is tried again: its first quorum may take a moment.
+/// The pause before a new leader retries completing an interrupted change. It may need a moment to reach a
+/// quorum.
 const AGAIN: Duration = Duration::from_millis(250);
 
-/// What a step does. It is resolved against the membership when its turn comes, so concurrent changes cannot undo each
-/// other, or together leave the cluster without a quorum.
+/// A membership change. It is resolved against the membership at execution time, so concurrent changes cannot
+/// undo each other, or together leave the cluster without a quorum.
 #[derive(Debug)]
 pub(super) enum Change {
     /// Adds a learner.
@@ -40,36 +41,37 @@ pub(super) enum Change {
     Addresses { term: u64, moved: BTreeMap<u64, MemberAddress> },
 }
 
-/// One step, and who waits for it.
+/// A queued change and the channel for its result.
 #[derive(Debug)]
 pub(super) struct Step {
     change: Option<Change>,
     done: oneshot::Sender<Result<(), Error>>,
 }
 
-/// Where steps are asked for.
+/// The sending end of the queue of membership steps.
 #[derive(Clone, Debug)]
 pub(super) struct Steps(mpsc::Sender<Step>);
 
-/// A queue of steps, and its end for [`run`].
+/// Creates the queue. The receiver goes to [`run`].
 pub(super) fn steps() -> (Steps, mpsc::Receiver<Step>) {
     let (sender, receiver) = mpsc::channel(WAITING_MAX);
     (Steps(sender), receiver)
 }
 
 impl Steps {
-    /// Changes the members, after whatever was cut short before.
+    /// Executes a membership change, after completing any interrupted one.
     ///
     /// # Errors
-    /// `Unavailable` if this member does not lead, or no quorum agrees; `NewConfigNoQuorum` if the new voters have none.
+    /// `Unavailable` if this member is not the leader or has no quorum; `NewConfigNoQuorum` if the new voters
+    /// have no quorum.
     ///
     /// # Cancel safety
-    /// Once it is queued it is taken, whether or not anybody waits.
+    /// Once queued, the change is executed even if the future is dropped.
     pub(super) async fn take(&self, change: Change) -> Result<(), Error> {
         self.ask(Some(change)).await
     }
 
-    /// Returns once no change that was cut short is left, and the members in force are agreed on.
+    /// Completes any interrupted change, and waits until the effective membership is committed.
     ///
     /// # Errors
     /// As for [`Steps::take`].
@@ -85,10 +87,10 @@ impl Steps {
     }
 }
 
-/// Takes the steps, for as long as the member lives.
+/// Executes queued steps until shutdown.
 pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
     let mut leadership = inner.leadership.clone();
-    // While no step is under way here, a joint membership is one that was cut short.
+    // A joint configuration while no step is running here means that a change was interrupted.
     let mut is_settled = false;
     loop {
         tokio::select! {
@@ -97,7 +99,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
                 let Some(Step { change, done }) = step else { return };
                 let outcome = take(&inner, change).await;
                 is_settled = outcome.is_ok();
-                // Nobody may be waiting any more.
+                // The caller may have stopped waiting.
                 let _ = done.send(outcome);
             }
             changed = leadership.changed() => match changed {
@@ -153,15 +155,15 @@ async fn change_members(inner: &Inner, promote: Option<u64>, remove: Option<u64>
     }
 }
 
-/// Waits until the set of members in force is committed: what a leader has inherited may yet be undone,
-/// unless it is.
+/// Waits until the effective membership is committed. Until then, one inherited from an earlier leader may be
+/// reverted.
 async fn agreement(inner: &Inner) -> Result<(), Error> {
     let mut metrics = inner.raft.server_metrics();
     loop {
         {
             let now = metrics.borrow_watched();
             if now.current_leader != Some(inner.member.0) {
-                return Err(Error::new(ErrorKind::Unavailable, "this member no longer leads"));
+                return Err(Error::new(ErrorKind::Unavailable, "this member is no longer the leader"));
             }
             if now.committed_membership_config.log_id() == now.membership_config.log_id() {
                 return Ok(());
@@ -174,8 +176,8 @@ async fn agreement(inner: &Inner) -> Result<(), Error> {
 }
 
 async fn settle(inner: &Inner) -> Result<(), Error> {
-    tracing::info!("a change of members was cut short between its two steps; taking the second");
-    // Nobody new is the change that leads to the later of the two sets.
+    tracing::info!("completing a membership change that was interrupted in joint consensus");
+    // Adding no voters makes openraft leave the joint configuration for the newer set.
     commit(inner, ChangeMembers::AddVoterIds(BTreeSet::new())).await
 }
 
@@ -184,7 +186,7 @@ async fn commit(inner: &Inner, change: ChangeMembers<u64, MemberAddress>) -> Res
     changed.map(|_| ()).map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
 }
 
-/// Whether two sets of voters are in force.
+/// Returns whether the effective membership is a joint configuration.
 pub(super) fn is_joint(inner: &Inner) -> bool {
     inner.membership().membership().get_joint_config().len() > 1
 }

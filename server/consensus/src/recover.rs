@@ -1,7 +1,7 @@
-//! What is left of a cluster whose majority is lost for good: the state that one member's disk leads to.
+//! Disaster recovery: rebuilds the state from one member's disk after a majority has been lost permanently.
 //!
-//! All of its log counts, also what no majority is known to have: a client may have been told that it is done, and nobody is
-//! left who could say otherwise.
+//! The whole log is applied, including entries not known to be committed, because they may have been
+//! acknowledged to a client.
 
 use std::ops::Range;
 use std::path::Path;
@@ -22,45 +22,46 @@ use quorate_storage::files::DiskFiles;
 use quorate_storage::log_store::{LogReader, WriterMode};
 use quorate_storage::types::{EntryPayload, TypeConfig};
 
-/// A part of the log that is read at once takes about this much.
+/// The approximate number of log bytes read at once.
 const PART: usize = 4 << 20;
 
-/// What one member has left.
+/// The data recovered from one member's disk.
 #[derive(Debug)]
 pub struct Survivor {
-    /// Everything, applied.
+    /// The state after applying the whole log.
     pub state: State,
-    /// How far it reaches.
+    /// The position of the end of the log.
     pub reach: Reach,
 }
 
-/// How far a member reaches. Of several, the one with the highest term, and then the highest entry, has all that the others have.
+/// The end of a member's log. Among several members, the one with the highest term, and then index, is the
+/// most up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reach {
-    /// The member.
+    /// The member's id.
     pub member: u64,
-    /// Its cluster.
+    /// The cluster id.
     pub cluster: u128,
-    /// The term of the last entry of its log.
+    /// The term of the last log entry.
     pub term: u64,
-    /// The last entry.
+    /// The index of the last log entry.
     pub index: u64,
-    /// How many entries at its end no majority is known to have.
+    /// The number of trailing entries that are not known to be committed.
     pub unconfirmed: u64,
-    /// The last transaction.
+    /// The zxid of the last transaction.
     pub zxid: Zxid,
-    /// Its time.
+    /// The cluster time of the recovered state.
     pub time: Timestamp,
 }
 
-/// Reads a member's disk to its end. `config` names it.
+/// Loads the checkpoint in `config.data_dir` and applies the whole log to it.
 ///
 /// # Errors
-/// It is in use, damaged, or no member's.
+/// The directory is in use, is corrupt, or does not belong to a member.
 pub fn survivor(config: &ReplicaConfig) -> Result<Survivor, StorageError> {
     let directory = &config.data_dir;
     let missing = || StorageError::NoMember { directory: directory.clone() };
-    // Before the lock makes the directory.
+    // Read this first, because taking the lock would create a missing directory.
     let record = bootstrap_file::read(&DiskFiles, directory).map_err(FoundingError::from)?;
     let record = record.filter(|record| record.is_member).ok_or_else(missing)?;
     let _lock = lock_data_dir(directory)?;
@@ -90,7 +91,7 @@ pub fn survivor(config: &ReplicaConfig) -> Result<Survivor, StorageError> {
     Ok(Survivor { state, reach })
 }
 
-/// Applies the log's entries to its end, and notes the last one.
+/// Applies the log entries in `range` to `state`, and stores the id of the last one in `last`.
 fn apply(
     reader: &LogReader,
     mut range: Range<u64>,

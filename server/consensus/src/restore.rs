@@ -1,8 +1,9 @@
-//! Restoring a snapshot file, or any other state: the beginning of a *new* cluster of one member, offline.
+//! Offline restore: creates the data directory of a *new* single-member cluster from a snapshot file or
+//! another state.
 //!
-//! The data directory must not exist or be empty. What is written is what a founder has after its
-//! first checkpoint: a birth, a log purged up to there, and the state as a durable checkpoint whose
-//! membership is this member alone. More members are added to it as to any running cluster.
+//! The data directory must be absent or empty. The result is what an initial member has after its first
+//! checkpoint: an incarnation id, a purged log, and a durable checkpoint whose membership is this member
+//! alone. Further members are added as to any running cluster.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,19 +27,20 @@ use quorate_storage::log_store::{Begin, LogError, LogOptions, LogStore, WriterMo
 use quorate_storage::snapshot_store::{SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
 
-/// What was restored.
+/// A summary of the restored state.
 #[derive(Clone, Copy, Debug)]
 pub struct Restored {
-    /// Znodes in it.
+    /// The number of znodes.
     pub znodes: u64,
-    /// The first transaction counter of the new cluster.
+    /// The zxid at which the new cluster starts.
     pub zxid: u64,
 }
 
-/// Makes a data directory out of a snapshot file.
+/// Creates a data directory from a snapshot file.
 ///
 /// # Errors
-/// Names the file and the offset if the snapshot is damaged; nothing is left behind that would start.
+/// The snapshot is corrupt; the error names the file and the offset. No member can start from the partial
+/// result.
 pub fn restore(
     config: &ReplicaConfig,
     snapshot: &Path,
@@ -47,10 +49,11 @@ pub fn restore(
     begin(config, environment, || read(config, snapshot), cluster_id::by_name(&config.cluster_name))
 }
 
-/// Makes a data directory out of a state that another cluster had. `old` is that one's id, if the state does not say it.
+/// Creates a data directory from another cluster's state. `old` is that cluster's id, used if the state does
+/// not record it.
 ///
 /// # Errors
-/// The directory is not empty, or what `state` says.
+/// The directory is not empty, or `state` fails.
 pub fn begin(
     config: &ReplicaConfig,
     environment: &Environment,
@@ -84,14 +87,14 @@ pub fn begin(
     let store = SledCheckpoints::open(&config.data_dir.join("checkpoint"))?;
     store_state(&store, &state, &meta)?;
     begin_log(config.data_dir.join("log"), applied)?;
-    // Last: without this file the directory does not start.
+    // Write the bootstrap file last, because no member starts from a directory without it.
     let record = BirthRecord { cluster, id: member, birth, births, is_member: true };
     bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(FoundingError::from)?;
     Ok(restored)
 }
 
-/// Begins the log behind the checkpoint, durably: were the checkpoint damaged later, a log that was never
-/// purged would pass for all there ever was.
+/// Creates a log that is durably purged up to the checkpoint. Otherwise, if the checkpoint were corrupted
+/// later, the empty log would be mistaken for the complete history.
 fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
     let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(&directory) };
     let (mut log, _) = LogStore::open(options, Begin::New)?;
@@ -103,7 +106,7 @@ fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
     Ok(purged.map_err(|source| LogError::Io { action: "purge", path: directory, source })?)
 }
 
-/// Reads and verifies the snapshot, by way of a checkpoint that is thrown away.
+/// Reads and verifies the snapshot by loading it into a temporary checkpoint.
 fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> {
     let scratch = config.data_dir.join("restoring");
     let outcome = (|| {
@@ -118,12 +121,12 @@ fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> 
             }
         }
         let Some(receiver) = receiver else {
-            return Err(StorageError::State(format!("{}: an empty file is no snapshot", snapshot.display())));
+            return Err(StorageError::State(format!("{}: the snapshot file is empty", snapshot.display())));
         };
         Ok(receiver.finish()?.install()?.0)
     })();
     if let Err(error) = std::fs::remove_dir_all(&scratch) {
-        tracing::warn!(%error, directory = %scratch.display(), "a temporary directory stays");
+        tracing::warn!(%error, directory = %scratch.display(), "failed to remove a temporary directory");
     }
     outcome
 }

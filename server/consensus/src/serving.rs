@@ -2,7 +2,7 @@
 //!
 //! The member runs a read index round twice a second. Once it has applied a round's index, it has everything that
 //! was committed when the round began. It is stale when the newest such moment is too long ago, or when the
-//! [`crate::watchdog`] has found a fault. The limit is several times what an election takes, so that an election
+//! watchdog has found a fault. The limit is several times what an election takes, so that an election
 //! disconnects no client.
 
 use std::collections::VecDeque;
@@ -18,7 +18,7 @@ use crate::{Inner, Replica};
 
 /// The period of read index rounds.
 const ROUND_PERIOD: Duration = Duration::from_millis(500);
-/// The most rounds that wait for their index to be applied. Beyond this the oldest is dropped.
+/// The maximum number of rounds that wait for their index to be applied. Beyond this the oldest is dropped.
 const ROUNDS_MAX: usize = 64;
 /// A write to the log is reported as stalled after this time.
 const DISK_STALL_REPORTED: Duration = Duration::from_secs(1);
@@ -26,28 +26,28 @@ const DISK_STALL_REPORTED: Duration = Duration::from_secs(1);
 /// Whether this member serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Serving {
-    /// It has recently confirmed with a quorum that it has applied all committed entries.
+    /// The member has recently confirmed with a quorum that it has applied all committed entries.
     Current,
-    /// It serves only what is documented to work without a quorum.
+    /// The member serves only what is documented to work without a quorum.
     Stale(StaleReason),
 }
 
 /// Why a member does not serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StaleReason {
-    /// Its first round has not completed yet.
+    /// The first read index round has not completed yet.
     #[error("it is starting")]
     Starting,
-    /// Its rounds do not complete.
+    /// Read index rounds do not complete.
     #[error("it reaches no quorum; check that a majority of the members are up and connected")]
     NoQuorum,
-    /// It is not in the membership.
+    /// The member is not in the membership.
     #[error("it has been removed from the cluster")]
     Removed,
-    /// Its rounds complete, but it does not apply their index in time.
+    /// Read index rounds complete, but the member does not apply their index in time.
     #[error("it lags behind the leader; check its network link and its load")]
     Behind,
-    /// A write to its log does not complete.
+    /// A write to the log does not complete.
     #[error("its disk has stalled")]
     DiskStalled,
     /// As the leader, its heartbeats reached a quorum but its entries did not.
@@ -59,7 +59,7 @@ pub enum StaleReason {
     /// As the leader, it reached its followers but they could not connect to it.
     #[error("the other members cannot connect to its peer port; check its firewall")]
     Unreachable,
-    /// It is shutting down.
+    /// The member is shutting down.
     #[error("it is stopping")]
     Stopping,
 }
@@ -75,12 +75,13 @@ impl From<StaleReason> for Error {
 pub(super) struct Timeouts {
     /// A member whose data is this old is stale.
     pub stale: Duration,
-    /// A leader that makes no progress for this long gives way.
+    /// A leader that makes no progress for this long is suspended.
     pub stall: Duration,
 }
 
 impl Timeouts {
-    /// Derives them from the longest election timeout. An election takes two of those, and one more for each split vote.
+    /// Derives the timeouts from the maximum election timeout. An election takes twice that, plus once more
+    /// for each split vote.
     pub(super) fn new(election_max: Duration) -> Timeouts {
         Timeouts {
             stale: (5 * election_max).max(Duration::from_secs(3)),
@@ -128,7 +129,7 @@ impl Replica {
         *self.inner.serving.state.borrow()
     }
 
-    /// Makes this member stale for good, because it shuts down.
+    /// Marks this member as permanently stale because it is shutting down.
     pub fn stop_serving(&self) {
         self.inner.serving.publish(Serving::Stale(StaleReason::Stopping));
     }
@@ -138,7 +139,8 @@ impl Replica {
         self.inner.serving.current_at.borrow().map(|at| at.elapsed())
     }
 
-    /// Returns whether this member leads and is current. A leader that is cut off does not know its successor.
+    /// Returns whether this member is the leader and is current. A partitioned leader may not know that it
+    /// was replaced.
     pub fn is_leader(&self) -> bool {
         self.inner.leadership.borrow().leader == Some(self.inner.member)
             && self.serving_now() == Serving::Current
@@ -150,7 +152,7 @@ impl Replica {
     }
 }
 
-/// The times of the rounds so far.
+/// The start times of the read index rounds so far.
 #[derive(Debug, Default)]
 struct Rounds {
     /// The start of the last completed round.
@@ -200,7 +202,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
     let mut completed = std::pin::pin!(futures_util::stream::unfold(None, |previous: Option<Instant>| {
         let inner = &inner;
         async move {
-            // A round that took long proves little, so the next one follows at once.
+            // The result of a slow round is already old, so the next round starts at once.
             if previous.is_some_and(|previous| previous.elapsed() < ROUND_PERIOD) {
                 inner.beat.next(ROUND_PERIOD).await;
             }

@@ -1,5 +1,5 @@
-//! What single members know of clients' sessions, beside the state that all have: who the client is, and when it was last
-//! heard of. For people who look at them.
+//! Collects session details that are not replicated, for operators: the client's identities and the time
+//! since its last heartbeat.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use serde::{Deserialize, Serialize};
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Replica, STATUS_PATIENCE};
 
-/// See the file's comment.
+/// The details of one session that only individual members know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionFacts {
-    /// What the client has proved, if it is connected to a member that says so.
+    /// The client's authenticated identities, as reported by the member that it is connected to.
     pub identities: Vec<Identity>,
-    /// For how long the leader has heard nothing of it, in milliseconds.
+    /// The time since the leader last received a heartbeat for the session, in milliseconds.
     pub silent_ms: Option<u64>,
 }
 
 impl Inner {
-    /// What this member knows of these sessions.
+    /// Returns this member's local details of the sessions.
     pub(super) fn session_facts(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionFacts> {
         let is_leader = self.leadership.borrow().leader.is_some_and(|leader| leader == self.member);
         let identities = self.local.identities_of(sessions);
@@ -34,7 +34,7 @@ impl Inner {
 }
 
 impl Replica {
-    /// What all members together know of these sessions. One that does not answer in time adds nothing.
+    /// Collects and merges the details of the sessions from all members. Members that time out are skipped.
     pub async fn ask_sessions(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
         let mut known = self.inner.session_facts(&sessions);
         let request = PeerRequest::Sessions(sessions);

@@ -7,11 +7,11 @@
 //!   checkpoint thread: drains the view in slices into sled, or into run files, synced: X is durable
 //!        │
 //!        ▼
-//!   the log is purged up to the checkpoint *before*, but for peers that are sent a snapshot
+//!   the log is purged up to the *previous* checkpoint, unless a snapshot transfer holds it
 //! ```
-//! Raft's "snapshot" is the checkpoint. Only a peer that the log can no longer serve makes it a
-//! file: built by the same thread, so the checkpoint stands still meanwhile, and streamed in
-//! verified pieces. The receiver pours them into a new checkpoint beside its own and switches.
+//! Raft's "snapshot" is the checkpoint. A snapshot file is built only for an export, or for a peer that needs
+//! purged entries. The checkpoint thread builds it, so the checkpoint cannot change meanwhile. The receiver
+//! verifies each chunk, writes a new checkpoint next to its own, and then switches to it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,23 +39,23 @@ use quorate_storage::snapshot_store::{Received, SnapshotReceiver, SnapshotStore}
 use quorate_storage::types::{Entry, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::{Inbound, PeerError};
 
-/// How often it is looked at whether a checkpoint is due.
+/// How often to check whether a checkpoint is due.
 const LOOK: Duration = Duration::from_millis(500);
-/// A checkpoint that takes so long is told to the operator, again after each such time.
+/// A checkpoint that is still running is logged as a warning at this interval.
 const LONG: Duration = Duration::from_secs(60);
 
-/// A part of the log that is read at once takes about this much.
+/// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
 
-/// The log that is kept for a member which installs a snapshot grows by no more than what makes so many
-/// checkpoints due.
+/// The log retained for a peer that installs a snapshot may grow by at most this multiple of
+/// [`Checkpoints::log_bytes`].
 const HELD_MAX: u64 = 16;
 
-/// What openraft holds for a snapshot.
+/// The snapshot data type that openraft passes around.
 pub enum SnapshotHandle {
     /// This member's own durable checkpoint.
     Checkpoint,
-    /// A peer's, received whole and durable beside our own.
+    /// A peer's snapshot, fully received and stored durably next to the current checkpoint.
     Received(Box<Received>),
 }
 
@@ -68,25 +68,25 @@ impl std::fmt::Debug for SnapshotHandle {
     }
 }
 
-/// A snapshot as openraft wants it.
+/// openraft's snapshot type: metadata and a [`SnapshotHandle`].
 pub type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
-/// Pieces of a snapshot file, in order; an error is the last of them.
+/// The chunks of a snapshot file, in order. An error ends the stream.
 pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, CheckpointError>> + Send>>;
 
-/// A snapshot file on its way out.
+/// A snapshot file that is being exported.
 pub struct Export {
-    /// The log index it stands at.
+    /// The last log index included in the snapshot.
     pub applied_index: u64,
-    /// The last transaction in it.
+    /// The zxid of the last transaction in the snapshot.
     pub zxid: u64,
-    /// The digest of its content.
+    /// The digest of the snapshot's state.
     pub digest: u128,
-    /// The file, in order.
+    /// The file's contents.
     pub chunks: Pieces,
 }
 
-/// The checkpoints of one member.
+/// Manages one member's checkpoints and snapshot transfers.
 pub struct Snapshots {
     checkpointer: Checkpointer,
     files: SnapshotStore,
@@ -94,9 +94,9 @@ pub struct Snapshots {
     local: Arc<LocalState>,
     rules: Checkpoints,
     holds: Arc<LogHolds>,
-    /// What the view that is frozen now stands for, until it has been written.
+    /// The metadata of the frozen view, while it is being written.
     frozen: Mutex<Option<CheckpointMeta>>,
-    /// The durable checkpoint.
+    /// The metadata of the durable checkpoint.
     durable: Mutex<Option<CheckpointMeta>>,
 }
 
@@ -107,7 +107,7 @@ impl std::fmt::Debug for Snapshots {
 }
 
 impl Snapshots {
-    /// Around what was opened.
+    /// Creates the manager from the opened stores.
     pub fn new(
         checkpointer: Checkpointer,
         files: SnapshotStore,
@@ -128,8 +128,8 @@ impl Snapshots {
         }
     }
 
-    /// Freezes the local state for a checkpoint at `meta`; false if one is being written, or there
-    /// is nothing to write. Called where nothing applies meanwhile.
+    /// Freezes the local state for a checkpoint at `meta`. Returns false if a checkpoint is in progress or
+    /// there is nothing to write. No entry may be applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
         let mut frozen = lock(&self.frozen);
         let Some(applied) = meta.last_log_id.filter(|_| frozen.is_none()) else { return false };
@@ -150,12 +150,12 @@ impl Snapshots {
     pub async fn write_frozen(self: &Arc<Self>) -> io::Result<()> {
         let done = match self.checkpointer.checkpoint(self.clone()).await {
             Ok(done) => done,
-            // A snapshot was installed meanwhile: that is the checkpoint now.
+            // A snapshot was installed meanwhile and has become the checkpoint.
             Err(CheckpointError::Superseded) => None,
             Err(error) => return Err(io::Error::other(error)),
         };
         let mut frozen = lock(&self.frozen);
-        // What is frozen now may be another view, if a snapshot was installed meanwhile.
+        // If a snapshot was installed meanwhile, `frozen` may belong to a newer checkpoint.
         if let Some(done) = done
             && frozen.as_ref() == Some(&done.meta)
         {
@@ -165,13 +165,13 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Makes a received snapshot this member's own: the durable checkpoint first; the state that it
-    /// is, which the caller puts in the old one's place before anything is applied or frozen.
+    /// Makes a received snapshot the durable checkpoint and returns its state. The caller must replace the
+    /// local state with it before anything is applied or frozen.
     pub async fn install(&self, snapshot: SnapshotHandle) -> io::Result<State> {
         let SnapshotHandle::Received(received) = snapshot else {
             return Err(io::Error::other("a snapshot to install was not received from a peer"));
         };
-        // Before the switch: a view of the old state must not be written into the new checkpoint.
+        // Discard the frozen view first, so that old state is not written into the new checkpoint.
         *lock(&self.frozen) = None;
         let installed = self.checkpointer.run(move |_| received.install()).await;
         let (state, meta) = installed.and_then(|installed| installed).map_err(io::Error::other)?;
@@ -179,7 +179,7 @@ impl Snapshots {
         Ok(state)
     }
 
-    /// The durable checkpoint, for openraft.
+    /// Returns the durable checkpoint as an openraft snapshot.
     pub fn current(&self) -> Option<Snapshot> {
         let durable = lock(&self.durable);
         durable
@@ -187,25 +187,25 @@ impl Snapshots {
             .map(|meta| Snapshot { meta: meta.snapshot_meta(), snapshot: SnapshotHandle::Checkpoint })
     }
 
-    /// Up to where the checkpoint is durable.
+    /// Returns the log index of the durable checkpoint.
     pub fn durable_index(&self) -> u64 {
         lock(&self.durable).as_ref().map_or(0, |meta| meta.applied.index)
     }
 
-    /// Bytes of the log on disk.
+    /// Returns the size of the log on disk, in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.log.figures().disk_bytes
     }
 
-    /// Up to where the log is gone.
+    /// Returns the index up to which the log has been purged.
     pub fn purged_index(&self) -> u64 {
         self.log.figures().purged.map_or(0, |id| id.index)
     }
 
-    /// Entries from `first` on, up to `last` or about as many bytes as one message takes.
+    /// Reads entries `first..=last`, limited to about the size of one message.
     ///
     /// # Errors
-    /// `WatchGap` if the log begins later.
+    /// `WatchGap` if entry `first` has been purged.
     pub fn entries(&self, first: u64, last: u64) -> Result<Vec<Entry>, Error> {
         let entries = self.log.read(first..last + 1, ENTRIES_BYTES);
         let entries = entries.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
@@ -217,14 +217,15 @@ impl Snapshots {
         Ok(entries)
     }
 
-    /// The durable checkpoint as a file's pieces, and the hold on the log behind it for this peer.
+    /// Opens the durable checkpoint as a stream of chunks for `peer`, and retains the following log entries
+    /// for that peer.
     pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Pieces, Sending), String> {
         let (meta, pieces) = self.open_file().await.map_err(|error| error.to_string())?;
         let sending = self.holds.begin(peer, meta.applied.index, self.log.figures().bytes_written);
         Ok((meta.snapshot_meta(), pieces, sending))
     }
 
-    /// The durable checkpoint as a file's pieces, for an operator.
+    /// Opens the durable checkpoint as a stream of chunks for an export.
     pub async fn export(&self) -> Result<Export, String> {
         let (meta, chunks) = self.open_file().await.map_err(|error| error.to_string())?;
         Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
@@ -244,7 +245,7 @@ impl Snapshots {
                 Ok(Some(piece)) => Some((Ok(piece), Some(reader))),
                 Ok(None) => None,
                 Err(error) => {
-                    tracing::error!(%error, "a snapshot file cannot be read to its end");
+                    tracing::error!(%error, "failed to read a snapshot file");
                     Some((Err(error), None))
                 }
             }
@@ -252,11 +253,10 @@ impl Snapshots {
         Ok((meta, Box::pin(pieces)))
     }
 
-    /// Receives a snapshot whole and makes it durable, beside the current checkpoint. It becomes the
-    /// checkpoint when it is installed, and leaves no trace if Raft has no use for it: one of a past
-    /// leader may arrive when this member is far ahead of it.
+    /// Receives a whole snapshot and stores it durably next to the current checkpoint, which it replaces only
+    /// when installed. It is deleted if Raft ignores it, as with an outdated snapshot from a former leader.
     pub async fn receive(&self, offered: SnapshotMeta, input: &mut Inbound) -> Result<Snapshot, String> {
-        let header = next_piece(input).await?.ok_or("a snapshot without a header")?;
+        let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
         let seed = self.local.with_state(State::index_seed);
         let begin =
             move |store: &dyn CheckpointStore| SnapshotReceiver::begin(store, &header, &source(), seed);
@@ -277,7 +277,7 @@ impl Snapshots {
     }
 }
 
-/// The frozen view, for the checkpoint thread: it takes the state's lock for a slice at a time.
+/// Gives the checkpoint thread the frozen view, locking the state for one chunk at a time.
 impl FrozenSource for Snapshots {
     fn begin(&self) -> Option<CheckpointMeta> {
         lock(&self.frozen).clone()
@@ -302,7 +302,7 @@ async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
     }
 }
 
-/// What a received snapshot is called in errors.
+/// Returns the name that errors use for a received snapshot, in place of a file path.
 fn source() -> PathBuf {
     Path::new("snapshot from the leader").into()
 }
@@ -311,12 +311,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Has checkpoints written when they are due, and the log purged behind them, for as long as the
-/// member lives.
+/// Triggers checkpoints when they are due and purges the log after them, until shutdown.
 pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
     let snapshots = inner.snapshots.clone();
     let mut written = (snapshots.log.figures().bytes_written, Instant::now());
-    // One checkpoint back: should the last one turn out damaged, the log still reaches to that.
+    // Purge only up to the previous checkpoint, so that the log still covers the latest one if it turns out
+    // to be corrupt.
     let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
     let mut purged = before;
     let mut told = Duration::ZERO;
@@ -331,8 +331,9 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
         }
         let appended = snapshots.log.figures().bytes_written;
         let limit = snapshots.holds.limit(Log { purgeable: before, appended, matched: &inner.matched() });
-        // Raft puts a purge off while a follower is being sent what it would remove. A mark that moved on meanwhile
-        // would always lie in what a follower that lags is sent next, and nothing would ever be purged.
+        // Raft defers a purge while it is sending the affected entries to a follower. Wait for the previous
+        // purge to finish: a target that kept advancing would always overlap a lagging follower's entries,
+        // and nothing would be purged.
         if limit > purged && snapshots.purged_index() >= purged {
             if inner.raft.trigger().purge_log(limit).await.is_err() {
                 return;

@@ -1,8 +1,8 @@
-//! Opening what a member has on its disk, and starting Raft on it.
+//! Opens a member's data directory and starts Raft on it.
 //!
 //! ```text
 //!   <data-dir>/LOCK            one process at a time (data_dir)
-//!   <data-dir>/founding        may this disk vote (birth_file)
+//!   <data-dir>/founding        whether this disk may vote (bootstrap_file)
 //!   <data-dir>/log/            the Raft log (log_store)
 //!   <data-dir>/checkpoint/     the durable state (checkpoint)
 //!   <data-dir>/snapshots/      the checkpoint as a file, for lagging peers (snapshot_store)
@@ -38,37 +38,37 @@ use quorate_storage::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, Snapsho
 use quorate_storage::types::{EntryPayload, StoredMembership};
 use quorate_transport::peer::PeerTransport;
 
-/// Why a disk cannot be used.
+/// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
-    /// The log.
+    /// The log cannot be opened or written.
     #[error(transparent)]
     Log(#[from] LogError),
-    /// The checkpoint or a snapshot file.
+    /// The checkpoint or a snapshot file cannot be read or written.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
-    /// The data directory cannot be taken.
+    /// The data directory cannot be locked.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The checkpoint thread does not start.
-    #[error("checkpoint thread: {0}")]
+    /// The checkpoint thread cannot be spawned.
+    #[error("cannot start the checkpoint thread: {0}")]
     Thread(std::io::Error),
-    /// The founding file.
+    /// Bootstrap failed, or the bootstrap file is unusable.
     #[error(transparent)]
     Founding(#[from] FoundingError),
-    /// Raft's configuration contradicts itself.
-    #[error("raft configuration: {0}")]
+    /// Raft's configuration is invalid.
+    #[error("invalid raft configuration: {0}")]
     RaftConfig(String),
-    /// Raft does not start on what was found.
-    #[error("raft does not start: {0}")]
+    /// Raft failed to start from the stored data.
+    #[error("cannot start raft: {0}")]
     Raft(String),
-    /// What was found cannot be used.
+    /// The stored state is invalid.
     #[error("{0}")]
     State(String),
     /// There is nothing to recover.
-    #[error("{}: no member of a cluster has its data here", directory.display())]
+    #[error("{}: not the data directory of a cluster member", directory.display())]
     NoMember {
-        /// Where it was looked for.
+        /// The data directory.
         directory: PathBuf,
     },
 }
@@ -76,29 +76,29 @@ pub enum StorageError {
 /// Sizes of log segments.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentSizes {
-    /// One is closed at this size.
+    /// A segment is closed at this size.
     pub segment_bytes: u64,
-    /// It grows ahead of its end in steps of this.
+    /// A segment is preallocated in steps of this size.
     pub growth_bytes: u64,
 }
 
-/// The disk under a member: the machine's, or the simulator's.
+/// A member's storage backend: the real file system, or the simulator's.
 #[derive(Clone)]
 pub struct Disk {
-    /// Log, snapshot files, founding file.
+    /// The file system for the log, snapshot files and the bootstrap file.
     pub files: Arc<dyn Files>,
-    /// The durable checkpoint.
+    /// Opens the checkpoint store.
     pub checkpoints: OpenCheckpoints,
-    /// Who writes the log.
+    /// Whether the log is written on its own thread or inline.
     pub writer: WriterMode,
-    /// Who writes checkpoints.
+    /// Whether checkpoints are written on their own thread or inline.
     pub work: WorkMode,
-    /// When a log segment is closed, and in what steps it grows; `None` is the log's own choice.
+    /// Overrides the log's default segment sizes.
     pub segments: Option<SegmentSizes>,
 }
 
 impl Disk {
-    /// The machine's.
+    /// Uses the real file system.
     pub fn machine() -> Disk {
         Disk {
             files: Arc::new(DiskFiles),
@@ -110,17 +110,17 @@ impl Disk {
     }
 }
 
-/// What was on the disk.
+/// The contents of an opened data directory.
 pub struct Opened {
     /// The state at the durable checkpoint.
     pub state: State,
-    /// The log index it stands at.
+    /// The last log index applied to `state`.
     pub applied_index: u64,
-    /// For [`start_raft`].
+    /// The stores to pass to [`start_raft`].
     pub stores: Stores,
 }
 
-/// The open files, on their way to Raft.
+/// The open log, checkpoint and snapshot stores.
 pub struct Stores {
     pub(super) log: LogStore,
     checkpointer: Checkpointer,
@@ -129,13 +129,13 @@ pub struct Stores {
     disk: Arc<dyn Files>,
 }
 
-/// Raft, running.
+/// The result of [`start_raft`].
 pub struct Started {
-    /// Raft.
+    /// The running Raft node.
     pub raft: QuorateRaft,
     /// The durable checkpoint.
     pub snapshots: Arc<Snapshots>,
-    /// What the log says of members' starts above what has applied.
+    /// The latest boot of each member that is recorded in the unapplied log.
     pub starts_in_log: BTreeMap<u64, Start>,
     /// A reader of Raft's log.
     pub log: LogReader,
@@ -152,8 +152,8 @@ pub fn open(
     index_seed: u64,
 ) -> Result<Opened, StorageError> {
     let directory = config.data_dir.join("log");
-    // A founding that was interrupted may have begun its log already, and promised something in it; before
-    // the first segment is durable, a crash leaves no file but one that has a temporary name.
+    // An interrupted bootstrap may already have created the log and stored a vote in it. A crash before the
+    // first segment is durable leaves only a temporary file.
     let is_whole = |name: &String| !name.ends_with(TEMPORARY_ENDING);
     let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_whole));
     let begin = if is_new && !has_begun { Begin::New } else { Begin::Existing };
@@ -167,7 +167,7 @@ pub fn open(
     }
     let (log, opened) = LogStore::open(options, begin)?;
     if let Some((file, offset)) = opened.cut {
-        tracing::info!(file = %file.display(), offset, "cut a torn tail that was never acknowledged");
+        tracing::info!(file = %file.display(), offset, "truncated a torn tail of the log that was never acknowledged");
     }
     let place = config.data_dir.join("checkpoint");
     let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join("snapshots"))?;
@@ -184,7 +184,7 @@ pub fn open(
     Ok(Opened { state, applied_index, stores })
 }
 
-/// Starts Raft; a founder with an empty log founds the cluster.
+/// Starts Raft. On a new cluster, the initial member with the lowest id initializes the membership.
 pub async fn start_raft(
     config: &ReplicaConfig,
     founded: &bootstrap::Founded,
@@ -226,7 +226,7 @@ pub async fn start_raft(
         .await
         .map_err(|fatal| StorageError::Raft(fatal.to_string()))?;
     if founded.is_new {
-        // One founder founds, the others hear of it: no race for the first term.
+        // Only one initial member initializes Raft, so that there is no race for the first term.
         let is_founder = !config.join && founded.births.contains_key(&config.member.0);
         let founds = is_founder && config.founders.keys().next() == Some(&config.member.0);
         if founds && !raft.is_initialized().await.map_err(|fatal| StorageError::Raft(fatal.to_string()))? {
@@ -240,8 +240,8 @@ pub async fn start_raft(
     Ok(Started { raft, snapshots, starts_in_log, log: tail, suspension })
 }
 
-/// The members' latest starts that the log tells of above `applied`. They may not be committed: a member notes a
-/// start on its disk before it proposes it, so each of them was one.
+/// Returns each member's latest boot in the log after `applied`. Uncommitted entries count too, because a
+/// member writes a boot to its disk before proposing it.
 async fn read_starts(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Start>, StorageError> {
     let mut starts = BTreeMap::new();
     let mut next = applied + 1;
@@ -252,7 +252,7 @@ async fn read_starts(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, 
         next = last.log_id.index + 1;
         for entry in &entries {
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
-            // What cannot be understood stops the member when it is applied.
+            // Skip an undecodable entry here. It stops the member when it is applied.
             let Ok((_, commands)) = Batch::parse(&payload.0) else { continue };
             for command in commands.flatten() {
                 if let Operation::Started { member, start } = command.operation {
@@ -271,15 +271,15 @@ fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError>
         heartbeat_interval: millis(config.timing.heartbeat),
         election_timeout_min: millis(config.timing.election_min),
         election_timeout_max: millis(config.timing.election_max),
-        // Only we know what is durable: checkpoints and purges are triggered by snapshots.rs.
+        // openraft does not know what is durable, so snapshots.rs triggers checkpoints and purges.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 600_000,
         max_payload_entries: 256,
         enable_pre_vote: Some(true),
-        // A leader sends entries while it still writes them. One that died may have lost entries that
-        // others acknowledged; leading on in the same term it would put others in their place, under
-        // the same ids. So it must be elected anew.
+        // A leader sends entries before its own write is durable, so after a crash it may lack entries that
+        // followers have. If it resumed its term, it would write different entries under the same log ids. So
+        // it must win a new election.
         enable_leader_restore: Some(is_broken(Break::RestartedLeaderLeadsOn)),
         backoff: "20ms 40ms 80ms ..500ms".into(),
         ..openraft::Config::default()

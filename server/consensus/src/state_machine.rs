@@ -1,8 +1,7 @@
-//! Committed entries on their way to the local state, in log order.
+//! Applies committed entries to the local state, in log order.
 //!
-//! openraft calls this from one task, so "what has been applied" and "freeze it now" never race.
-//! What it reports as applied after a restart is what the durable checkpoint holds: everything
-//! above is applied again from the log. Next room: local_state.
+//! openraft calls this from one task, so applying entries and freezing a checkpoint never race. After a
+//! restart it reports the durable checkpoint's index as applied, and later entries are replayed from the log.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +19,7 @@ use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
 use quorate_storage::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
-/// What openraft drives.
+/// The state machine that openraft drives, as an adapter for [`LocalState`].
 #[derive(Debug)]
 pub struct StateMachine {
     local: Arc<LocalState>,
@@ -32,7 +31,7 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Around a state that was loaded up to `applied`.
+    /// Wraps a local state that has been loaded up to `applied`.
     pub fn new(
         local: Arc<LocalState>,
         snapshots: Arc<Snapshots>,
@@ -53,7 +52,7 @@ impl StateMachine {
             io::Error::new(
                 io::ErrorKind::InvalidData,
                 format!(
-                    "log entry {index} cannot be understood: {error}. It was written by a newer version, or the log is \
+                    "log entry {index} cannot be decoded: {error}. It was written by a newer version, or the log is \
                      damaged: upgrade this member, or replace it (quorate cluster replace)"
                 ),
             )
@@ -129,7 +128,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Waits for the checkpoint that was frozen when this was made.
+/// Writes the view that was frozen when this builder was created, and waits until it is durable.
 #[derive(Debug)]
 pub struct CheckpointBuilder {
     snapshots: Arc<Snapshots>,

@@ -1,5 +1,5 @@
-//! State shared by Raft's network and the [`crate::watchdog`]: whether this member may send Raft messages, and
-//! which peers still talk to it.
+//! State shared by Raft's network and the watchdog: whether this member may send Raft messages, and which
+//! peers are still in contact with it.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::serving::StaleReason;
 
-/// The most peers whose requests are recorded in one period.
+/// The maximum number of peers whose requests are recorded in one period.
 const PEERS_MAX: usize = 1024;
 
 /// Suspends this member's outgoing appends, heartbeats and vote requests, so that the others elect a new leader.
@@ -48,7 +48,7 @@ impl Suspension {
 
     pub(super) fn record_request(&self, peer: u64) {
         let mut contacts = self.contacts();
-        // Only a leader takes the contacts, and handshakes may come from any id.
+        // Bound the set: only a leader drains it, and handshakes may come from any id.
         if contacts.requested.len() < PEERS_MAX {
             contacts.requested.insert(peer);
         }

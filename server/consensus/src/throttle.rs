@@ -1,4 +1,4 @@
-//! Writes a second below a path that limits them. The leader counts, so that it is the whole cluster's limit.
+//! Enforces write rate quotas. The leader applies them, so each limit holds for the whole cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,11 +10,11 @@ use quorate_core::tenants::{Tenants, deepest};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// What each path may still write. A second's writes may come at once.
+/// One token bucket per path with a write quota. The burst size is one second's worth of writes.
 #[derive(Debug)]
 pub(super) struct Throttle {
     tenants: watch::Receiver<Arc<Tenants>>,
-    /// How many writes are left, and since when.
+    /// For each path, the remaining tokens and the time of the last refill.
     left: BTreeMap<String, (f64, Instant)>,
 }
 
@@ -23,7 +23,7 @@ impl Throttle {
         Throttle { tenants, left: BTreeMap::new() }
     }
 
-    /// Replaces commands by refusals where there are too many.
+    /// Replaces commands that exceed their rate limit with rejections.
     pub fn admit_all(&mut self, groups: &mut [Vec<Bytes>]) {
         let Some(tenants) = self.now() else { return };
         for command in groups.iter_mut().flatten() {
@@ -31,20 +31,21 @@ impl Throttle {
         }
     }
 
-    /// Looks at the quotas as they are now; `None` if nothing is limited.
+    /// Reloads the quotas and drops unused buckets. Returns `None` if no write rate is limited.
     fn now(&mut self) -> Option<Arc<Tenants>> {
         let tenants = self.tenants.borrow_and_update().clone();
         self.left.retain(|path, _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
         tenants.values().any(|limits| limits.writes.is_some()).then_some(tenants)
     }
 
-    /// The command, or its refusal if there are too many.
+    /// Returns the command unchanged, or a rejection if it exceeds a rate limit.
     fn admit(&mut self, tenants: &Tenants, encoded: Bytes) -> Bytes {
         let Ok(mut command) = Command::decode(&encoded) else { return encoded };
         if command.origin == Origin::House {
             return encoded;
         }
-        // A transaction counts once for each quota that it writes below, and for none if one refuses it.
+        // A transaction takes one token from each quota that it writes under, or none if any quota rejects
+        // it.
         let limited: BTreeMap<&str, _> = command
             .operation
             .paths()
@@ -62,7 +63,7 @@ impl Throttle {
         command.encoded()
     }
 
-    /// Adds what a path has earned since the last look, and returns how many writes it has left.
+    /// Refills the bucket of `path` for the elapsed time, and returns its tokens.
     fn refill(&mut self, path: &str, most: f64) -> &mut f64 {
         let now = Instant::now();
         let (left, since) = self.left.entry(path.into()).or_insert((most, now));
@@ -105,6 +106,10 @@ mod tests {
         tokio::time::advance(Duration::from_secs(60)).await;
         assert_eq!(passed("/a", 100), 10);
         tokio::time::advance(Duration::from_secs(1)).await;
-        assert_eq!(passed("/other /a/b /a/c", 100), 10, "a transaction counts once, wherever it begins");
+        assert_eq!(
+            passed("/other /a/b /a/c", 100),
+            10,
+            "a transaction counts once, whichever path comes first"
+        );
     }
 }

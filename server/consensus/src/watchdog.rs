@@ -32,9 +32,11 @@ use quorate_transport::peer::{PeerError, StreamKind, StreamProgress};
 
 /// The period of all checks.
 const POLL: Duration = Duration::from_millis(500);
-/// A follower that has not responded to a heartbeat for this long may be at fault itself.
+/// A follower that has not responded to a heartbeat for this long counts as unresponsive, so its lag is not
+/// blamed on the leader.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
-/// Fewer bytes are no progress: they may be the empty appends that pass a link which drops large packets.
+/// Fewer acknowledged bytes do not count as progress: empty appends still pass a link that drops large
+/// packets.
 pub(super) const PROGRESS_BYTES_MIN: u64 = 4 << 10;
 /// A follower probes its leader when forwarded writes have not been acknowledged for this long.
 const FORWARDING_STALL: Duration = Duration::from_secs(1);
@@ -72,7 +74,7 @@ struct Follower {
 struct Sample {
     has_responded: bool,
     has_requested: bool,
-    /// Its matched index, if it lacks entries.
+    /// The follower's matched index, if it lacks entries.
     behind_at: Option<u64>,
     acknowledged: u64,
 }
@@ -108,7 +110,7 @@ impl Voters {
     }
 }
 
-/// Returns why the leader should give way, if it should.
+/// Returns why the leader should be suspended, or `None` if it is healthy.
 fn diagnose(
     leader: u64,
     voters: &Voters,
@@ -127,14 +129,15 @@ fn diagnose(
     } else if lacks_quorum(&|follower| follower.matched.duration < timeout) {
         Some(StaleReason::CannotReplicate)
     } else if lacks_quorum(&|follower| follower.since_request + POLL < timeout) {
-        // One poll earlier than the rest: the followers complete no rounds meanwhile, and must not become stale.
+        // Trigger one poll earlier than the other checks, before the followers, which complete no read index
+        // rounds, become stale.
         Some(StaleReason::Unreachable)
     } else {
         None
     }
 }
 
-/// Publishes for how long the write to the log that is in progress has not completed.
+/// Publishes how long the current log write has been stalled.
 pub(super) async fn monitor_disk(inner: Arc<Inner>, log: LogReader) {
     let mut stall = Stall::default();
     loop {
@@ -215,8 +218,9 @@ async fn monitor_forwarding(inner: &Inner, leader: u64) -> StaleReason {
         if stall.observe((in_flight > 0).then_some(acknowledged)) < FORWARDING_STALL {
             continue;
         }
-        // A dropped connection or the leader's backpressure looks the same, but lets the probe pass. A lost
-        // leader fails the small request too, which goes first so that it cannot see a link that has just healed.
+        // With a dropped connection or backpressure from the leader, the large probe passes. With an
+        // unreachable leader, the small request fails too. It is sent first, so that a link that has just
+        // healed is not misdiagnosed.
         if delivers(inner, leader, &[]).await
             && !delivers(inner, leader, &PROBE).await
             && !quorum_receives_probe(inner, POLL).await

@@ -1,7 +1,8 @@
-//! The door for whoever may read this member's data anyway: a Unix socket in its data directory. Its callers are the
-//! superuser, so a cluster always has somebody who can give roles.
+//! The admin socket: a Unix socket in the data directory, for users who can read the member's data anyway.
+//! Its callers are authenticated as the superuser, so an operator can always grant roles.
 //!
-//! No network address counts as this machine: behind a proxy, or in a container, everybody looks so.
+//! Loopback addresses are not trusted in this way: behind a proxy or in a container, every client appears
+//! local.
 
 use std::fs::Permissions;
 use std::io;
@@ -14,13 +15,14 @@ use tokio::net::{UnixListener, UnixStream};
 
 use crate::security::socket::Socket;
 
-/// The socket's name.
+/// The socket's file name in the data directory.
 pub const NAME: &str = "admin.sock";
 
-/// Opens the door. The data directory must be this process's alone: what a crash left there is replaced.
+/// Binds the socket and returns its connections. The caller must hold the data directory's lock, because an
+/// existing socket file is replaced.
 ///
 /// # Errors
-/// The file system's; above all, a socket's whole path has at most 107 bytes.
+/// A file system error, most often a socket path longer than 107 bytes.
 pub fn open(data_dir: &Path) -> io::Result<BoxStream<'static, Socket>> {
     let path = data_dir.join(NAME);
     match std::fs::remove_file(&path) {
@@ -36,9 +38,9 @@ pub fn open(data_dir: &Path) -> io::Result<BoxStream<'static, Socket>> {
                 Ok((stream, _)) if is_ours(&stream) => {
                     return Some((Socket::of_superuser(stream), (listener, file)));
                 }
-                Ok(_) => tracing::warn!("another user of this machine is refused at {NAME}"),
+                Ok(_) => tracing::warn!("rejected a connection to {NAME} from another local user"),
                 Err(error) => {
-                    tracing::debug!(%error, "a connection to {NAME} cannot be accepted");
+                    tracing::debug!(%error, "failed to accept a connection to {NAME}");
                     tokio::time::sleep(crate::connection_limit::AGAIN).await;
                 }
             }
@@ -47,18 +49,19 @@ pub fn open(data_dir: &Path) -> io::Result<BoxStream<'static, Socket>> {
     Ok(callers.boxed())
 }
 
-/// Goes with the member that stops: not every program that copies a directory can copy a socket.
+/// Removes the socket file on drop, because some tools cannot copy a directory that contains a socket.
 struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_file(&self.0) {
-            tracing::debug!(%error, "{NAME} stays");
+            tracing::debug!(%error, "failed to remove {NAME}");
         }
     }
 }
 
-/// Whether root or the member's own user calls. The file's mode says the same, but not before it is set.
+/// Returns whether the caller is root or the member's own user. This covers the moment before the file's mode
+/// is set.
 fn is_ours(stream: &UnixStream) -> bool {
     let caller = stream.peer_cred().map(|credentials| credentials.uid());
     caller.is_ok_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw())

@@ -1,7 +1,7 @@
-//! How many clients a member takes: as many as it has file descriptors for, besides those that it needs itself.
+//! Limits the number of client connections according to the process's file descriptor limit.
 //!
-//! The log, checkpoints and other members always find a descriptor. A client beyond the bound is turned away at once;
-//! it tries another member. Not here: who a client is, and what it may do.
+//! Some descriptors are reserved for the log, checkpoints and peers. A connection beyond the limit is closed
+//! at once, and the client tries another member. Authentication and authorization happen elsewhere.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,14 +13,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
-/// Descriptors that clients leave to the member: this part of all,
+/// One in this many file descriptors is reserved for the member's own use.
 const RESERVED_PART: usize = 4;
-/// but no more than this.
+/// The maximum number of reserved file descriptors.
 const RESERVED_MAX: usize = 1024;
-/// Pause after a connection could not be accepted.
+/// The pause after a failed `accept`.
 pub(super) const AGAIN: Duration = Duration::from_millis(100);
 
-/// The room for clients. All doors of a process share it.
+/// The limit on client connections, shared by all frontends of a process.
 #[derive(Clone, Debug)]
 pub struct Admission {
     room: Arc<Semaphore>,
@@ -29,7 +29,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// This process's.
+    /// Returns the process-wide limit, derived from `RLIMIT_NOFILE`.
     pub fn of_process() -> Admission {
         static ADMISSION: LazyLock<Admission> = LazyLock::new(|| {
             let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
@@ -43,7 +43,8 @@ impl Admission {
         Admission { room: Arc::new(Semaphore::new(most)), most, is_full: Arc::default() }
     }
 
-    /// The next client that there is room for. Others are turned away.
+    /// Accepts the next client within the limit, and returns it with its permit. Closes connections beyond
+    /// the limit.
     ///
     /// # Cancel safety
     /// No client is lost if the future is dropped.
@@ -54,14 +55,14 @@ impl Admission {
                 if self.room.available_permits() > self.most / 10
                     && self.is_full.swap(false, Ordering::Relaxed)
                 {
-                    tracing::info!("there is room for clients again");
+                    tracing::info!("client connections are below the limit again");
                 }
                 return (stream, address, place);
             }
             if !self.is_full.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
                     clients = self.most,
-                    "this member has as many clients as it may have open files for; others are turned away. Raise the limit of \
+                    "client connections have reached the file descriptor limit, so new ones are rejected. Raise the limit of \
                      open files (LimitNOFILE, ulimit -n)"
                 );
             }
@@ -69,13 +70,13 @@ impl Admission {
     }
 }
 
-/// The next connection. Pauses while none can be accepted: without descriptors, trying at once would take a whole processor.
+/// Accepts the next connection. Pauses after an error, to avoid a busy loop when file descriptors run out.
 pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,
             Err(error) => {
-                tracing::debug!(%error, "a connection cannot be accepted");
+                tracing::debug!(%error, "failed to accept a connection");
                 sleep(AGAIN).await;
             }
         }

@@ -1,8 +1,8 @@
-//! Peers over gRPC: the calling side, for members that know no [`crate::frames`]. The answering side is
+//! The gRPC client for peers that do not support [`crate::frames`]. The server side is
 //! [`crate::grpc_server`].
 //!
-//! One HTTP/2 connection per address and purpose, made lazily and kept; snapshots have their own,
-//! so that their bulk never delays a heartbeat.
+//! There is one HTTP/2 connection per address and purpose, opened lazily and reused. Snapshots have their
+//! own, so that they never delay a heartbeat.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -21,14 +21,14 @@ use tonic::{Code, Status};
 use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
 use crate::security::dialer::Dialer;
 
-/// The largest message between members.
+/// The maximum size of a peer message, in bytes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 128 << 20;
-/// How long a connection may take to come up.
+/// The timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection that carries nothing is probed this often, and given up if the probe is not answered.
+/// The interval and the timeout of HTTP/2 keepalive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
-/// What a connection is for.
+/// The traffic that a connection carries: unary calls or one kind of stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Lane {
     Calls,
@@ -43,7 +43,7 @@ pub struct GrpcTransport {
 }
 
 impl GrpcTransport {
-    /// One that connects by this dialer.
+    /// Creates a transport that connects through `dialer`.
     pub fn new(dialer: Dialer) -> GrpcTransport {
         GrpcTransport { dialer, channels: Mutex::default() }
     }
@@ -127,8 +127,8 @@ fn into_body(parcel: Result<Parcel, Status>) -> Result<Bytes, PeerError> {
     }
 }
 
-/// Messages, each in a parcel. A type of its own, because the compiler cannot prove a mapped trait
-/// object `Send` through tonic's generics.
+/// Wraps each outgoing message in the protobuf `Parcel`. This is a named type because the compiler cannot
+/// prove that a mapped trait object is `Send` through tonic's generics.
 struct Parcels(Outbound);
 
 impl Stream for Parcels {

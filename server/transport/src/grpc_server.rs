@@ -1,5 +1,5 @@
-//! Peers over gRPC: the answering side, for members that know no [`crate::frames`]. What is answered is
-//! `quorate_consensus::peer_service`'s.
+//! The gRPC server for peers that do not support [`crate::frames`]. A
+//! [`PeerHandler`](crate::peer::PeerHandler) handles the requests.
 
 use std::pin::Pin;
 
@@ -17,7 +17,7 @@ pub struct PeerListener {
     switch: PeerSwitch,
 }
 
-/// Makes the service, ready to be served on the peer port.
+/// Creates the gRPC service for the peer port.
 pub fn peer_server(switch: PeerSwitch) -> PeerServer<PeerListener> {
     PeerServer::new(PeerListener { switch })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)

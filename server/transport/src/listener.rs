@@ -1,5 +1,5 @@
-//! New connections of a port: as many clients as there is room for, each let in by the port's gate. One that is slow at
-//! the gate keeps nobody else waiting.
+//! The accept loop of a port. It applies the connection limit and runs TLS handshakes concurrently, so that a
+//! slow client does not block others.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,41 +21,42 @@ use crate::security::acceptor::Gate;
 use crate::security::socket::Socket;
 use quorate_runtime::tasks::TaskGuard;
 
-/// How long a client may take to hear why it is refused.
+/// The timeout for writing a rejection to a client.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Connections between a port's gate and its server.
+/// The number of accepted connections that may wait for the server.
 const ON_THE_WAY: usize = 16;
-/// Pause before the next server is looked for.
+/// The pause before retrying when no server is receiving connections.
 const AGAIN: Duration = Duration::from_millis(10);
-/// For browsers, probes and scrapers that speak plain text.
+/// The response to plaintext HTTP clients, such as browsers, probes and scrapers, on a port that requires
+/// TLS.
 const TLS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 45\r\nconnection: close\r\n\r\n\
 this port requires TLS: write https:// first\n";
 
-/// See the file's comment.
+/// A TCP listener that yields connections once their TLS handshake, if any, is complete.
 #[derive(Debug)]
 pub struct Arrivals {
     listener: TcpListener,
     gate: Gate,
-    /// Absent where everybody finds room.
+    /// The connection limit, or `None` for a port without one.
     admission: Option<Admission>,
     at_gate: JoinSet<Option<Socket>>,
 }
 
 impl Arrivals {
-    /// Clients: as many as there is room for.
+    /// Creates a listener that is subject to the process's limit on client connections.
     pub fn of_clients(listener: TcpListener, gate: Gate) -> Arrivals {
         Arrivals { admission: Some(Admission::of_process()), ..Arrivals::of_anybody(listener, gate) }
     }
 
-    /// Members, and those who look after one: there is always room for them.
+    /// Creates a listener without a connection limit, for peers and operators.
     pub fn of_anybody(listener: TcpListener, gate: Gate) -> Arrivals {
         Arrivals { listener, gate, admission: None, at_gate: JoinSet::new() }
     }
 
-    /// The next connection.
+    /// Returns the next accepted connection.
     ///
     /// # Cancel safety
-    /// None is lost if the future is dropped.
+    /// Cancel safe: no connection is lost.
     pub async fn next(&mut self) -> Socket {
         loop {
             let (stream, address, place) = tokio::select! {
@@ -74,15 +75,15 @@ impl Arrivals {
         }
     }
 
-    /// All connections, one after the other.
+    /// Converts the listener into a stream of connections.
     pub fn into_stream(self) -> BoxStream<'static, Socket> {
         let next = |mut arrivals: Arrivals| async move { Some((arrivals.next().await, arrivals)) };
         futures_util::stream::unfold(self, next).boxed()
     }
 }
 
-/// Leads the connections of a port to one server after the other: first to the one that says for whom the member waits.
-/// None is lost in between, not even one that is still at the gate.
+/// Hands a port's connections to successive servers: first the one that reports startup progress, then the
+/// real one. No connection is lost in the switch, even during its TLS handshake.
 #[derive(Debug)]
 pub struct Reception {
     to: Arc<Mutex<mpsc::Sender<Socket>>>,
@@ -90,13 +91,13 @@ pub struct Reception {
 }
 
 impl Reception {
-    /// Opens the port. Connections wait for the first server.
+    /// Starts accepting. Connections wait until the first server is attached.
     pub fn open(arrivals: Arrivals) -> Reception {
         let to = Arc::new(Mutex::new(mpsc::channel(1).0));
-        Reception { _leading: TaskGuard::spawn("reception", lead(arrivals, to.clone())), to }
+        Reception { _leading: TaskGuard::spawn("accept loop", lead(arrivals, to.clone())), to }
     }
 
-    /// The connections from now on. The server before gets no more, and ends by itself.
+    /// Returns a stream of all future connections. The previous server receives no more.
     pub fn next_server(&self) -> BoxStream<'static, Socket> {
         let (sender, receiver) = mpsc::channel(ON_THE_WAY);
         *lock(&self.to) = sender;
@@ -111,7 +112,7 @@ async fn lead(mut arrivals: Arrivals, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
             let server = lock(&to).clone();
             match server.send(arrival).await {
                 Ok(()) => break,
-                // It has gone: the next one is about to come.
+                // The server has stopped. Keep the connection for the next one.
                 Err(SendError(back)) => arrival = back,
             }
             sleep(AGAIN).await;
@@ -151,7 +152,7 @@ impl axum::serve::Listener for Arrivals {
                 return (arrival, address);
             }
             self.at_gate.spawn(async move {
-                // It is being refused: whether it hears so changes nothing here.
+                // The connection is rejected anyway, so a write error does not matter.
                 let _ = timeout(PATIENCE, arrival.write_all(TLS_ONLY)).await;
                 None
             });

@@ -10,50 +10,50 @@ use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-/// Messages on their way to a peer.
+/// A stream of messages to a peer.
 pub type Outbound = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 /// Messages from a peer; the first error ends the stream.
 pub type Inbound = Pin<Box<dyn Stream<Item = Result<Bytes, PeerError>> + Send>>;
 
-/// Why a peer could not be asked, or did not answer.
+/// The reason why a request to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum PeerError {
     // The order is part of the wire format: append only.
-    /// No connection, or it broke.
+    /// The connection could not be established, or broke.
     #[error("peer unreachable: {0}")]
     Unreachable(String),
-    /// No answer in time.
-    #[error("peer did not answer within {0:?}")]
+    /// The peer did not respond in time.
+    #[error("peer did not respond within {0:?}")]
     Timeout(Duration),
-    /// It answered with a refusal.
-    #[error("peer refused: {0}")]
+    /// The peer rejected the request, with this reason.
+    #[error("peer rejected the request: {0}")]
     Refused(String),
 }
 
-/// Which kind of conversation a stream is.
+/// The kind of traffic that a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StreamKind {
-    /// Log entries one way, acknowledgements the other.
+    /// Log entries to a follower, and acknowledgements back.
     Append,
-    /// Commands for the leader, one way.
+    /// Commands forwarded to the leader, without responses.
     Propose,
-    /// A snapshot's chunks one way, one answer at the end.
+    /// The chunks of a snapshot, and one response at the end.
     Snapshot,
 }
 
-/// How far the streams of one kind to one peer have got, in message bytes.
+/// The progress of all streams of one kind to one peer, in message bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamProgress {
     /// Bytes that the peer has reported as received, parts of messages included. It never decreases.
     pub acknowledged: u64,
-    /// Bytes that the latest stream has sent beyond those.
+    /// Bytes that the latest stream has sent and the peer has not yet acknowledged.
     pub in_flight: u64,
 }
 
-/// Carries messages to peers. An implementer never blocks the thread, keeps a stream's order, and
-/// reports a dead peer as `Unreachable`.
+/// Carries messages to peers. An implementation must not block the thread, must preserve the order within a
+/// stream, and must report a dead peer as `Unreachable`.
 pub trait PeerTransport: Send + Sync + fmt::Debug + 'static {
-    /// One question, one answer.
+    /// Sends one request and returns the response.
     fn call(
         &self,
         address: &str,
@@ -61,7 +61,7 @@ pub trait PeerTransport: Send + Sync + fmt::Debug + 'static {
         patience: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// A two-way conversation.
+    /// Opens a bidirectional stream that sends `input`, and returns the peer's responses.
     fn stream(
         &self,
         address: &str,
@@ -75,19 +75,19 @@ pub trait PeerTransport: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// Answers peers: [`crate::peer_service::PeerService`], behind whatever wire.
+/// Handles requests from peers, independently of the transport. The consensus crate implements it.
 pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
-    /// Answers one question.
+    /// Handles one request and returns the response.
     fn call(&self, request: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Holds a conversation.
+    /// Handles a bidirectional stream and returns the responses.
     fn stream(&self, kind: StreamKind, input: Inbound) -> Inbound;
 
     /// Reports that more of a stream's next message has arrived, but not all of it.
     fn message_arriving(&self, _kind: StreamKind) {}
 }
 
-/// Who answers peers now: nobody, then the founding, then the replica.
+/// Holds the current [`PeerHandler`]: none at first, then the bootstrap handler, then the replica's.
 #[derive(Clone, Debug, Default)]
 pub struct PeerSwitch {
     handler: Arc<RwLock<Option<Arc<dyn PeerHandler>>>>,
@@ -95,31 +95,31 @@ pub struct PeerSwitch {
 }
 
 impl PeerSwitch {
-    /// From now on this one answers.
+    /// Routes all further peer requests to `handler`.
     pub fn set(&self, handler: Arc<dyn PeerHandler>) {
         *self.handler.write().unwrap_or_else(PoisonError::into_inner) = Some(handler);
     }
 
-    /// Says for whom this member waits, before it can answer as one.
+    /// Sets the status text that explains what this member's startup is waiting for.
     pub fn set_waits_for(&self, whom: &str) {
         whom.clone_into(&mut self.waits_for.write().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// Why this member is not part of its cluster yet.
+    /// Returns why this member has not joined its cluster yet.
     pub fn waits_for(&self) -> String {
         let whom = self.waits_for.read().unwrap_or_else(PoisonError::into_inner);
         if whom.is_empty() { "this member is starting".into() } else { whom.clone() }
     }
 
-    /// From now on nobody answers.
+    /// Removes the handler, so that further peer requests fail.
     pub fn clear(&self) {
         *self.handler.write().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    /// Who answers now.
+    /// Returns the current handler.
     ///
     /// # Errors
-    /// `Unreachable` while the member starts, or if it may not.
+    /// `Unreachable` if no handler is set, because the member is starting or was rejected.
     pub fn current(&self) -> Result<Arc<dyn PeerHandler>, PeerError> {
         let handler = self.handler.read().unwrap_or_else(PoisonError::into_inner).clone();
         handler.ok_or_else(|| PeerError::Unreachable("this member is starting".into()))

@@ -1,7 +1,7 @@
-//! The calling side of [`super`].
+//! The dialing side of the [frame protocol](super).
 //!
-//! Calls take a connection on which no answer is awaited, or open one. A stream has a connection to itself. A
-//! connection fails with its call, so that a late answer is never taken for that of the next one.
+//! A call reuses an idle connection or opens a new one. Each stream has its own connection. When a call fails
+//! or times out, its connection is closed, so that a late response is never matched to the next call.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,11 +25,12 @@ use crate::security::dialer::Dialer;
 
 /// A stream fails when nothing arrives for this long, not even a keepalive.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection may take to come up, and again to be answered.
+/// The timeout for connecting, and again for the peer to echo the opening bytes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A connection that no call has used for so long is closed.
+/// A pooled connection that has been idle for this long is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// After this time a member that knew no frames is asked again: it may be of a newer release by now.
+/// After this time, a peer that needed the gRPC fallback is tried with frames again, because it may have been
+/// upgraded.
 const ASK_AGAIN: Duration = Duration::from_secs(10);
 
 type Connection = Framed<Box<dyn ByteStream>, Codec>;
@@ -57,15 +58,15 @@ struct Shared {
     connector: Arc<dyn Connector>,
     /// The transport for peers of older releases.
     fallback: Arc<dyn PeerTransport>,
-    /// By peer address. An entry is dropped after a failure.
+    /// The connection pool for each peer address. An entry is dropped after a failure.
     known: Mutex<BTreeMap<String, Known>>,
-    /// By peer address and kind of stream. These outlive failures.
+    /// The byte counters for each peer address and stream kind. They are kept across failures.
     counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Connections without a call in flight, and since when.
+    /// Connections without a call in flight, each with the time at which it became idle.
     idle: Vec<(Instant, Connection)>,
     /// When the peer was found to need the fallback.
     knows_none_since: Option<Instant>,
@@ -77,7 +78,8 @@ impl FrameTransport {
         FrameTransport::over(Arc::new(dialer.clone()), Arc::new(GrpcTransport::new(dialer)))
     }
 
-    /// Creates a transport over any byte streams. `fallback` is used for peers that do not repeat the opening.
+    /// Creates a transport over any byte streams. `fallback` is used for peers that do not echo the opening
+    /// bytes.
     pub fn over(connector: Arc<dyn Connector>, fallback: Arc<dyn PeerTransport>) -> FrameTransport {
         let shared = Shared { connector, fallback, known: Mutex::default(), counters: Mutex::default() };
         FrameTransport { shared: Arc::new(shared) }
@@ -169,7 +171,8 @@ impl Shared {
         answers.next().await.ok_or_else(closed)??;
         let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
         let mut is_sending = true;
-        // The task that waits for answers also sends: a task of its own would cost each message a switch.
+        // The task that polls for responses also sends, because a separate task would cost a task switch per
+        // message.
         Ok(Box::pin(futures_util::stream::poll_fn(move |context| {
             if is_sending && let Poll::Ready(sent) = sending.as_mut().poll(context) {
                 is_sending = false;
@@ -181,7 +184,7 @@ impl Shared {
         })))
     }
 
-    /// Opens a connection. `None` if the member knows no frames.
+    /// Opens a connection. Returns `None` if the peer does not support frames for this purpose.
     async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
         let known = self.known().get(address).and_then(|known| known.knows_none_since);
         if known.is_some_and(|since| since.elapsed() < ASK_AGAIN) {
@@ -211,12 +214,12 @@ impl Shared {
         }
     }
 
-    /// A connection that is open and on which no answer is awaited.
+    /// Takes an idle connection that is still open from the pool.
     fn idle(&self, address: &str) -> Option<Connection> {
         let mut known = self.known();
         let idle = &mut known.get_mut(address)?.idle;
         while let Some((since, mut connection)) = idle.pop() {
-            // The other side sends nothing unasked: what can be read here is the connection's end.
+            // The peer sends nothing unsolicited, so a readable connection has been closed.
             if since.elapsed() < IDLE_MAX && connection.next().now_or_never().is_none() {
                 return Some(connection);
             }
@@ -232,7 +235,8 @@ impl Shared {
         known.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
     }
 
-    /// After a failure: the member's connections are broken as well, or it starts again with another release.
+    /// Drops a peer's pool after a failure: its other connections are probably broken too, and it may restart
+    /// with another release.
     fn forget(&self, address: &str) {
         self.known().remove(address);
     }

@@ -1,7 +1,7 @@
 //! The peer protocol's framing.
 //!
-//! A frame is a length, a kind and a body (docs/formats.md). A connection carries either calls, one after the
-//! other, or one [`stream`] of a [`StreamKind`]. Its first bytes say which, and the accepting side repeats them.
+//! A frame is a length, a kind and a body (docs/formats.md). A connection carries either sequential calls or
+//! one stream of a [`StreamKind`]. Its opening bytes say which, and the accepting side echoes them.
 //!
 //! [`client`] dials and [`server`] accepts. Both fall back to gRPC for older releases: 0.1.0 has no frames, and
 //! 0.2.0 has no keepalives in its streams.
@@ -24,9 +24,9 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
-/// The first bytes of every connection with frames; one that names its purpose follows.
+/// The magic bytes that open every connection. One byte for the [`Purpose`] follows.
 const GREETING: &[u8; 7] = b"quorate";
-/// The length of [`GREETING`] and the purpose.
+/// The length of the magic bytes plus the purpose byte.
 const OPENING_BYTES: usize = GREETING.len() + 1;
 /// The kinds of [`Frame`] on the wire.
 const MESSAGE: u8 = 0;
@@ -72,7 +72,7 @@ impl Purpose {
         opening
     }
 
-    /// Returns `None` for the first bytes of another protocol.
+    /// Parses a connection's opening bytes. Returns `None` if they belong to another protocol.
     fn of(opening: [u8; OPENING_BYTES]) -> Option<Purpose> {
         Purpose::ALL.into_iter().find(|purpose| purpose.opening() == opening)
     }
@@ -81,11 +81,11 @@ impl Purpose {
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Frame {
-    /// A message, in its envelope.
+    /// An encoded peer message, including its envelope.
     Message(Bytes),
-    /// The sender has said all that it had to say in this stream.
+    /// The sender has finished its side of the stream.
     End,
-    /// The answering side cannot answer, or not any further.
+    /// The request failed, or the stream ends with this error.
     Failed(PeerError),
     /// The sender is alive, and has received this many bytes of this stream's messages.
     Keepalive { received: u64 },
@@ -118,7 +118,7 @@ impl Decoder for Codec {
         let Some(mut frame) = self.lengths.decode(received)? else { return Ok(None) };
         let malformed = |what| io::Error::new(io::ErrorKind::InvalidData, what);
         if frame.is_empty() {
-            return Err(malformed("a frame without a kind"));
+            return Err(malformed("frame has no kind byte"));
         }
         let kind = frame.split_to(1)[0];
         match kind {
@@ -126,11 +126,11 @@ impl Decoder for Codec {
             END => Ok(Some(Frame::End)),
             KEEPALIVE => <[u8; 8]>::try_from(&frame[..])
                 .map(|count| Some(Frame::Keepalive { received: u64::from_be_bytes(count) }))
-                .map_err(|_| malformed("a keepalive without its byte count")),
+                .map_err(|_| malformed("keepalive frame has no valid byte count")),
             FAILED => postcard::from_bytes(&frame)
                 .map(|error| Some(Frame::Failed(error)))
-                .map_err(|_| malformed("a failure that cannot be read")),
-            _ => Err(malformed("a frame of an unknown kind")),
+                .map_err(|_| malformed("cannot decode an error frame")),
+            _ => Err(malformed("unknown frame kind")),
         }
     }
 }
@@ -151,19 +151,19 @@ impl Encoder<Frame> for Codec {
     }
 }
 
-/// Returns what stands before a frame's body: its length and its kind.
+/// Returns the header of a frame: its length and its kind.
 fn head(kind: u8, body: &[u8]) -> io::Result<[u8; 5]> {
     let length = 1 + body.len();
     let counted = u32::try_from(length).ok().filter(|_| length <= MESSAGE_BYTES_MAX);
     let counted = counted.ok_or_else(|| {
-        let limit = format!("a message of {} bytes; the limit is {MESSAGE_BYTES_MAX}", body.len());
+        let limit = format!("peer message of {} bytes exceeds the limit of {MESSAGE_BYTES_MAX}", body.len());
         io::Error::new(io::ErrorKind::InvalidInput, limit)
     })?;
     let [a, b, c, d] = counted.to_be_bytes();
     Ok([a, b, c, d, kind])
 }
 
-/// What the messages in these bytes say, up to the first frame that is broken or incomplete.
+/// Returns the message bodies in `bytes`, up to the first malformed or incomplete frame.
 pub fn messages_in(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
     let (mut codec, mut rest) = (Codec::new(), BytesMut::from(bytes));
     std::iter::from_fn(move || codec.decode(&mut rest).ok()?).filter_map(|frame| match frame {

@@ -1,4 +1,5 @@
-//! The accepting side of [`super`]. `quorate_consensus::peer_service` handles the requests.
+//! The accepting side of the [frame protocol](super). A [`PeerHandler`](crate::peer::PeerHandler) handles the
+//! requests.
 
 use std::io;
 use std::sync::Arc;
@@ -17,13 +18,15 @@ use crate::peer::StreamKind;
 
 /// How long a connection may take to send its opening.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection without a call for this long is closed. The dialing side uses none that is half as old.
+/// A connection without a call for this long is closed. The dialing side discards idle connections after half
+/// this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A stream fails when nothing arrives for this long. It is longer than the dialing side's, which drives recovery:
 /// this direction carries the bulk data, so congestion delays it first.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves a connection until it ends. Returns one that speaks another protocol, with the bytes already read from it.
+/// Serves a connection until it ends. If it uses another protocol, returns the socket and the bytes already
+/// read.
 pub async fn answer<S: ByteStream>(mut socket: S, switch: &PeerSwitch) -> Option<(S, [u8; OPENING_BYTES])> {
     let mut opening = [0; OPENING_BYTES];
     timeout(HANDSHAKE_TIMEOUT, socket.read_exact(&mut opening)).await.ok()?.ok()?;
@@ -53,7 +56,8 @@ async fn serve_calls(mut calls: Framed<impl ByteStream, Codec>, switch: &PeerSwi
         let response = tokio::select! {
             biased;
             response = response => response,
-            // The caller sends nothing before it has the response, so it has given up.
+            // The caller sends nothing while it awaits a response, so any event here means that it has given
+            // up.
             _ = calls.next() => return Ok(()),
         };
         calls.send(response.into()).await?;

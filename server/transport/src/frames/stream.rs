@@ -60,7 +60,7 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(
 ) -> (Receiver<ReadHalf<S>>, Sender<WriteHalf<S>>) {
     let (reader, writer) = tokio::io::split(socket);
     let (counters, received) = (options.counters.clone(), Arc::new(AtomicU64::new(0)));
-    // What an earlier stream left in flight will never be acknowledged.
+    // Bytes that an earlier stream left in flight will never be acknowledged, so discard them.
     counters.sent.store(counters.get().acknowledged, Ordering::Relaxed);
     let sender = Sender {
         frames: FramedWrite::new(writer, Codec::new()),

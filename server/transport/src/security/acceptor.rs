@@ -1,7 +1,8 @@
-//! Lets connections in at a port: finds out whether they speak TLS, and does the handshake.
+//! The TLS acceptor: detects whether a new connection uses TLS, and performs the handshake.
 //!
-//! The first byte tells: a TLS client begins with a handshake record (22, RFC 8446, section 5.1), and no other protocol
-//! of ours does. Whoever speaks the wrong one is told so in words that its own protocol can show.
+//! The first byte decides: a TLS client starts with a handshake record (22; RFC 8446, section 5.1), and none
+//! of the plaintext protocols does. A client that uses the wrong mode gets an error in its own protocol where
+//! possible.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,19 +21,20 @@ use super::certificates::Certificates;
 use super::metrics::{Refusal, Refusals};
 use super::socket::Socket;
 
-/// How long a client may take for its first byte, and again for its handshake.
+/// The timeout for a client's first byte, and again for its TLS handshake.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Refused connections are logged this often; all are counted.
+/// At most one rejected connection is logged per this interval. The metric counts all of them.
 const TOLD_EVERY: Duration = Duration::from_secs(60);
-/// A member whose machine vanished says no goodbye: the system asks for it this often, and gives up after as many tries.
+/// The TCP keepalive interval on peer connections, which detects a peer whose machine has disappeared.
 const PROBE_EVERY: Duration = Duration::from_secs(5);
 const PROBES_MAX: u32 = 3;
 const TLS_HANDSHAKE: u8 = 22;
-/// For a client that speaks TLS where there is none. It understands no words, but people who look with other tools do.
+/// The response to a TLS client on a plaintext port. The client cannot parse it, but it shows up in debugging
+/// tools.
 const NO_TLS_HERE: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nx-reason: this port speaks plain text\r\n\r\n";
 
-/// Which port.
+/// The kinds of listening port, each with its own TLS configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// gRPC clients.
@@ -43,7 +45,7 @@ pub enum Port {
     Http,
     /// ZooKeeper clients.
     Zookeeper,
-    /// People with a browser.
+    /// The web console.
     Console,
 }
 
@@ -59,7 +61,7 @@ impl Port {
     }
 }
 
-/// Lets the system ask now and then whether the other end is still there.
+/// Enables TCP keepalive on a connection.
 fn probe(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, PROBE_EVERY)?;
@@ -68,7 +70,7 @@ fn probe(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Stands at a port. Cheap to clone.
+/// Applies one port's TLS mode to new connections. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Gate {
     port: Port,
@@ -79,26 +81,26 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// One for a port. Without certificates it takes plain text only.
+    /// Creates the acceptor for a port. Without certificates it accepts only plaintext.
     pub fn new(port: Port, mode: TlsMode, certificates: Option<Certificates>, refusals: Refusals) -> Gate {
         let mode = if certificates.is_some() { mode } else { TlsMode::Off };
         Gate { port, mode, certificates, refusals, told: Arc::default() }
     }
 
-    /// Lets a connection in; `None` if it may not, or has gone.
+    /// Performs the TLS handshake if needed. Returns `None` if the connection is rejected or closed.
     pub async fn admit(&self, stream: TcpStream, address: SocketAddr) -> Option<Socket> {
         if let Err(error) = stream.set_nodelay(true) {
-            tracing::debug!(%error, "small messages of a connection may wait");
+            tracing::debug!(%error, "failed to set TCP_NODELAY; small messages may be delayed");
         }
         if self.port == Port::Members
             && let Err(error) = probe(&stream)
         {
-            tracing::debug!(%error, "a connection may outlive the member at its other end");
+            tracing::debug!(%error, "failed to enable TCP keepalive on a peer connection");
         }
         let mut first = [0];
         match timeout(PATIENCE, stream.peek(&mut first)).await {
             Ok(Ok(1..)) => {}
-            // A probe that only connects, or a client that has gone.
+            // A TCP health probe, or a client that has disconnected.
             _ => return None,
         }
         let speaks_tls = first[0] == TLS_HANDSHAKE;
@@ -108,15 +110,19 @@ impl Gate {
                 self.shake_hands(stream, address, configuration).await
             }
             (TlsMode::Required, _) => {
-                self.refuse(address, Refusal::PlainText, "it speaks plain text, and this port requires TLS");
+                self.refuse(
+                    address,
+                    Refusal::PlainText,
+                    "the client uses plaintext, but this port requires TLS",
+                );
                 let mut socket = Socket::plain(stream, Some(address));
                 socket.lacks_tls = true;
                 Some(socket)
             }
             _ => {
-                self.refuse(address, Refusal::NoTls, "it speaks TLS, and this port does not");
+                self.refuse(address, Refusal::NoTls, "the client uses TLS, but this port does not");
                 let mut stream = stream;
-                // It is being refused: whether it hears so changes nothing here.
+                // The connection is rejected anyway, so a write error does not matter.
                 let _ = timeout(PATIENCE, stream.write_all(NO_TLS_HERE)).await;
                 None
             }
@@ -143,7 +149,7 @@ impl Gate {
         let why = match timeout(PATIENCE, TlsAcceptor::from(configuration).accept(stream)).await {
             Ok(Ok(stream)) => return Some(Socket::tls(stream.into(), Some(address))),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "the handshake took too long".to_owned(),
+            Err(_) => "the TLS handshake timed out".to_owned(),
         };
         self.refuse(address, Refusal::Handshake, &why);
         None
@@ -154,7 +160,7 @@ impl Gate {
         let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         if told.is_none_or(|at| at.elapsed() >= TOLD_EVERY) {
             *told = Some(Instant::now());
-            tracing::warn!(port = self.port.name(), %address, "a connection is refused: {why}");
+            tracing::warn!(port = self.port.name(), %address, "rejected a connection: {why}");
         }
     }
 }

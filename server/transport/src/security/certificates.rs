@@ -1,7 +1,8 @@
-//! The certificates in force. Their files are read again while the member runs.
+//! The active TLS certificates, which are reloaded from their files while the member runs.
 //!
-//! Files are compared, not watched: Kubernetes swaps a link above them, of which file events say nothing. New
-//! connections use new certificates. A set that cannot be taken changes nothing.
+//! The files are polled, not watched, because Kubernetes replaces a parent symlink, which raises no file
+//! event. New connections use the new certificates. If the new files are invalid, the previous certificates
+//! stay active.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -25,21 +26,21 @@ use super::metrics::CertificateMeters;
 use super::names::Names;
 use quorate_runtime::environment::Environment;
 
-/// How often the files are read.
+/// How often the files are checked for changes.
 const LOOK: Duration = Duration::from_secs(10);
-/// Whoever renews certificates does it earlier than this before their end.
+/// Renewal is overdue this many seconds before expiry.
 const LATE: i64 = 7 * 24 * 3600;
 
-/// Who needs certificates.
+/// The kinds of connection that use TLS.
 #[derive(Clone, Debug)]
 pub struct Uses {
-    /// Clients connect with TLS, by gRPC or ZooKeeper.
+    /// Whether gRPC or ZooKeeper clients connect with TLS.
     pub clients: bool,
-    /// Members connect with TLS; these are their names.
+    /// The name patterns of members' certificates, if peers connect with TLS.
     pub members: Option<MemberNames>,
 }
 
-/// The certificates in force. Cheap to clone.
+/// A handle to the active TLS configuration. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Certificates {
     shared: Arc<Shared>,
@@ -50,35 +51,37 @@ struct Shared {
     files: TlsFiles,
     uses: Uses,
     in_force: RwLock<Arc<InForce>>,
-    /// Why the files' present contents are not.
+    /// The error of the last reload, if it failed.
     fault: Mutex<Option<String>>,
     meters: CertificateMeters,
     environment: Environment,
 }
 
-/// What connections begin with, from one reading of the files.
+/// The TLS configurations built from one version of the files.
 #[derive(Debug)]
 pub struct InForce {
     contents: Contents,
-    /// For gRPC clients.
+    /// The server configuration for gRPC clients.
     pub grpc: Arc<ServerConfig>,
-    /// For ZooKeeper clients.
+    /// The server configuration for ZooKeeper clients.
     pub zookeeper: Arc<ServerConfig>,
-    /// For metrics and health: probes and scrapers have no certificates.
+    /// The server configuration for metrics and health. It requests no client certificate, because probes and
+    /// scrapers have none.
     pub http: Arc<ServerConfig>,
-    /// For the console: it shows what clients may read, so it asks for their certificates.
+    /// The server configuration for the console. It requests client certificates, because the console shows
+    /// client data.
     pub console: Arc<ServerConfig>,
-    /// For members.
+    /// The server and client configurations for peer connections.
     pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
-    /// The member's own, to show elsewhere.
+    /// This member's certificate chain and key.
     pub own: Arc<CertifiedKey>,
-    /// Who signs for others.
+    /// The trusted CAs.
     pub authorities: Option<Arc<RootCertStore>>,
-    /// When the member's own certificate ends, in seconds since 1970.
+    /// When this member's certificate expires, in seconds since the Unix epoch.
     pub ends: i64,
-    /// When the next certificate of an authority ends; if all have ended, the last.
+    /// The next expiry of a CA certificate, or the latest one if all have expired.
     authority_ends: Option<i64>,
-    /// What the member's own certificate says.
+    /// The names and validity period of this member's certificate.
     names: Names,
 }
 
@@ -86,7 +89,7 @@ impl Certificates {
     /// Reads the files for the first time.
     ///
     /// # Errors
-    /// Names the file, the fault and the remedy.
+    /// A file is unreadable or invalid. The error names the file and the remedy.
     pub fn load(
         files: TlsFiles,
         uses: Uses,
@@ -106,62 +109,61 @@ impl Certificates {
         Ok(Certificates { shared: Arc::new(shared) })
     }
 
-    /// What new connections begin with.
+    /// Returns the active configuration, for new connections.
     pub fn in_force(&self) -> Arc<InForce> {
         self.shared.in_force.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What an operator must see to: files that cannot be taken, an end that is near.
+    /// Returns the problems that need an operator's attention: a failed reload, or a certificate at or near
+    /// expiry.
     pub fn problems(&self) -> Vec<String> {
         let fault = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (in_force, now) = (self.in_force(), self.shared.environment.wall_clock().0 / 1000);
-        let ends = [
-            ("its certificate", Some(in_force.ends)),
-            ("an authority's certificate", in_force.authority_ends),
-        ];
+        let ends = [("its certificate", Some(in_force.ends)), ("a CA certificate", in_force.authority_ends)];
         let end = ends.into_iter().filter_map(|(what, end)| match end? - now {
             ..0 => Some(format!("{what} has expired")),
-            left @ 0..LATE => Some(format!("{what} ends in {} hours", left / 3600)),
+            left @ 0..LATE => Some(format!("{what} expires in {} hours", left / 3600)),
             _ => None,
         });
-        let fault = fault.map(|fault| format!("{fault}; the former certificate stays in force"));
+        let fault = fault.map(|fault| format!("{fault}; the previous certificate remains in use"));
         fault.into_iter().chain(end).collect()
     }
 
-    /// Takes up what changes in the files, for as long as the member runs.
+    /// Reloads the files periodically until shutdown.
     pub async fn run_renewal(self) {
         loop {
             sleep(LOOK).await;
             let looking = self.clone();
-            // On a thread of its own: a file system that hangs must not hold the member up.
+            // Use a blocking thread, so that a hung file system does not stall the member.
             let Ok(looked) = spawn_blocking(move || looking.look()).await else { return };
             self.shared.meters.is_refused.set(looked.is_err().into());
             let fault = looked.err().map(|error| error.to_string());
             let mut known = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner);
             if let Some(fault) = fault.as_ref().filter(|_| fault != *known) {
-                tracing::error!("{fault}; the former certificate stays in force");
+                tracing::error!("{fault}; the previous certificate remains in use");
             }
             *known = fault;
         }
     }
 
-    /// Reads the files again.
+    /// Reloads the files and activates their contents if they have changed.
     ///
     /// # Errors
-    /// What they hold cannot be taken. What was in force still is.
+    /// The files are unreadable or invalid. The previous configuration stays active.
     pub fn look(&self) -> Result<(), TlsError> {
         let contents = self.shared.files.read()?;
         if contents == self.in_force().contents {
             return Ok(());
         }
         let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
-        // One that is not valid yet is taken by a later look.
+        // Do not replace a valid certificate with one outside its validity period. A later reload tries
+        // again.
         if files.check_time(&self.in_force().names, now).is_ok() {
             files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
         }
         let next = build(files, &self.shared.uses, contents, now)?;
         self.shared.meters.show(next.ends, next.authority_ends);
-        tracing::info!(ends = next.ends, "a new certificate, key or list of authorities is in force");
+        tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
         *self.shared.in_force.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         Ok(())
     }
@@ -177,7 +179,7 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         (ClientAuth::None, _) => None,
         (_, None) if uses.clients => {
             return Err(TlsError::NoAuthority(
-                "tls_client_ca: missing, and clients show certificates: name the file of the authorities that sign them, or \
+                "tls_client_ca: missing, and client certificates are enabled: set it to the file of the CAs that sign them, or \
                  set tls_client_auth = \"none\"",
             ));
         }
@@ -190,7 +192,7 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         (None, _) => None,
         (Some(_), None) => {
             return Err(TlsError::NoAuthority(
-                "tls_client_ca: missing, and members prove to each other who they are: name the file of the authorities that \
+                "tls_client_ca: missing, and members authenticate each other with TLS: set it to the file of the CAs that \
                  sign their certificates",
             ));
         }
@@ -214,7 +216,7 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
             Some((server, Arc::new(client)))
         }
     };
-    // Lists of authorities often keep some that ended long ago.
+    // CA bundles often contain certificates that expired long ago, so skip those.
     let ends = || material.authorities_end.iter().copied();
     let authority_ends = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
     Ok(InForce {
@@ -232,12 +234,12 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
     })
 }
 
-/// Judges the member's own certificate as members with the same settings will.
+/// Verifies this member's certificate as a peer with the same settings would, and warns if that fails.
 fn warn_if_refused(accepting: &OnlyMembers, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
     if let Err(error) = accepting.verify_client_cert(&own.cert[0], &own.cert[1..], now) {
         tracing::warn!(
-            "{}: other members will refuse it ({error}): use a member's certificate of an authority in tls_client_ca",
+            "{}: other members will reject this certificate ({error}): use a member certificate signed by a CA in tls_client_ca",
             files.certificate.display()
         );
     }

@@ -1,33 +1,34 @@
-//! Certificates of `quorated dev --tls`: an authority of its own, a certificate for each member, and one for you.
+//! Certificates for `quorated dev --tls`: a private CA, one certificate per member, and one for the
+//! developer's client.
 
 use std::path::{Path, PathBuf};
 
 use quorate_authority::{Authority, AuthorityError, Owner, Pair};
 
-/// How long they are valid: a directory that is kept may be started again much later.
+/// The validity period in days. It is long because a development directory may be reused much later.
 const DAYS: u32 = 3650;
-/// Whom the client's certificate names.
+/// The user name in the client certificate.
 const CLIENT: &str = "developer";
 
-/// Why there are none.
+/// An error while preparing the development certificates.
 #[derive(Debug, thiserror::Error)]
 pub enum DevelopmentError {
-    /// A file cannot be written, or read again.
-    #[error("certificates: {0}")]
+    /// A certificate file cannot be written or read.
+    #[error("cannot read or write the development certificates: {0}")]
     File(#[from] std::io::Error),
-    /// They cannot be made.
-    #[error("certificates: {0}")]
+    /// A certificate cannot be generated.
+    #[error("cannot generate the development certificates: {0}")]
     Authority(#[from] AuthorityError),
 }
 
-/// A folder with certificates.
+/// A directory of development certificates.
 #[derive(Clone, Debug)]
 pub struct Development {
     folder: PathBuf,
 }
 
 impl Development {
-    /// Makes what is missing in the folder.
+    /// Generates the certificates that are missing in the directory.
     ///
     /// # Errors
     /// See [`DevelopmentError`].
@@ -54,22 +55,22 @@ impl Development {
         Ok(made)
     }
 
-    /// The authority's certificate.
+    /// Returns the path of the CA certificate.
     pub fn authority(&self) -> PathBuf {
         self.folder.join("ca.pem")
     }
 
-    /// A member's certificate and key.
+    /// Returns the paths of a member's certificate and key.
     pub fn member(&self, id: u64) -> (PathBuf, PathBuf) {
         self.pair(&format!("member-{id}"))
     }
 
-    /// The client's certificate and key.
+    /// Returns the paths of the client's certificate and key.
     pub fn client(&self) -> (PathBuf, PathBuf) {
         self.pair("client")
     }
 
-    /// What the client's certificate proves. It is the superuser: the cluster is its own.
+    /// Returns the identity in the client's certificate, which is the development cluster's superuser.
     pub fn client_identity(&self) -> String {
         format!("spiffe:{}", Owner::Operator(CLIENT.into()).uri())
     }

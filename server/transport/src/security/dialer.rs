@@ -1,6 +1,6 @@
-//! The way to other members: with TLS if it is set, and in `both` with TLS first.
+//! Dials other members, with TLS if configured. Mode `both` tries TLS first and falls back to plaintext.
 //!
-//! Whoever stands between members can bring `both` down to plain text. It is for the time of a change.
+//! An attacker on the network can downgrade `both` to plaintext, so use it only while migrating.
 
 use std::io;
 use std::task::{Context, Poll};
@@ -26,7 +26,7 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    /// Without certificates it dials plain text only.
+    /// Creates a dialer. Without certificates it uses only plaintext.
     pub fn new(mode: TlsMode, certificates: Option<Certificates>) -> Dialer {
         let mode = if certificates.is_some() { mode } else { TlsMode::Off };
         Dialer { mode, certificates }
@@ -34,7 +34,8 @@ impl Dialer {
 
     /// Connects to a member at `HOST:PORT`.
     pub async fn dial(&self, address: &str) -> io::Result<Socket> {
-        let invalid = || io::Error::new(io::ErrorKind::InvalidInput, format!("{address}: no HOST:PORT"));
+        let invalid =
+            || io::Error::new(io::ErrorKind::InvalidInput, format!("{address}: expected HOST:PORT"));
         let address: Authority = address.parse().map_err(|_| invalid())?;
         let host = address.host().trim_matches(['[', ']']).to_owned();
         let port = address.port_u16().ok_or_else(invalid)?;
@@ -42,7 +43,7 @@ impl Dialer {
             let stream = connect(&host, port).await?;
             match (self.shake_hands(stream, &host).await, self.mode) {
                 (Err(error), TlsMode::Both) => {
-                    tracing::debug!(%address, %error, "no TLS there: plain text it is")
+                    tracing::debug!(%address, %error, "TLS handshake failed; falling back to plaintext")
                 }
                 (Err(error), _) => {
                     return Err(io::Error::new(error.kind(), format!("TLS with {address}: {error}")));
@@ -56,7 +57,7 @@ impl Dialer {
     async fn shake_hands(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
         let in_force = self.certificates.as_ref().map(Certificates::in_force);
         let members = in_force.as_ref().and_then(|in_force| in_force.members.as_ref());
-        let (_, configuration) = members.ok_or_else(|| io::Error::other("no certificates for members"))?;
+        let (_, configuration) = members.ok_or_else(|| io::Error::other("peer TLS is not configured"))?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(configuration.clone()).connect(name, stream).await?;
         Ok(Socket::tls(stream.into(), None))

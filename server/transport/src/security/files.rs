@@ -1,6 +1,6 @@
-//! Certificate, key and authorities as people keep them: PEM files.
+//! Reads and parses the PEM files of the certificate, the private key and the CAs.
 //!
-//! How their text was saved is no fault. Each other fault names its file and the remedy.
+//! Text encodings and line endings are tolerated. Every error names the file and the remedy.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,52 +18,52 @@ use rustls::{Error, InconsistentKeys, RootCertStore};
 use super::ClientAuth;
 use super::names::Names;
 
-/// A file larger than this is none of ours; all authorities of a browser take a fifth of it.
+/// The maximum size of a PEM file. A browser's whole CA bundle is about a fifth of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Which files.
+/// The paths of the TLS files, and the client authentication mode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate, and those between it and its authority.
+    /// The member's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
-    /// The authorities that sign the certificates of clients and members.
+    /// The CAs that sign the certificates of clients and members.
     pub authorities: Option<PathBuf>,
-    /// Whether clients show a certificate.
+    /// Whether clients must present a certificate.
     pub client_auth: ClientAuth,
 }
 
 /// Why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file cannot be read, or holds nothing of its kind.
+    /// A file is unreadable, or does not contain the expected PEM data.
     #[error("{path}: {reason}")]
     File {
-        /// Which.
+        /// The file's path.
         path: PathBuf,
-        /// Why, and what would do.
+        /// The problem and its remedy.
         reason: String,
     },
-    /// No handshake would succeed.
+    /// The private key does not match the certificate.
     #[error("{key} is not the private key of the first certificate in {certificate}{remedy}")]
     Mismatch {
-        /// The certificate's file.
+        /// The path of the certificate file.
         certificate: PathBuf,
-        /// The key's.
+        /// The path of the key file.
         key: PathBuf,
-        /// What to do.
+        /// The advice that is appended to the message.
         remedy: &'static str,
     },
-    /// Certificates must be shown, but there is no authority to check them.
+    /// Certificates must be verified, but no CA is configured.
     #[error("{0}")]
     NoAuthority(&'static str),
-    /// The library refuses the whole.
+    /// rustls rejected the configuration.
     #[error("TLS: {0}")]
     Refused(String),
 }
 
-/// What the files hold.
+/// The raw contents of the TLS files.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Contents {
     certificate: Vec<u8>,
@@ -74,13 +74,13 @@ pub struct Contents {
 /// The files' contents, parsed.
 #[derive(Debug)]
 pub struct Material {
-    /// The member's own certificate, with those behind it, and its key.
+    /// The member's certificate chain and private key.
     pub own: Arc<CertifiedKey>,
-    /// What it says.
+    /// The names and validity period of the member's certificate.
     pub names: Names,
-    /// Who signs for others.
+    /// The trusted CAs.
     pub authorities: Option<Arc<RootCertStore>>,
-    /// When the certificates of authorities end, also those behind its own, in seconds since 1970.
+    /// The expiry times of the CA and intermediate certificates, in seconds since the Unix epoch.
     pub authorities_end: Vec<i64>,
 }
 
@@ -88,7 +88,7 @@ impl TlsFiles {
     /// Reads the files.
     ///
     /// # Errors
-    /// Names the file.
+    /// A file is unreadable or too large.
     pub fn read(&self) -> Result<Contents, TlsError> {
         Ok(Contents {
             certificate: read(&self.certificate)?,
@@ -97,26 +97,27 @@ impl TlsFiles {
         })
     }
 
-    /// Parses what was read.
+    /// Parses the contents returned by [`TlsFiles::read`].
     ///
     /// # Errors
-    /// Names the file and what is wrong with it.
+    /// A file is invalid, or the key does not match the certificate.
     pub fn parse(&self, contents: &Contents, provider: &CryptoProvider) -> Result<Material, TlsError> {
         let chain = certificates(&self.certificate, &contents.certificate)?;
         let key = PrivateKeyDer::from_pem_slice(&contents.key)
             .map_err(|_| no_pem(&self.key, &contents.key, PRIVATE_KEY))?;
         let key = provider.key_provider.load_private_key(key);
         let key = key.map_err(|error| at(&self.key, error.to_string()))?;
-        let names = Names::of(&chain[0]).ok_or_else(|| at(&self.certificate, "is no X.509 certificate"))?;
+        let names =
+            Names::of(&chain[0]).ok_or_else(|| at(&self.certificate, "is not an X.509 certificate"))?;
         let own = CertifiedKey::new(chain, key);
-        // Whether the certificate itself is good is for others to judge, but none could take one that goes with another key.
+        // Peers validate the certificate itself, but with a mismatched key no handshake could succeed.
         if is_mismatch(&own) {
             let is_behind = own.cert.iter().skip(1).any(|certificate| {
                 !is_mismatch(&CertifiedKey::new(vec![certificate.clone()], own.key.clone()))
             });
             let remedy = match is_behind {
-                true => ", but of one behind it: put the member's own first, then those of authorities",
-                false => ": name the two files that were made together",
+                true => ", but of a later one: put the member's own first, followed by the CA certificates",
+                false => ": use the certificate and key that were made together",
             };
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
             return Err(TlsError::Mismatch { certificate, key, remedy });
@@ -137,22 +138,21 @@ impl TlsFiles {
         Ok(Material { own: Arc::new(own), names, authorities, authorities_end })
     }
 
-    /// Refuses a certificate that is out of its time.
+    /// Checks that the certificate is within its validity period.
     ///
     /// # Errors
-    /// Names the file and the remedy.
+    /// The certificate has expired or is not valid yet.
     pub fn check_time(&self, names: &Names, now: Timestamp) -> Result<(), TlsError> {
         let reason = match now.0 / 1000 {
-            now if now > names.valid.1 => "has expired: renew it; the member takes it up by itself",
-            now if now < names.valid.0 => {
-                "is not valid yet: compare this machine's clock with that of its authority"
-            }
+            now if now > names.valid.1 => "has expired: renew it; the member reloads it automatically",
+            now if now < names.valid.0 => "is not valid yet: compare this machine's clock with the CA's",
             _ => return Ok(()),
         };
         Err(at(&self.certificate, format!("the certificate {reason}")))
     }
 
-    /// What others will object to, though the files can be used: a certificate out of its time, a key that others read.
+    /// Returns warnings that do not prevent startup: a certificate outside its validity period, or a
+    /// world-readable key.
     pub fn complaints(&self, names: &Names, now: Timestamp) -> Vec<String> {
         let mut found: Vec<String> =
             self.check_time(names, now).err().iter().map(ToString::to_string).collect();
@@ -178,14 +178,17 @@ fn is_mismatch(own: &CertifiedKey) -> bool {
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let told = |error: std::io::Error| {
-        at(path, format!("{error}: name a PEM file that this member's user can read"))
+        at(path, format!("{error}: specify a PEM file that this member's user can read"))
     };
     let bytes = std::fs::metadata(path).map_err(told)?.len();
     if bytes > FILE_BYTES_MAX {
-        return Err(at(path, format!("has {bytes} bytes, at most {FILE_BYTES_MAX}; is it the right file?")));
+        return Err(at(
+            path,
+            format!("has {bytes} bytes, but the limit is {FILE_BYTES_MAX}; is it the right file?"),
+        ));
     }
     let contents = std::fs::read(path).map_err(told)?;
-    // What is no text is named by whoever looks for PEM in it.
+    // Binary contents are passed on unchanged. The PEM parser's error then identifies the format.
     Ok(decode(&contents).map_or(contents, String::into_bytes))
 }
 
@@ -212,7 +215,7 @@ mod tests {
 
     impl Folder {
         fn new() -> Folder {
-            Folder(tempfile::tempdir().expect("a folder"))
+            Folder(tempfile::tempdir().expect("a temporary directory"))
         }
 
         fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> PathBuf {
@@ -239,7 +242,7 @@ mod tests {
         let windows = |text: String| format!("\u{feff}Bag Attributes\r\n{}", text.replace('\n', "\r\n"));
         let certificate = folder.write("own.pem", windows(own.cert.pem()));
         let key = folder.write("key.pem", windows(own.signing_key.serialize_pem()));
-        parse(&certificate, &key).expect("a byte-order mark and CRLF are no fault");
+        parse(&certificate, &key).expect("a byte-order mark and CRLF are accepted");
     }
 
     #[test]
@@ -283,6 +286,6 @@ mod tests {
         };
         assert!(complaints(0, 1).contains("own.pem: the certificate has expired"));
         assert!(complaints(3, 4).contains("own.pem: the certificate is not valid yet"));
-        assert!(complaints(0, 3).contains("chmod o-r"), "the key is for all to read");
+        assert!(complaints(0, 3).contains("chmod o-r"), "the key is world-readable");
     }
 }

@@ -1,5 +1,5 @@
-//! The way to linked clusters. With TLS this member shows its own certificate there, as a client does, and believes the
-//! link's authorities, or its own.
+//! Dials linked clusters. With TLS, this member presents its own certificate as a client certificate, and
+//! trusts the link's CAs, or else its own.
 
 use std::io;
 use std::sync::Arc;
@@ -22,15 +22,16 @@ pub struct LinkDialer {
 }
 
 impl LinkDialer {
-    /// One that shows this member's certificate, if it has one.
+    /// Creates a dialer that presents this member's certificate, if it has one.
     pub fn new(certificates: Option<Certificates>) -> LinkDialer {
         LinkDialer { certificates }
     }
 
-    /// The way to a member of a linked cluster. `server_name` stands in its certificate if that does not name the address's host.
+    /// Prepares connections to a member of a linked cluster. A non-empty `server_name` replaces the address's
+    /// host in certificate verification.
     ///
     /// # Errors
-    /// Says for people why there is none.
+    /// The address requires TLS, but no CA is configured or the TLS configuration is invalid.
     pub fn way(
         &self,
         address: &Uri,
@@ -51,7 +52,7 @@ impl LinkDialer {
             .map(Arc::new)
             .or_else(|| in_force.as_ref().and_then(|in_force| in_force.authorities.clone()))
             .ok_or(
-                "whose certificates to believe is not known: quorate link create … --tls-ca FILE --replace",
+                "no CA is configured to verify the linked cluster; run: quorate link create … --tls-ca FILE --replace",
             )?;
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -68,22 +69,22 @@ impl LinkDialer {
     }
 }
 
-/// Where to connect, and how. Cheap to clone.
+/// The address and TLS settings of a member of a linked cluster. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Way {
     host: String,
     port: u16,
-    /// In the certificate there.
+    /// The name that the server's certificate must contain.
     name: String,
-    /// Without it: plain text.
+    /// `None` for plaintext.
     configuration: Option<Arc<ClientConfig>>,
 }
 
 impl Way {
-    /// Connects. The host's name is looked up anew each time.
+    /// Connects, resolving the host name again on each call.
     ///
     /// # Errors
-    /// The network's, and those of TLS.
+    /// The TCP connection or the TLS handshake failed.
     pub async fn connect(self) -> io::Result<Socket> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;

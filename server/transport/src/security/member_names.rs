@@ -1,7 +1,8 @@
-//! Whose certificate is a member's of this cluster.
+//! Verifies that a certificate belongs to a member of this cluster.
 //!
-//! The authority alone does not tell: it signs for clients, too. A member's certificate names its cluster and itself:
-//! `spiffe://TRUST-DOMAIN/quorate/CLUSTER/member/ID`. Who has other names says them in `tls_peer_names`.
+//! The CA's signature is not enough, because the CA also signs client certificates. By default a member's
+//! certificate must contain `spiffe://TRUST-DOMAIN/quorate/CLUSTER/member/ID`. `tls_peer_names` configures
+//! other names.
 
 use std::sync::Arc;
 
@@ -15,26 +16,26 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 
 use super::names::Names;
 
-/// Patterns of names. `*` stands for any letters within a part of a name: between slashes in a URI, between dots in the
-/// name of a host.
+/// The name patterns that identify members' certificates. `*` matches within one segment: between slashes in
+/// a URI, or between dots in a host name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberNames(Vec<String>);
 
 impl MemberNames {
-    /// What certificates of a cluster's members say if nothing else is set.
+    /// Returns the default pattern for the members of cluster `name`.
     pub fn of_cluster(name: &str) -> MemberNames {
         MemberNames(vec![format!("spiffe://*/quorate/{name}/member/*")])
     }
 
-    /// Parses patterns with commas between them.
+    /// Parses a comma-separated list of patterns.
     ///
     /// # Errors
-    /// Says which is none.
+    /// A pattern is empty or consists only of wildcards.
     pub fn parse(text: &str) -> Result<MemberNames, String> {
         let patterns: Vec<String> = text.split(',').map(|part| part.trim().to_owned()).collect();
         match patterns.iter().find(|pattern| pattern.trim_matches(['*', '.', '/']).is_empty()) {
             Some(pattern) => Err(format!(
-                "{pattern:?} would let anybody in; name members, such as *.quorate.svc or spiffe://example.org/quorate/*"
+                "{pattern:?} would accept any certificate; use a pattern that matches only members, such as *.quorate.svc or spiffe://example.org/quorate/*"
             )),
             None => Ok(MemberNames(patterns)),
         }
@@ -49,14 +50,14 @@ impl MemberNames {
         }
         let shown = [&names.uris[..], &names.hosts].concat().join(", ");
         Err(Error::General(format!(
-            "the certificate is not a member's of this cluster: it names {:?}, and members have {}",
-            if shown.is_empty() { "nobody" } else { &shown },
+            "the certificate does not belong to a member of this cluster: it names {:?}, but members must match {}",
+            if shown.is_empty() { "(none)" } else { &shown },
             self.0.join(", ")
         )))
     }
 }
 
-/// Compares part by part.
+/// Matches `name` against `pattern`, segment by segment.
 fn matches(pattern: &str, name: &str, between: char) -> bool {
     let (mut patterns, mut parts) = (pattern.split(between), name.split(between));
     loop {
@@ -77,11 +78,11 @@ fn part_matches(pattern: &str, part: &str) -> bool {
     }
 }
 
-/// Lets only members in.
+/// A client certificate verifier that accepts only members.
 #[derive(Debug)]
 pub(super) struct OnlyMembers {
     pub names: MemberNames,
-    /// Checks the chain.
+    /// Verifies the certificate chain.
     pub chain: Arc<dyn ClientCertVerifier>,
 }
 
@@ -124,7 +125,8 @@ impl ClientCertVerifier for OnlyMembers {
     }
 }
 
-/// Talks only to members. Their addresses change and are in no certificate: what counts is the member's name.
+/// A server certificate verifier that accepts only members. It checks the member name instead of the address,
+/// because addresses change.
 #[derive(Debug)]
 pub(super) struct ToMembers {
     pub names: MemberNames,

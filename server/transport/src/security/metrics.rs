@@ -1,15 +1,15 @@
-//! What operators see of certificates and refused connections.
+//! Metrics for certificates and rejected connections.
 
 use prometheus::{IntCounterVec, IntGauge, Opts};
 
 use quorate_runtime::metrics::Metrics;
 
-/// Why a connection was not let in.
+/// The reason why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
-    /// It spoke plain text where TLS is required.
+    /// The client used plaintext on a port that requires TLS.
     PlainText,
-    /// It spoke TLS where there is none.
+    /// The client used TLS on a plaintext port.
     NoTls,
     /// The handshake failed: a wrong certificate, or none.
     Handshake,
@@ -25,55 +25,58 @@ impl Refusal {
     }
 }
 
-/// Connections that were not let in. Cheap to clone.
+/// Counts rejected connections by port and reason. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Refusals(IntCounterVec);
 
 impl Refusals {
-    /// Shows them.
+    /// Registers the counter.
     pub fn new(metrics: &Metrics) -> Refusals {
-        let told =
-            Opts::new("quorate_connections_refused_total", "Connections refused for TLS, or for lack of it.");
+        let told = Opts::new(
+            "quorate_connections_refused_total",
+            "Connections rejected for a failed TLS handshake or the wrong TLS mode.",
+        );
         Refusals(metrics.add(IntCounterVec::new(told, &["port", "reason"])))
     }
 
-    /// Counts one.
+    /// Counts one rejected connection.
     pub fn count(&self, port: &str, why: Refusal) {
         self.0.with_label_values(&[port, why.label()]).inc();
     }
 }
 
-/// A member's certificate. A member without one shows none of these, so no alert mistakes it for an expired one.
+/// Certificate metrics. A member without a certificate does not register them, so that no alert mistakes it
+/// for expired.
 #[derive(Clone, Debug)]
 pub struct CertificateMeters {
-    /// When it ends, in seconds since 1970.
+    /// When the member's certificate expires, in seconds since the Unix epoch.
     ends: IntGauge,
-    /// The same of its authorities.
+    /// When the next CA certificate expires, in seconds since the Unix epoch.
     authority_ends: IntGauge,
-    /// 1 while the files hold something that cannot be taken.
+    /// 1 while the certificate files cannot be reloaded.
     pub is_refused: IntGauge,
 }
 
 impl CertificateMeters {
-    /// Shows them.
+    /// Registers the gauges.
     pub fn new(metrics: &Metrics) -> CertificateMeters {
         CertificateMeters {
             ends: metrics.add(IntGauge::new(
                 "quorate_certificate_end_timestamp_seconds",
-                "When this member's certificate ends.",
+                "Expiry time of this member's certificate.",
             )),
             authority_ends: metrics.add(IntGauge::new(
                 "quorate_authority_end_timestamp_seconds",
-                "When the next certificate of an authority ends; without authorities, the member's own.",
+                "Expiry time of the next CA certificate to expire, or of the member's certificate if there is no CA.",
             )),
             is_refused: metrics.add(IntGauge::new(
                 "quorate_certificate_files_refused",
-                "1 while the certificate's files hold something that cannot be taken, and the former ones stay in force.",
+                "1 while the certificate files cannot be reloaded and the previous certificate remains in use.",
             )),
         }
     }
 
-    /// Shows when the certificates in force end.
+    /// Sets the expiry times of the active certificates.
     pub fn show(&self, ends: i64, authority_ends: Option<i64>) {
         self.ends.set(ends);
         self.authority_ends.set(authority_ends.unwrap_or(ends));

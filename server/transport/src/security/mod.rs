@@ -1,14 +1,15 @@
-//! Who gets in: certificates, and what they prove.
+//! TLS and certificate-based authentication.
 //!
-//! - [`files`]: certificate, key and authorities as PEM files, with errors that name the file;
-//! - [`certificates`]: what is in force now; the files are read again while the member runs;
-//! - [`names`]: what a certificate says of its owner;
-//! - [`member_names`]: whose certificate is a member's of this cluster;
-//! - [`acceptor`]: lets connections in at a port, with TLS or without; [`socket`]: one that was let in;
-//! - [`dialer`]: the way to other members; [`link_dialer`]: the way to linked clusters;
+//! - [`files`]: reads the PEM files of the certificate, the key and the CAs;
+//! - [`certificates`]: the active TLS configuration, and its reloading;
+//! - [`names`]: extracts the subject and alternative names of a certificate;
+//! - [`member_names`]: verifies that a certificate belongs to a member of this cluster;
+//! - [`acceptor`]: accepts connections with or without TLS; [`socket`]: an established connection;
+//! - [`dialer`]: dials other members; [`link_dialer`]: dials linked clusters;
 //! - [`development`]: certificates of `quorated dev --tls`.
 //!
-//! Doors get connections and identities, never a file's name. What an identity may do is the core's.
+//! Frontends receive connections and identities, and never handle certificate files. Authorization is in
+//! `quorate_core`.
 
 pub mod acceptor;
 pub mod certificates;
@@ -21,39 +22,39 @@ pub mod metrics;
 pub mod names;
 pub mod socket;
 
-/// Whether a port takes connections with TLS.
+/// Whether a port accepts TLS connections, plaintext connections, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// Plain text only.
+    /// Plaintext only.
     #[default]
     Off,
-    /// Either: for the time of a change.
+    /// TLS or plaintext, for use while migrating.
     Both,
     /// TLS only.
     Required,
 }
 
-/// Who may look after the cluster: change its members, take backups, see the sessions.
+/// Which clients may administer the cluster: change the membership, take backups and list sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AdminAccess {
     /// Every client.
     #[default]
     Anyone,
-    /// Who has a [role](quorate_core::roles), or comes by the member's [socket](crate::admin_socket).
+    /// Only clients with a role, and clients of the member's admin socket.
     Roles,
 }
 
-/// Whether clients show a certificate.
+/// Whether clients must present a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ClientAuth {
-    /// They are not asked.
+    /// Do not request a client certificate.
     None,
-    /// They are asked, and let in without.
+    /// Request a client certificate, but accept clients without one.
     Want,
-    /// They are not let in without one.
+    /// Require a client certificate.
     #[default]
     Need,
 }

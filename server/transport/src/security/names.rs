@@ -1,6 +1,6 @@
-//! What a certificate says of its owner: its subject, as Java writes it, and its alternative names.
+//! Extracts a certificate's subject, formatted as Java does, and its subject alternative names.
 //!
-//! Whether any of it is true is for the chain to prove; rustls checks that before anybody asks here.
+//! This module verifies nothing. rustls validates the certificate chain first.
 
 use std::time::Duration;
 
@@ -11,23 +11,24 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 
-/// What a certificate says.
+/// The names and validity period of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// By RFC 2253 as Java writes it. `None` if it cannot be read to the last byte: two subjects must not have one name.
+    /// The subject in Java's RFC 2253 format. `None` if it cannot be parsed completely, so that two different
+    /// subjects never get the same name.
     pub subject: Option<String>,
-    /// Alternative names that are URIs.
+    /// The URI subject alternative names.
     pub uris: Vec<String>,
-    /// Alternative names of hosts.
+    /// The DNS subject alternative names.
     pub hosts: Vec<String>,
-    /// When it begins and ends, in seconds since 1970.
+    /// The `notBefore` and `notAfter` times, in seconds since the Unix epoch.
     pub valid: (i64, i64),
-    /// How long it is still valid.
+    /// The time until expiry, as of parsing.
     pub left: Option<Duration>,
 }
 
 impl Names {
-    /// Reads a certificate; `None` if it is none.
+    /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn of(certificate: &[u8]) -> Option<Names> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
         let (mut uris, mut hosts) = (Vec::new(), Vec::new());
@@ -50,8 +51,9 @@ impl Names {
         })
     }
 
-    /// The identities that it proves: `x509` with its subject, and `spiffe` with its URI. By SPIFFE's rules there is
-    /// exactly one URI in such a certificate (<https://spiffe.io/docs/latest/spiffe-specs/x509-svid/>, section 2).
+    /// Returns the identities that the certificate authenticates: `x509` with its subject, and `spiffe` with
+    /// its URI. SPIFFE requires exactly one URI in such a certificate
+    /// (<https://spiffe.io/docs/latest/spiffe-specs/x509-svid/>, section 2).
     pub fn identities(&self) -> Vec<Identity> {
         let subject = self.subject.iter().map(|subject| ("x509", subject));
         let spiffe = match &self.uris[..] {
@@ -63,7 +65,7 @@ impl Names {
     }
 }
 
-/// The last part first, commas between.
+/// Formats a distinguished name: its components in reverse order, separated by commas.
 fn subject(name: &X509Name<'_>) -> Option<String> {
     let mut parts = Vec::new();
     let mut read = 0;
@@ -81,14 +83,14 @@ fn subject(name: &X509Name<'_>) -> Option<String> {
     (wrapped(read) == name.as_raw().len()).then(|| parts.join(","))
 }
 
-/// How long contents are with their tag and length in DER.
+/// Returns the DER size of `contents` bytes, including the tag and length fields.
 fn wrapped(contents: usize) -> usize {
     let of_length = if contents < 0x80 { 0 } else { contents.ilog2() as usize / 8 + 1 };
     contents + 2 + of_length
 }
 
-/// One attribute and its value. The value of an attribute without a short name, and one that is no
-/// text, is written as its bytes.
+/// Formats one attribute as `name=value`. The value is written in hex if it is not text or the attribute has
+/// no short name.
 fn part(pair: &AttributeTypeAndValue<'_>) -> Option<String> {
     let (kind, value) = (pair.attr_type().to_id_string(), pair.attr_value());
     match (short_name(&kind), is_text(value)) {
@@ -101,7 +103,7 @@ fn part(pair: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-/// The attributes that RFC 2253 names, and UID.
+/// Returns the short name for an OID: those in RFC 2253, including UID.
 fn short_name(identifier: &str) -> Option<&'static str> {
     Some(match identifier {
         "2.5.4.3" => "CN",
@@ -117,7 +119,7 @@ fn short_name(identifier: &str) -> Option<&'static str> {
     })
 }
 
-/// Whether Java takes it for text. UniversalString is not among these.
+/// Returns whether Java treats the value as text. It does not for UniversalString.
 fn is_text(value: &Any<'_>) -> bool {
     let tags = [
         Tag::Utf8String,
@@ -130,8 +132,9 @@ fn is_text(value: &Any<'_>) -> bool {
     tags.contains(&value.tag())
 }
 
-/// The text of a value; of the types of one byte a letter, Java takes each for Latin-1. (Older ones take
-/// every type for UTF-8, and what is none for U+FFFD, so that many subjects have one name.)
+/// Decodes a text value. Like current Java, it reads single-byte string types as Latin-1. (Older Java
+/// versions read every type as UTF-8 and replace invalid bytes with U+FFFD, so different subjects can
+/// collide.)
 fn text(value: &Any<'_>) -> Option<String> {
     match value.tag() {
         Tag::Utf8String => std::str::from_utf8(value.data).ok().map(str::to_owned),
@@ -144,7 +147,8 @@ fn text(value: &Any<'_>) -> Option<String> {
     }
 }
 
-/// Java escapes what RFC 2253 says, `=`, every `#`, NUL, and all white space at either end.
+/// Escapes a value as Java does: the special characters of RFC 2253, `=`, every `#`, NUL, and leading or
+/// trailing white space.
 fn escaped(value: &str) -> String {
     let is_white = |letter: char| letter == ' ' || letter == '\r';
     let begin = value.len() - value.trim_start_matches(is_white).len();
@@ -186,7 +190,7 @@ mod tests {
         subject_of_der(&certificate(names.collect()))
     }
 
-    // Here and where letters are escaped, OpenJDK 17.0.15's `X500Principal.getName` was asked.
+    // The expected values in this test and the next come from `X500Principal.getName` in OpenJDK 17.0.15.
     #[test]
     fn a_subject_is_written_as_java_writes_it() {
         use rcgen::DnType::*;
@@ -218,10 +222,10 @@ mod tests {
         use rcgen::DnValue;
         use rcgen::string::{BmpString, TeletexString, UniversalString};
         let named = |value: DnValue| certificate(vec![(rcgen::DnType::CommonName, value)]);
-        let wide = BmpString::try_from("Zo\u{eb}").expect("in the plane");
+        let wide = BmpString::try_from("Zo\u{eb}").expect("the text is in the BMP");
         let of_bmp = named(DnValue::BmpString(wide));
         assert_eq!(subject_of_der(&of_bmp).as_deref(), Some("CN=Zo\u{eb}"));
-        let quad = UniversalString::try_from("Z").expect("any");
+        let quad = UniversalString::try_from("Z").expect("any text is valid");
         assert_eq!(
             subject_of_der(&named(DnValue::UniversalString(quad))).as_deref(),
             Some("CN=#1c040000005a")
@@ -235,7 +239,7 @@ mod tests {
             subject_of_der(&der)
         };
         let half = bent(of_bmp, &[0, b'Z', 0, b'o', 0, 0xeb], &[0xd8, 0, 0, b'o', 0, 0xeb]);
-        assert_eq!(half, None, "half a letter");
+        assert_eq!(half, None, "an unpaired surrogate");
         let latin = named(DnValue::TeletexString(TeletexString::try_from("Zoe~").expect("ASCII")));
         assert_eq!(bent(latin, b"Zoe~", b"Zo\xeb~").as_deref(), Some("CN=Zo\u{eb}~"));
         let of_utf8 = named("Zoe~".into());

@@ -1,4 +1,4 @@
-//! A connection that a gate has let in, whatever it speaks, with what its other end has proved.
+//! An established connection (TCP, TLS or Unix socket), with the authenticated identities of its remote end.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,27 +17,28 @@ use tokio_rustls::TlsStream;
 
 use super::names::Names;
 
-/// Who is at the other end. Every call of a connection carries it.
+/// The remote end of a connection. It is attached to every request on that connection.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
-    /// Where it calls from.
+    /// The remote address, if known.
     pub address: Option<SocketAddr>,
-    /// What its certificate proves.
+    /// The identities that the connection has authenticated, normally by its certificate.
     pub proved: Arc<[Identity]>,
 }
 
-/// See the file's comment.
+/// A TCP, TLS or Unix socket connection and its [`Caller`].
 #[derive(Debug)]
 pub struct Socket {
     stream: Stream,
     caller: Caller,
-    /// It speaks plain text where TLS is required, and is to be told so.
+    /// Whether the client uses plaintext on a port that requires TLS. The frontend must then respond with an
+    /// error.
     pub lacks_tls: bool,
-    /// A client's, among as many as there is room for.
+    /// The client's permit from the connection limit, released on drop.
     pub place: Option<OwnedSemaphorePermit>,
-    /// A connection ends with the certificate that opened it.
+    /// Fails reads once the remote end's certificate has expired.
     end: Option<Pin<Box<Sleep>>>,
-    /// Bytes that were read and are to be read again.
+    /// Bytes that were already read and are returned again by the next read.
     put_back: Bytes,
 }
 
@@ -49,7 +50,7 @@ enum Stream {
 }
 
 impl Socket {
-    /// One in plain text.
+    /// Wraps a plaintext connection.
     pub fn plain(stream: TcpStream, address: Option<SocketAddr>) -> Socket {
         let caller = Caller { address, proved: Arc::default() };
         Socket {
@@ -62,7 +63,7 @@ impl Socket {
         }
     }
 
-    /// One with TLS.
+    /// Wraps a TLS connection and extracts the identities from the remote end's certificate.
     pub fn tls(stream: TlsStream<TcpStream>, address: Option<SocketAddr>) -> Socket {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let names = shown.map(|certificate| Names::of(certificate).unwrap_or_default());
@@ -78,7 +79,7 @@ impl Socket {
         }
     }
 
-    /// One from this machine, whose caller is the superuser.
+    /// Wraps a connection to the admin socket, whose caller is the superuser.
     pub fn of_superuser(stream: UnixStream) -> Socket {
         let proved = [Identity::superuser()].into();
         let caller = Caller { address: None, proved };
@@ -92,17 +93,17 @@ impl Socket {
         }
     }
 
-    /// Whether it speaks TLS.
+    /// Returns whether the connection uses TLS.
     pub fn is_encrypted(&self) -> bool {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    /// Lets the next reader begin with these bytes, which another has read.
+    /// Makes the next read return `bytes` first, after protocol detection has consumed them.
     pub fn put_back(&mut self, bytes: &[u8]) {
         self.put_back = Bytes::copy_from_slice(bytes);
     }
 
-    /// Who is at the other end.
+    /// Returns the remote end's address and identities.
     pub fn caller(&self) -> &Caller {
         &self.caller
     }
