@@ -4,7 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+use quorate_core::id::MemberId;
 use tokio::time::Instant;
+
+use crate::messages::{PeerRequest, PeerResponse};
+use crate::{Replica, STATUS_PATIENCE};
 
 /// For each link, the time up to which its exports have been imported.
 #[derive(Debug, Default)]
@@ -27,5 +31,24 @@ impl LinkLags {
         let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lag = |moment: &Instant| u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX);
         moments.iter().map(|(link, moment)| (link.clone(), lag(moment))).collect()
+    }
+}
+
+impl Replica {
+    /// Returns the replication lag behind linked clusters. Only the leader maintains it.
+    pub fn link_lags(&self) -> &LinkLags {
+        &self.inner.link_lags
+    }
+
+    /// Fetches the leader's lag behind each linked cluster, in milliseconds. Returns an empty map on failure.
+    pub async fn ask_link_lags(&self) -> BTreeMap<String, u64> {
+        let Some(MemberId(leader)) = self.inner.leadership.borrow().leader else { return BTreeMap::new() };
+        if leader == self.inner.member.0 {
+            return self.inner.link_lags.now();
+        }
+        match self.inner.ask_member(leader, &PeerRequest::LinkLags, STATUS_PATIENCE).await {
+            Ok(PeerResponse::LinkLags(lags)) => lags,
+            _ => BTreeMap::new(),
+        }
     }
 }

@@ -177,6 +177,10 @@ impl Replica {
 }
 
 impl Inner {
+    pub(crate) fn voters(&self) -> Vec<u64> {
+        self.membership().membership().voter_ids().collect()
+    }
+
     pub(super) fn membership(&self) -> Arc<StoredMembership> {
         self.raft.server_metrics().borrow_watched().membership_config.clone()
     }

@@ -2,6 +2,7 @@
 //!
 //! The transport is in [`quorate_transport::frames`], or in the simulator.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -360,4 +361,14 @@ fn guarded(receiver: mpsc::Receiver<Result<Bytes, PeerError>>, guard: TaskGuard)
 
 fn refused(error: impl std::fmt::Display) -> PeerError {
     PeerError::Refused(error.to_string())
+}
+
+impl Inner {
+    /// Builds the response to a bootstrapping or joining member's `Hello`.
+    pub(crate) fn hello(&self) -> Hello {
+        let stored = self.membership();
+        let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
+        let members = stored.membership().nodes().map(|(id, _)| (*id, voters.contains(id))).collect();
+        Hello::Member { births: self.births.clone(), members }
+    }
 }

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::leadership_check::Confirmation;
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Inner, Leadership};
+use crate::{Inner, Leadership, Replica};
 
 /// The maximum number of reads that wait for a round. Further reads are rejected.
 const WAITING_MAX: usize = 200_000;
@@ -106,5 +106,25 @@ async fn round(inner: &Inner, confirmation: &mut Confirmation, leader: Option<Me
             None
         }
         Ok(_) | Err(_) => None,
+    }
+}
+
+impl Replica {
+    /// Returns once this member has applied everything committed anywhere before the call.
+    ///
+    /// # Errors
+    /// `Overloaded`, or `Unavailable` when the member stops; without a quorum it waits.
+    pub async fn read_barrier(&self) -> Result<(), Error> {
+        self.inner.read_barrier().await
+    }
+}
+
+impl Inner {
+    pub(crate) async fn read_barrier(&self) -> Result<(), Error> {
+        let index = self.barrier.index().await?;
+        if is_broken(Break::ReadsDoNotWait) {
+            return Ok(());
+        }
+        self.local.wait_applied(index).await
     }
 }

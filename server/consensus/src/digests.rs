@@ -1,0 +1,97 @@
+//! Collects the members' state digests, and stops a member whose state has diverged.
+//!
+//! A *mark* is a command in the log at which every member records its digest, so that the digests are comparable.
+
+use std::time::Duration;
+
+use quorate_core::id::MemberId;
+
+use crate::messages::{PeerRequest, PeerResponse};
+use crate::{Inner, Replica, STATUS_PATIENCE};
+
+/// How long a digest request waits for its mark to be applied.
+const DIGEST_PATIENCE: Duration = Duration::from_secs(60);
+
+/// One member's digests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberDigest {
+    /// The incrementally maintained digest at the mark.
+    pub digest: u128,
+    /// The digest recomputed from all records. It differs from `digest` if the state is corrupt.
+    pub recomputed: Option<u128>,
+}
+
+impl Replica {
+    /// Returns every member's digest at a mark, or the error from that member, in id order.
+    pub async fn digests_at(
+        &self,
+        mark: u64,
+        recompute: bool,
+        patience: Duration,
+    ) -> Vec<(MemberId, Result<MemberDigest, String>)> {
+        let asked = self.members().into_iter().map(|member| async move {
+            let answer = if member.id == self.inner.member {
+                self.inner.digest_at(mark, recompute).await
+            } else {
+                let request = PeerRequest::Digest { mark, recompute };
+                match self.inner.ask_member(member.id.0, &request, patience).await {
+                    Ok(PeerResponse::Digest(digest, again)) => Ok((digest, again)),
+                    Ok(other) => Err(format!("unexpected response {other:?}")),
+                    Err(error) => Err(error.to_string()),
+                }
+            };
+            (member.id, answer.map(|(digest, recomputed)| MemberDigest { digest, recomputed }))
+        });
+        futures_util::future::join_all(asked).await
+    }
+
+    /// Orders `members` to stop if their digest at `mark` differs from the majority's.
+    pub async fn stop_different(&self, mark: u64, majority: u128, members: &[MemberId]) {
+        for member in members {
+            if *member == self.inner.member {
+                self.inner.stop_if_different(mark, majority);
+                continue;
+            }
+            let request = PeerRequest::Differs { mark, majority };
+            if let Err(error) = self.inner.ask_member(member.0, &request, STATUS_PATIENCE).await {
+                tracing::error!(%member, %error, "a member's state differs from the majority's, but the request to stop it failed");
+            }
+        }
+    }
+}
+
+impl Inner {
+    /// Returns this member's digest at a mark. With `recompute`, also returns a digest computed from all
+    /// current records and adjusted for the changes since the mark.
+    pub(crate) async fn digest_at(&self, mark: u64, recompute: bool) -> Result<(u128, Option<u128>), String> {
+        let mut progress = self.local.progress();
+        let applied = progress.wait_for(|_| self.local.digest_at_mark(mark).is_some());
+        let digest = match tokio::time::timeout(DIGEST_PATIENCE, applied).await {
+            Ok(Ok(_)) => self.local.digest_at_mark(mark),
+            Ok(Err(_)) | Err(_) => None,
+        };
+        let Some(digest) = digest else {
+            return Err(
+                "has not applied the digest mark (it lags, or has since installed a snapshot); retry".into(),
+            );
+        };
+        let again = recompute.then(|| {
+            self.local.with_state(|state| {
+                let drift = state.recompute_digest().0.wrapping_sub(state.digest().0);
+                digest.wrapping_add(drift)
+            })
+        });
+        Ok((digest, again))
+    }
+
+    pub(crate) fn stop_if_different(&self, mark: u64, majority: u128) {
+        if let Some(own) = self.local.digest_at_mark(mark)
+            && own != majority
+        {
+            self.fatal.send_replace(Some(format!(
+                "this member's state differs from the majority's (digest {own:032x}, theirs {majority:032x}): its memory or disk \
+                 is damaged. Its data cannot be trusted; replace it under a new id: quorate cluster replace"
+            )));
+        }
+    }
+}

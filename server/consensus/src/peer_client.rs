@@ -1,0 +1,93 @@
+//! Sends requests to other members, and reports what their handshakes say about them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_core::id::MemberId;
+use quorate_core::rules::Rules;
+use quorate_transport::peer::PeerError;
+
+use crate::bootstrap::FoundingError;
+use crate::handshake::Answer;
+use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
+use crate::{Inner, Replica, handshake};
+
+/// A member's release and the newest cluster version that it supports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberRules {
+    /// The member's id.
+    pub member: MemberId,
+    /// The member's release; empty if it is unreachable.
+    pub release: String,
+    /// The newest cluster version that the member supports; `None` if it is unreachable.
+    pub newest: Option<Rules>,
+}
+
+impl MemberRules {
+    fn new(member: MemberId, answer: Option<Answer>) -> MemberRules {
+        let (release, newest) = match answer {
+            Some(Answer::Greeting(greeting)) => (greeting.release, Some(Rules(greeting.rules_newest))),
+            Some(Answer::Old) => ("0.1.0".into(), Some(Rules::FIRST)),
+            None => (String::new(), None),
+        };
+        MemberRules { member, release, newest }
+    }
+}
+
+impl Replica {
+    /// Attempts one handshake with every peer. Call this before serving clients.
+    ///
+    /// # Errors
+    /// This member must not take part in the cluster.
+    pub async fn greet_everybody(&self) -> Result<(), FoundingError> {
+        self.inner.greet_everybody().await
+    }
+
+    /// Returns the newest cluster version that each member supports, in id order.
+    pub async fn rules_of_members(&self) -> Vec<MemberRules> {
+        let greetings = self.inner.greetings().await.into_iter();
+        greetings.map(|(member, answer)| MemberRules::new(MemberId(member), answer)).collect()
+    }
+
+    /// Returns whether `member` responds at a peer address. It need not have been added to the cluster yet.
+    pub async fn is_at(&self, member: u64, address: &str) -> bool {
+        let envelope = self.inner.envelope(member);
+        let greeting = handshake::of(self.inner.member.0);
+        let answer = handshake::ask(self.inner.transport.as_ref(), address, &envelope, &greeting).await;
+        answer.is_ok_and(|answer| match answer {
+            handshake::Answer::Greeting(theirs) => theirs.member == member,
+            handshake::Answer::Old => true,
+        })
+    }
+
+    /// Returns each member's ZooKeeper client address, where known.
+    pub fn zookeeper_doors(&self) -> BTreeMap<u64, String> {
+        self.inner.acquaintances.zookeeper_doors()
+    }
+}
+
+impl Inner {
+    /// Sends a request to a member by id and returns the response.
+    pub(crate) async fn ask_member(
+        &self,
+        member: u64,
+        request: &PeerRequest,
+        patience: Duration,
+    ) -> Result<PeerResponse, PeerError> {
+        let Some(address) = self.peer_address(member) else {
+            return Err(PeerError::Unreachable(format!("member {member} has no known address")));
+        };
+        let request = encode(&self.envelope(member), request);
+        let answer = self.transport.call(&address, request, patience).await?;
+        Ok(decode(&answer)?.1)
+    }
+
+    pub(crate) fn envelope(&self, to: u64) -> Envelope {
+        Envelope { cluster: self.cluster, from: self.member.0, to }
+    }
+
+    pub(crate) fn peer_address(&self, member: u64) -> Option<String> {
+        let stored = self.membership();
+        Some(self.acquaintances.address_of(member, &stored.membership().get_node(&member)?.peer))
+    }
+}

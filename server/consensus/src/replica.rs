@@ -1,0 +1,288 @@
+//! [`Replica`], the handle to a member's Raft node: its shared state, startup and shutdown.
+//!
+//! Its other methods are in the module for their topic.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_core::cluster::Start;
+use quorate_core::id::{MemberId, Timestamp};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::ticker::Beat;
+use quorate_state::local_state::LocalState;
+use quorate_storage::boot_counter_file::StartsFile;
+use quorate_storage::bootstrap_file::Birth;
+use quorate_storage::log_store::LogReader;
+use quorate_storage::types::TypeConfig;
+use quorate_transport::peer::PeerTransport;
+use tokio::sync::watch;
+
+use crate::cluster_clock::ClusterClock;
+use crate::fast_failover::Succession;
+use crate::leadership::follow_leadership;
+use crate::link_lags::LinkLags;
+use crate::messages::Envelope;
+use crate::peer_service::PeerService;
+use crate::peer_table::Acquaintances;
+use crate::proposer::{ProposalQueue, Proposer, Room, proposal_queue};
+use crate::raft_ticker::Pacemaker;
+use crate::read_barrier::Barrier;
+use crate::reconfiguration::Steps;
+use crate::serving::{ServingState, Timeouts};
+use crate::snapshots::Snapshots;
+use crate::state_machine::StateMachine;
+use crate::suspension::Suspension;
+use crate::throttle::Throttle;
+use crate::{
+    Leadership, SessionTouches, fast_failover, health_report, lease, peer_table, raft_ticker, read_barrier,
+    reconfiguration, serving, snapshots, watchdog,
+};
+
+/// openraft's `Raft` with Quorate's types.
+pub type QuorateRaft = openraft::Raft<TypeConfig, StateMachine>;
+
+/// A handle to this member's Raft node and its background tasks. Cheap to clone.
+#[derive(Clone)]
+pub struct Replica {
+    pub(crate) inner: Arc<Inner>,
+}
+
+/// The state that this crate's modules share.
+pub(crate) struct Inner {
+    pub(crate) member: MemberId,
+    pub(crate) cluster: u128,
+    pub(crate) raft: QuorateRaft,
+    pub(crate) transport: Arc<dyn PeerTransport>,
+    pub(crate) touches: Arc<dyn SessionTouches>,
+    pub(crate) local: Arc<LocalState>,
+    pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) queue: ProposalQueue,
+    pub(crate) steps: Steps,
+    pub(crate) barrier: Barrier,
+    pub(crate) succession: Succession,
+    pub(crate) pacemaker: Pacemaker,
+    pub(crate) leadership: watch::Receiver<Leadership>,
+    pub(crate) lost: watch::Sender<u64>,
+    pub(crate) births: BTreeMap<u64, Birth>,
+    pub(crate) acquaintances: Arc<Acquaintances>,
+    /// The latest boot of each member that was found in the unapplied log at startup.
+    pub(crate) starts_in_log: BTreeMap<u64, Start>,
+    pub(crate) starts_file: StartsFile,
+    /// The cluster id derived from the name alone, which bootstrapping and joining members use.
+    pub(crate) name_id: u128,
+    /// Set to the reason when this member must stop.
+    pub(crate) fatal: watch::Sender<Option<String>>,
+    /// Whether this machine is low on disk space or memory.
+    pub(crate) room_left: watch::Sender<Room>,
+    /// Why the leader currently rejects all writes, if it does.
+    pub(crate) refusal: watch::Sender<Option<String>>,
+    pub(crate) clock: Arc<ClusterClock>,
+    pub(crate) link_lags: LinkLags,
+    pub(crate) health_reporter: std::sync::OnceLock<std::sync::Weak<dyn health_report::HealthReporter>>,
+    pub(crate) beat: Beat,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) serving: ServingState,
+    pub(crate) suspension: Arc<Suspension>,
+    /// Valid while an incomplete append keeps arriving. On a slow link such an append delays heartbeats, but
+    /// equally shows that the leader is alive. So this member neither campaigns nor grants pre-votes
+    /// meanwhile.
+    pub(crate) append_arriving: lease::Lease,
+    /// How long the current log write has been stalled.
+    pub(crate) disk_stall: watch::Sender<Duration>,
+}
+
+/// The components from which a [`Replica`] is built.
+pub struct Wiring {
+    /// This member's id.
+    pub member: MemberId,
+    /// The cluster's id.
+    pub cluster: u128,
+    /// The running Raft node.
+    pub raft: QuorateRaft,
+    /// Carries messages to peers.
+    pub transport: Arc<dyn PeerTransport>,
+    /// Receives session heartbeats.
+    pub touches: Arc<dyn SessionTouches>,
+    /// The local state to which committed entries are applied.
+    pub local: Arc<LocalState>,
+    /// The durable checkpoint.
+    pub snapshots: Arc<Snapshots>,
+    /// The incarnation ids of the initial members.
+    pub births: BTreeMap<u64, Birth>,
+    /// The cluster id derived from the name alone.
+    pub name_id: u128,
+    /// The peer table.
+    pub acquaintances: Arc<Acquaintances>,
+    /// The latest boot of each member that is recorded in the unapplied log.
+    pub starts_in_log: BTreeMap<u64, Start>,
+    /// The file with this member's boot counter.
+    pub starts_file: StartsFile,
+    /// A reader of Raft's log.
+    pub log: LogReader,
+    /// Shared with Raft's network.
+    pub suspension: Arc<Suspension>,
+    /// The length of the leader lease.
+    pub lease: Duration,
+    /// The interval between a leader's heartbeats.
+    pub heartbeat: Duration,
+    /// Clock and randomness.
+    pub environment: Environment,
+    /// The member's metrics.
+    pub metrics: Metrics,
+}
+
+impl fmt::Debug for Replica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replica").field("member", &self.inner.member).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for Inner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Inner").field("member", &self.member).finish_non_exhaustive()
+    }
+}
+
+impl Replica {
+    /// Builds the replica and spawns its background tasks. Dropping the guards stops them.
+    pub fn start(wiring: Wiring) -> (Replica, Vec<TaskGuard>) {
+        let (leadership_sender, leadership) = watch::channel(Leadership::default());
+        let (queue, queued) = proposal_queue(wiring.local.tenants());
+        let (steps, asked) = reconfiguration::steps();
+        let lost = watch::Sender::new(0);
+        let room_left = watch::Sender::new(Room::Enough);
+        let refusal = watch::Sender::new(None);
+        let envelope = Envelope { cluster: wiring.cluster, from: wiring.member.0, to: 0 };
+        let clock = Arc::new(ClusterClock::new(wiring.environment.clone(), wiring.local.clone()));
+        let proposer = Proposer {
+            raft: wiring.raft.clone(),
+            transport: wiring.transport.clone(),
+            leadership: leadership.clone(),
+            envelope,
+            acquaintances: wiring.acquaintances.clone(),
+            environment: wiring.environment,
+            clock: clock.clone(),
+            metrics: wiring.metrics,
+            lost: lost.clone(),
+            room_left: room_left.subscribe(),
+            refusal: refusal.clone(),
+            queue: queued,
+            throttle: Throttle::new(wiring.local.tenants()),
+        };
+        let inner = Arc::new(Inner {
+            member: wiring.member,
+            cluster: wiring.cluster,
+            raft: wiring.raft.clone(),
+            transport: wiring.transport,
+            touches: wiring.touches,
+            local: wiring.local,
+            snapshots: wiring.snapshots,
+            queue,
+            steps,
+            barrier: Barrier::default(),
+            succession: Succession::new(wiring.lease),
+            pacemaker: Pacemaker::new(wiring.heartbeat, wiring.lease),
+            leadership: leadership.clone(),
+            lost,
+            births: wiring.births,
+            acquaintances: wiring.acquaintances.clone(),
+            starts_in_log: wiring.starts_in_log,
+            starts_file: wiring.starts_file,
+            name_id: wiring.name_id,
+            fatal: watch::Sender::new(None),
+            room_left: room_left.clone(),
+            refusal,
+            clock,
+            link_lags: LinkLags::default(),
+            health_reporter: Default::default(),
+            beat: Beat::start(),
+            timeouts: Timeouts::new(wiring.lease),
+            serving: ServingState::default(),
+            suspension: wiring.suspension,
+            append_arriving: lease::Lease::new(Timeouts::new(wiring.lease).stall),
+            disk_stall: watch::Sender::default(),
+        });
+        let tasks = vec![
+            TaskGuard::spawn("leadership", follow_leadership(wiring.raft, leadership_sender)),
+            TaskGuard::spawn("proposer", proposer.run()),
+            TaskGuard::spawn("read barrier", read_barrier::run(inner.clone(), leadership)),
+            TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), asked)),
+            TaskGuard::spawn("fast failover", fast_failover::run(inner.clone())),
+            TaskGuard::spawn("raft ticker", raft_ticker::run(inner.clone())),
+            TaskGuard::spawn("serving state", serving::run(inner.clone())),
+            TaskGuard::spawn("watchdog", watchdog::run(inner.clone())),
+            TaskGuard::spawn("disk monitor", watchdog::monitor_disk(inner.clone(), wiring.log)),
+            TaskGuard::spawn("checkpoints", snapshots::run_checkpoints(inner.clone())),
+            TaskGuard::spawn("handshakes", peer_table::run(inner.clone())),
+            TaskGuard::spawn("boot counter", peer_table::count_start(inner.clone())),
+        ];
+        (Replica { inner }, tasks)
+    }
+
+    /// Returns the ticker that this member's periodic tasks share.
+    pub fn beat(&self) -> Beat {
+        self.inner.beat
+    }
+
+    /// Returns the cluster id.
+    pub fn cluster(&self) -> u128 {
+        self.inner.cluster
+    }
+
+    /// Returns whether the cluster has a unique id, rather than one derived from its name alone.
+    pub fn has_own_id(&self) -> bool {
+        self.inner.cluster != self.inner.name_id
+    }
+
+    /// Returns the handler for requests on the peer port.
+    pub fn peer_service(&self) -> PeerService {
+        PeerService { inner: self.inner.clone() }
+    }
+
+    /// Returns this member's estimate of the current cluster time.
+    pub fn time(&self) -> Timestamp {
+        self.inner.clock.time(&self.inner.voters())
+    }
+
+    /// Returns how far each known member's wall clock is ahead of cluster time, in milliseconds.
+    pub fn clocks_ahead(&self) -> BTreeMap<u64, i64> {
+        self.inner.clock.ahead(self.inner.member.0, &self.inner.voters())
+    }
+
+    /// Resolves when this member must stop by itself (a failed disk, a damaged state), with the reason.
+    pub async fn failed(&self) -> String {
+        let mut fatal = self.inner.fatal.subscribe();
+        tokio::select! {
+            reason = self.raft_failed() => reason,
+            reason = async {
+                let reason = fatal.wait_for(Option::is_some).await.map(|reason| reason.clone());
+                match reason {
+                    Ok(reason) => reason.unwrap_or_default(),
+                    Err(_) => std::future::pending().await,
+                }
+            } => reason,
+        }
+    }
+
+    async fn raft_failed(&self) -> String {
+        // Only the full metrics contain the error, but they change with every entry, so wait on the server
+        // metrics. openraft stores the error before it closes both channels (`RaftCore::main`).
+        let mut rare = self.inner.raft.server_metrics();
+        while rare.changed().await.is_ok() {}
+        let metrics = self.inner.raft.metrics();
+        let fatal = metrics.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
+        fatal.unwrap_or_else(|| "raft has stopped".into())
+    }
+
+    /// Stops Raft.
+    pub async fn shut_down(&self) {
+        if let Err(error) = self.inner.raft.shutdown().await {
+            tracing::warn!(%error, "raft did not stop cleanly");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Forwards session heartbeats (*touches*) to the leader, which acknowledges them after a quorum round.
+
+use std::fmt;
+use std::time::Duration;
+
+use quorate_core::breaks::{Break, is_broken};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{AttachEpoch, MemberId, SessionId};
+
+use crate::messages::{PeerRequest, PeerResponse, Touched};
+use crate::{Inner, Replica};
+
+/// How long the leader may take to confirm session heartbeats.
+const TOUCH_PATIENCE: Duration = Duration::from_secs(2);
+
+/// Receives session heartbeats on the leader. Implementations must not block.
+pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
+    /// Records a heartbeat for each session. Returns the sessions that are already being expired: their
+    /// heartbeats must not be acknowledged, because the expiry may still commit.
+    fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)>;
+
+    /// Returns the time since the session's last heartbeat.
+    fn silence(&self, session: SessionId) -> Option<Duration>;
+}
+
+impl Replica {
+    /// Sends session heartbeats to the leader, and returns once the leader has then confirmed its leadership
+    /// with a quorum. A session is alive if it is not listed as ending, and is still attached after this
+    /// member has applied the returned index.
+    ///
+    /// # Errors
+    /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.
+    pub async fn touch(&self, sessions: Vec<(SessionId, AttachEpoch)>) -> Result<Touched, Error> {
+        let mut leadership = self.inner.leadership.clone();
+        let leader = leadership.borrow_and_update().leader;
+        tokio::select! {
+            biased;
+            // A deposed leader may never respond.
+            Ok(()) = leadership.changed() => {
+                Err(Error::new(ErrorKind::Unavailable, "the leader changed during the request; retry"))
+            }
+            touched = self.inner.touch_at(leader, sessions) => touched,
+        }
+    }
+}
+
+impl Inner {
+    async fn touch_at(
+        &self,
+        leader: Option<MemberId>,
+        sessions: Vec<(SessionId, AttachEpoch)>,
+    ) -> Result<Touched, Error> {
+        match leader {
+            None => Err(Error::new(ErrorKind::Unavailable, "no leader")),
+            Some(leader) if leader == self.member => {
+                let touched = tokio::time::timeout(TOUCH_PATIENCE, self.touch_here(&sessions)).await;
+                touched
+                    .map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum responded in time; retry"))?
+            }
+            Some(MemberId(leader)) => self
+                .ask_member(leader, &PeerRequest::Touch(sessions), TOUCH_PATIENCE)
+                .await
+                .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
+                .and_then(|answer| match answer {
+                    PeerResponse::Touched(touched) => Ok(touched),
+                    other => {
+                        Err(Error::new(ErrorKind::Unavailable, format!("unexpected response {other:?}")))
+                    }
+                }),
+        }
+    }
+
+    /// Records session heartbeats on the leader, then confirms its leadership with a quorum.
+    pub(crate) async fn touch_here(&self, sessions: &[(SessionId, AttachEpoch)]) -> Result<Touched, Error> {
+        let unavailable = |why| Error::new(ErrorKind::Unavailable, why);
+        let leading = *self.leadership.borrow();
+        if leading.leader != Some(self.member) {
+            return Err(unavailable("this member is not the leader"));
+        }
+        let ending = self.touches.touch(sessions);
+        if is_broken(Break::HeartbeatWithoutQuorum) {
+            return Ok(Touched::default());
+        }
+        // The heartbeats count only if this member is still the leader *after* recording them.
+        let index = self.barrier.index().await?;
+        // If another leader confirmed the round, that leader has not seen these heartbeats.
+        if *self.leadership.borrow() != leading {
+            return Err(unavailable("the leader changed during the request; retry"));
+        }
+        Ok(Touched { index, ending })
+    }
+}

@@ -1,0 +1,68 @@
+//! Exports snapshot files and log entries for backups.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_storage::types::EntryPayload;
+use tokio::time::Instant;
+
+use crate::{Replica, snapshots};
+
+/// How long a checkpoint for a snapshot may take.
+const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(60);
+
+/// How long a snapshot of a new cluster waits for the cluster id to be stored in the state.
+const ID_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The interval at which a snapshot request polls for a durable checkpoint.
+const SNAPSHOT_LOOK: Duration = Duration::from_millis(100);
+
+impl Replica {
+    /// Exports a snapshot file that includes everything applied on this member so far.
+    ///
+    /// # Errors
+    /// `Unavailable` if no checkpoint became durable in time.
+    pub async fn snapshot(&self) -> Result<snapshots::Export, Error> {
+        let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
+        self.wait_for_id().await;
+        let applied = self.inner.local.progress_now().index;
+        let deadline = Instant::now() + SNAPSHOT_PATIENCE;
+        while self.inner.snapshots.durable_index() < applied {
+            if Instant::now() >= deadline {
+                return Err(unavailable(format!(
+                    "no checkpoint completed within {} s",
+                    SNAPSHOT_PATIENCE.as_secs()
+                )));
+            }
+            self.inner.raft.trigger().snapshot().await.map_err(|fatal| unavailable(fatal.to_string()))?;
+            tokio::time::sleep(SNAPSHOT_LOOK).await;
+        }
+        self.inner.snapshots.export().await.map_err(unavailable)
+    }
+
+    /// Returns the payloads of log entries `first..=last`, limited to the size of one message, and the last
+    /// index covered.
+    ///
+    /// # Errors
+    /// `WatchGap` if entry `first` has been purged.
+    pub fn log_entries(&self, first: u64, last: u64) -> Result<(Vec<(u64, Bytes)>, u64), Error> {
+        let entries = self.inner.snapshots.entries(first, last)?;
+        let through = entries.last().map_or(last, |entry| entry.log_id.index);
+        let commands = entries.into_iter().filter_map(|entry| match entry.payload {
+            EntryPayload::Normal(payload) => Some((entry.log_id.index, payload.0)),
+            EntryPayload::Blank | EntryPayload::Membership(_) => None,
+        });
+        Ok((commands.collect(), through))
+    }
+
+    /// Waits briefly for a new cluster to store its id in the state, so that a cluster restored from the
+    /// snapshot knows its origin.
+    async fn wait_for_id(&self) {
+        let mut progress = self.inner.local.progress();
+        let is_there = || self.inner.local.with_state(|state| state.cluster().id != 0);
+        if self.has_own_id() && !is_there() {
+            let _ = tokio::time::timeout(ID_PATIENCE, progress.wait_for(|_| is_there())).await;
+        }
+    }
+}

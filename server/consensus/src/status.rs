@@ -1,0 +1,125 @@
+//! Reports this member's status and problems and, on the leader, the replication progress of its followers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+use quorate_core::id::MemberId;
+use quorate_transport::peer::{StreamKind, StreamProgress};
+
+use crate::messages::MemberStatus;
+use crate::proposer::Room;
+use crate::{Inner, Replica, membership};
+
+/// A member that has not responded to the leader for this long does not count as following it.
+const FOLLOWS: Duration = Duration::from_secs(2);
+
+/// The timeout of a status request to a peer.
+pub(crate) const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Returns this member's status.
+    pub fn own_status(&self) -> MemberStatus {
+        self.inner.own_status()
+    }
+
+    /// Returns descriptions of this member's current problems, for the operator.
+    pub fn problems(&self) -> Vec<String> {
+        let room = match *self.inner.room_left.borrow() {
+            Room::Enough => None,
+            Room::LittleMemory => Some("memory is almost exhausted; delete data or add memory"),
+            Room::LittleDisk => {
+                Some("free disk space is below the reserve (disk_reserve_mb); free up disk space")
+            }
+            Room::NoDisk => Some(
+                "free disk space is below a quarter of the reserve (disk_reserve_mb); free up disk space",
+            ),
+        };
+        let disk = self.disk_stalled_for().map(|duration| {
+            format!("this member's disk has not completed a write for {} s", duration.as_secs())
+        });
+        let suspended = self.inner.suspension.reason().filter(|_| disk.is_none());
+        let suspended =
+            suspended.map(|reason| format!("this member will not lead until it recovers: {reason}"));
+        room.map(str::to_owned).into_iter().chain(self.refusal()).chain(disk).chain(suspended).collect()
+    }
+
+    /// Returns the highest committed index that this member knows of.
+    pub fn committed_index(&self) -> u64 {
+        let metrics = self.inner.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.local_committed.as_ref().map_or(0, |log_id| log_id.index())
+    }
+
+    /// Returns each follower's matched log index. Empty unless this member is the leader.
+    pub fn matched_indexes(&self) -> BTreeMap<MemberId, u64> {
+        let matched = self.inner.matched().into_iter();
+        matched.filter_map(|(id, index)| Some((MemberId(id), index?))).collect()
+    }
+
+    /// Returns the followers that have responded recently and are nearly caught up. Empty unless this member
+    /// is the leader.
+    pub fn following(&self) -> BTreeSet<MemberId> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let last = metrics.last_log_index.unwrap_or(0);
+        let answered = metrics
+            .heartbeat
+            .iter()
+            .flatten()
+            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < FOLLOWS));
+        let matched = |id: &u64| metrics.replication.as_ref()?.get(id)?.as_ref().map(|log_id| log_id.index());
+        let near = answered
+            .filter(|(id, _)| matched(id).is_some_and(|index| index + membership::PROMOTE_LAG_MAX >= last));
+        near.map(|(id, _)| MemberId(*id)).filter(|id| *id != self.inner.member).collect()
+    }
+}
+
+impl Inner {
+    pub(crate) fn own_status(&self) -> MemberStatus {
+        let (term, last_log_index) = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            (metrics.current_term, metrics.last_log_index.unwrap_or(0))
+        };
+        let leadership = *self.leadership.borrow();
+        let sizes = self.local.sizes();
+        let (applied_index, zxid, digest) =
+            self.local.with_applied_state(|index, state| (index, state.zxid(), state.digest()));
+        MemberStatus {
+            member: self.member.0,
+            version: env!("CARGO_PKG_VERSION").into(),
+            term,
+            leader: leadership.leader.map(|leader| leader.0),
+            applied_index,
+            last_log_index,
+            zxid: zxid.0,
+            digest: digest.0,
+            znodes: sizes.state.znodes,
+            sessions: sizes.attached as u64,
+            checkpoint_index: self.snapshots.durable_index(),
+            purged_index: self.snapshots.purged_index(),
+            log_bytes: self.snapshots.log_bytes(),
+        }
+    }
+
+    /// Returns each member's matched log index, where known. Empty unless this member is the leader.
+    pub(crate) fn matched(&self) -> BTreeMap<u64, Option<u64>> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let peers = metrics.replication.iter().flatten();
+        peers.map(|(id, matched)| (*id, matched.as_ref().map(|log_id| log_id.index()))).collect()
+    }
+
+    /// Returns a counter that grows while entries or a snapshot arrive at a follower, also within one message.
+    pub(crate) fn bytes_acknowledged(&self, member: u64) -> u64 {
+        let kinds = [StreamKind::Append, StreamKind::Snapshot];
+        kinds.into_iter().map(|kind| self.stream_progress(member, kind).acknowledged).sum()
+    }
+
+    pub(crate) fn stream_progress(&self, member: u64, kind: StreamKind) -> StreamProgress {
+        let address = self.peer_address(member);
+        address.map(|address| self.transport.progress(&address, kind)).unwrap_or_default()
+    }
+}
