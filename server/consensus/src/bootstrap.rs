@@ -44,7 +44,6 @@ use crate::cluster_id;
 use crate::config::ReplicaConfig;
 use crate::handshake::{self, Answer, Greeting};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
-use crate::peer_table::TOO_OLD;
 use quorate_runtime::environment::Environment;
 use quorate_storage::boot_counter_file::{Starts, StartsFile, StartsFileError};
 use quorate_storage::bootstrap_file::{self, Birth, BirthFileError, BirthRecord};
@@ -53,6 +52,7 @@ use quorate_storage::files::{Files, TEMPORARY_ENDING};
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
+use quorate_transport::rejection::Rejection;
 
 /// The pause between rounds of `Hello` requests.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
@@ -476,7 +476,7 @@ impl Founding {
                     return if is_mine || is_broken(Break::WipedIdVotes) { Ok(None) } else { Err(refusal) };
                 }
                 Err(PeerError::Refused(reason)) => {
-                    return Err(FoundingError::Disagreement { peer: *peer, reason });
+                    return Err(FoundingError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
                 Ok(Hello::Unsure) | Err(_) => silent.push(format!("{peer} ({})", address.peer)),
             }
@@ -521,7 +521,7 @@ impl Founding {
                 Ok(Hello::Founding { .. }) => {}
                 Ok(Hello::Unsure) => has_quorum = false,
                 Err(PeerError::Refused(reason)) => {
-                    return Err(FoundingError::Disagreement { peer: *peer, reason });
+                    return Err(FoundingError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
                 Err(_) => {}
             }
@@ -548,14 +548,14 @@ impl Founding {
         let hello = PeerRequest::Hello { birth: self.birth, is_founder: !self.joins() };
         let answer = match self.transport.call(address, encode(&envelope, &hello), PATIENCE).await {
             // The peer has restarted since the handshake, so it takes this member for an old release. Retry.
-            Err(PeerError::Refused(reason)) if reason.starts_with(TOO_OLD) => {
-                return Err(PeerError::Unreachable(reason));
+            Err(PeerError::Refused(reason @ Rejection::ReleaseTooOld(_))) => {
+                return Err(PeerError::Unreachable(reason.to_string()));
             }
             answer => answer?,
         };
         match decode::<PeerResponse>(&answer)?.1 {
             PeerResponse::Hello(hello) => Ok(hello),
-            other => Err(PeerError::Refused(format!("unexpected response {other:?}"))),
+            other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
         }
     }
 
@@ -635,7 +635,7 @@ impl PeerHandler for FoundingHandler {
                 return Ok(encode(&back, &PeerResponse::Greeted(greeting.into())));
             }
             if envelope.cluster != self.cluster || envelope.to != self.member {
-                return Err(PeerError::Refused(format!(
+                return Err(PeerError::rejected(format!(
                     "the request reached member {}, which has a different cluster name or member id",
                     self.member
                 )));

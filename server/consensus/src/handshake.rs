@@ -14,9 +14,10 @@ use quorate_proto::quorate::peer::v1 as wire;
 use quorate_proto::quorate::peer::v1::Address;
 pub use quorate_proto::quorate::peer::v1::Greeting;
 
-use crate::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
+use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{PeerError, PeerTransport};
+use quorate_transport::rejection::Rejection;
 
 /// The timeout of one handshake.
 pub const PATIENCE: Duration = Duration::from_millis(500);
@@ -57,12 +58,12 @@ pub async fn ask(
 ) -> Result<Answer, PeerError> {
     let request = PeerRequest::Greet(greeting.encode_to_vec().into());
     let answer = match transport.call(address, encode(envelope, &request), PATIENCE).await {
-        Err(PeerError::Refused(reason)) if reason.starts_with(MALFORMED) => return Ok(Answer::Old),
+        Err(PeerError::Refused(Rejection::Malformed(_))) => return Ok(Answer::Old),
         answer => answer?,
     };
     match decode::<PeerResponse>(&answer)?.1 {
         PeerResponse::Greeted(bytes) => Ok(Answer::Greeting(Box::new(read(&bytes)?))),
-        other => Err(PeerError::Refused(format!("unexpected response {other:?}"))),
+        other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
     }
 }
 
@@ -71,7 +72,7 @@ pub async fn ask(
 /// # Errors
 /// The bytes are malformed.
 pub fn read(bytes: &[u8]) -> Result<Greeting, PeerError> {
-    Greeting::decode(bytes).map_err(|error| PeerError::Refused(format!("{MALFORMED}: {error}")))
+    Greeting::decode(bytes).map_err(|error| PeerError::Refused(Rejection::Malformed(error.to_string())))
 }
 
 /// Encodes a cluster id for a handshake.

@@ -14,9 +14,10 @@ use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1::StatusResponse;
 
-use crate::messages::{MALFORMED, MemberStatus, PeerRequest, PeerResponse};
+use crate::messages::{MemberStatus, PeerRequest, PeerResponse};
 use crate::{Inner, Replica, STATUS_PATIENCE};
 use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 
 /// Produces this member's health report.
 pub trait HealthReporter: Send + Sync {
@@ -85,7 +86,7 @@ impl Replica {
         match response.await? {
             PeerResponse::Report(bytes) => Ok(PeerReport::Full(Box::new(decode(bytes)?))),
             PeerResponse::Status(status) => Ok(PeerReport::Partial(status)),
-            other => Err(PeerError::Refused(format!("unexpected response {other:?}"))),
+            other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
         }
     }
 
@@ -152,9 +153,10 @@ async fn within(
 }
 
 fn is_unsupported(error: &PeerError) -> bool {
-    matches!(error, PeerError::Refused(reason) if reason.starts_with(MALFORMED))
+    matches!(error, PeerError::Refused(Rejection::Malformed(_)))
 }
 
 fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, PeerError> {
-    M::decode(bytes).map_err(|error| PeerError::Refused(format!("invalid health report or request: {error}")))
+    M::decode(bytes)
+        .map_err(|error| PeerError::rejected(format!("invalid health report or request: {error}")))
 }

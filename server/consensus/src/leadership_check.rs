@@ -24,10 +24,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::Inner;
-use crate::messages::{MALFORMED, PeerRequest, PeerResponse};
+use crate::messages::{PeerRequest, PeerResponse};
 use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 
 /// The timeout of one request to a voter.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -171,7 +172,7 @@ async fn ask(
         let Some(Question { round, vote }) = *questions.borrow_and_update() else { continue };
         let agrees = match inner.ask_member(voter, &PeerRequest::Confirm(vote), PATIENCE).await {
             Ok(PeerResponse::Confirmed(agrees)) => Some(agrees),
-            Err(PeerError::Refused(why)) if why.starts_with(MALFORMED) => {
+            Err(PeerError::Refused(Rejection::Malformed(_))) => {
                 // The voter was downgraded to release 0.1.0.
                 inner.acquaintances.forget_greeting(voter);
                 None

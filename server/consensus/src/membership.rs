@@ -13,11 +13,12 @@ use quorate_core::id::MemberId;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use crate::messages::{MALFORMED, PeerRequest, PeerResponse};
+use crate::messages::{PeerRequest, PeerResponse};
 use crate::reconfiguration::Change;
 use crate::{Inner, Replica, reconfiguration};
 use quorate_storage::types::{MemberAddress, StoredMembership};
 use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 
 /// A learner may be promoted when it lags by no more than this many entries.
 pub(super) const PROMOTE_LAG_MAX: u64 = 1_000;
@@ -165,10 +166,10 @@ impl Replica {
                     Ok(other) => {
                         Err(Error::new(ErrorKind::Internal, format!("unexpected response {other:?}")))
                     }
-                    Err(PeerError::Refused(reason)) if reason.starts_with(MALFORMED) => Err(bad(format!(
+                    Err(PeerError::Refused(Rejection::Malformed(_))) => Err(bad(format!(
                         "member {leader} is the leader and runs an older release that does not support this change; upgrade it first"
                     ))),
-                    Err(PeerError::Refused(reason)) => Err(Error::new(ErrorKind::BadArguments, reason)),
+                    Err(PeerError::Refused(reason)) => Err(bad(reason.to_string())),
                     Err(error) => Err(Error::new(ErrorKind::OutcomeUnknown, error.to_string())),
                 }
             }

@@ -14,13 +14,13 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, V
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 use crate::session_details::SessionFacts;
 use quorate_storage::types::{MemberAddress, SnapshotMeta, TypeConfig, Vote};
 
-/// How the refusal begins of whoever does not know a message: release 0.1.0 says so of all that came after it.
-pub const MALFORMED: &str = "malformed peer message";
+pub use quorate_transport::rejection::MALFORMED;
 
 /// The header of every peer message: cluster, sender and recipient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,5 +202,5 @@ pub fn encode<M: Serialize>(envelope: &Envelope, message: &M) -> Bytes {
 pub fn decode<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(Envelope, M), PeerError> {
     postcard::take_from_bytes::<Envelope>(bytes)
         .and_then(|(envelope, rest)| Ok((envelope, postcard::from_bytes(rest)?)))
-        .map_err(|error| PeerError::Refused(format!("{MALFORMED}: {error}")))
+        .map_err(|error| PeerError::Refused(Rejection::Malformed(error.to_string())))
 }

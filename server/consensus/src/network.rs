@@ -265,7 +265,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let send = async {
             let address = self.address().await?;
             let opened = self.snapshots.open_for_peer(self.envelope.to).await;
-            let (meta, chunks, sending) = opened.map_err(PeerError::Refused)?;
+            let (meta, chunks, sending) = opened.map_err(PeerError::rejected)?;
             let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
             // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
             let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
@@ -306,7 +306,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         match self.ask(&PeerRequest::TransferLeader(request), option.soft_ttl()).await.map_err(unreachable)? {
             PeerResponse::TransferLeader(Ok(())) => Ok(Ok(())),
-            PeerResponse::TransferLeader(Err(reason)) => Err(unreachable(PeerError::Refused(reason))),
+            PeerResponse::TransferLeader(Err(reason)) => Err(unreachable(PeerError::rejected(reason))),
             other => Err(unexpected(&other)),
         }
     }

@@ -67,13 +67,13 @@ impl PeerService {
     fn check(&self, envelope: &Envelope) -> Result<(), PeerError> {
         let here = &self.inner;
         if envelope.cluster != here.cluster {
-            return Err(PeerError::Refused(format!(
+            return Err(PeerError::rejected(format!(
                 "this is member {} of cluster {:032x}; the message is for cluster {:032x}",
                 here.member, here.cluster, envelope.cluster
             )));
         }
         if envelope.to != here.member.0 {
-            return Err(PeerError::Refused(format!(
+            return Err(PeerError::rejected(format!(
                 "this is member {}, the message is for member {}: is an address out of date?",
                 here.member, envelope.to
             )));
@@ -192,7 +192,7 @@ impl PeerService {
         if self.inner.leadership.borrow().leader == Some(self.inner.member) {
             Ok(())
         } else {
-            Err(PeerError::Refused(format!("member {} is not the leader", self.inner.member)))
+            Err(PeerError::rejected(format!("member {} is not the leader", self.inner.member)))
         }
     }
 
@@ -266,7 +266,7 @@ impl PeerService {
             loop {
                 if leadership.borrow_and_update().leader != Some(service.inner.member) {
                     let error =
-                        PeerError::Refused(format!("member {} is not the leader", service.inner.member));
+                        PeerError::rejected(format!("member {} is not the leader", service.inner.member));
                     let _ = answers.send(Err(error)).await;
                     return;
                 }
@@ -360,7 +360,7 @@ fn guarded(receiver: mpsc::Receiver<Result<Bytes, PeerError>>, guard: TaskGuard)
 }
 
 fn refused(error: impl std::fmt::Display) -> PeerError {
-    PeerError::Refused(error.to_string())
+    PeerError::rejected(error.to_string())
 }
 
 impl Inner {

@@ -42,6 +42,7 @@ use crate::reconfiguration::Change;
 use quorate_storage::boot_counter_file::Starts;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 
 /// The initial delay before a failed handshake is retried. It doubles up to [`REFRESH`].
 const AGAIN: Duration = Duration::from_millis(100);
@@ -55,9 +56,6 @@ const WORD_WAITS: Duration = Duration::from_millis(50);
 const COUNT_AGAIN: Duration = Duration::from_secs(1);
 /// The minimum pause before rechecking whether the cluster version supports boot records.
 const COUNT_SOON: Duration = Duration::from_millis(20);
-
-/// The prefix of the rejection of a member whose release does not support the cluster version.
-pub const TOO_OLD: &str = "this cluster needs release";
 
 /// This member's identity and boot state at startup.
 #[derive(Debug)]
@@ -279,9 +277,9 @@ impl Inner {
             return Ok(());
         }
         let release = rules.release().unwrap_or_default();
-        Err(PeerError::Refused(format!(
-            "{TOO_OLD} {release}: install it, or a later one, for member {member}"
-        )))
+        Err(PeerError::Refused(Rejection::ReleaseTooOld(format!(
+            "{release}: install it, or a later one, for member {member}"
+        ))))
     }
 
     fn greeting(&self) -> Greeting {

@@ -39,6 +39,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
 use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
+use quorate_transport::rejection::Rejection;
 
 /// The maximum number of queued groups. Beyond this, session writes wait and sessionless calls are rejected.
 const QUEUE_GROUPS: usize = 8192;
@@ -346,7 +347,9 @@ impl Proposer {
         let mut judged: Vec<Judged> = Vec::new();
         loop {
             let room = *self.room_left.borrow_and_update();
-            self.refuse((room == Room::NoDisk).then(|| no_disk_room(MemberId(self.envelope.from))));
+            self.refuse(
+                (room == Room::NoDisk).then(|| no_disk_room(MemberId(self.envelope.from)).to_string()),
+            );
             tokio::select! {
                 biased;
                 changed = self.leadership.changed() => {
@@ -498,10 +501,8 @@ impl Proposer {
                     return if changed.is_ok() { Turn::LeaderChanged } else { Turn::Stopped };
                 }
                 ended = inbound.next() => {
-                    if let Some(Err(PeerError::Refused(why))) = ended
-                        && why.starts_with(NO_DISK)
-                    {
-                        self.refuse(Some(why));
+                    if let Some(Err(PeerError::Refused(why @ Rejection::DiskFull(_)))) = ended {
+                        self.refuse(Some(why.to_string()));
                         self.note_lost();
                         sleep(TAKEN).await;
                         return Turn::LeaderChanged;
@@ -555,15 +556,12 @@ impl Proposer {
     }
 }
 
-/// How the refusal begins of a leader whose disk is as good as full.
-const NO_DISK: &str = "disk: ";
-
-/// Returns the error text for a leader whose disk is almost full.
-pub(super) fn no_disk_room(leader: MemberId) -> String {
-    format!(
-        "{NO_DISK}free space on the leader, {leader}, is below a quarter of its reserve (disk_reserve_mb), so nothing \
+/// Returns the rejection for a leader whose disk is almost full.
+pub(super) fn no_disk_room(leader: MemberId) -> Rejection {
+    Rejection::DiskFull(format!(
+        "free space on the leader, {leader}, is below a quarter of its reserve (disk_reserve_mb), so nothing \
          can be written; free up disk space on that member"
-    )
+    ))
 }
 
 /// Flattens the groups in order. If disk space or memory is low, replaces commands that grow the tree with

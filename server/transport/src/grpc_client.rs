@@ -142,7 +142,7 @@ impl Stream for Parcels {
 fn peer_error(status: &Status) -> PeerError {
     match status.code() {
         Code::FailedPrecondition | Code::InvalidArgument | Code::PermissionDenied => {
-            PeerError::Refused(status.message().to_owned())
+            PeerError::rejected(status.message())
         }
         _ => PeerError::Unreachable(status.to_string()),
     }

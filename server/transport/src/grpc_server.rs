@@ -76,7 +76,7 @@ impl Peer for PeerListener {
 
 fn status(error: &PeerError) -> Status {
     match error {
-        PeerError::Refused(reason) => Status::failed_precondition(reason.clone()),
+        PeerError::Refused(reason) => Status::failed_precondition(reason.to_string()),
         PeerError::Unreachable(_) | PeerError::Timeout(_) => Status::unavailable(error.to_string()),
     }
 }

@@ -10,6 +10,8 @@ use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use crate::rejection::Rejection;
+
 /// A stream of messages to a peer.
 pub type Outbound = Pin<Box<dyn Stream<Item = Bytes> + Send>>;
 /// Messages from a peer; the first error ends the stream.
@@ -27,7 +29,14 @@ pub enum PeerError {
     Timeout(Duration),
     /// The peer rejected the request, with this reason.
     #[error("peer rejected the request: {0}")]
-    Refused(String),
+    Refused(Rejection),
+}
+
+impl PeerError {
+    /// Creates a rejection from its text, classified as the receiving peer would classify it.
+    pub fn rejected(text: impl Into<String>) -> PeerError {
+        PeerError::Refused(Rejection::from(text.into()))
+    }
 }
 
 /// The kind of traffic that a stream carries.

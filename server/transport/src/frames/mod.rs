@@ -189,7 +189,7 @@ mod tests {
         let sent = [
             Frame::Message(Bytes::from_static(b"one")),
             Frame::Message(Bytes::new()),
-            Frame::Failed(PeerError::Refused("no".to_owned())),
+            Frame::Failed(PeerError::rejected("no")),
             Frame::Keepalive { received: 1 << 40 },
             Frame::End,
         ];

@@ -1,0 +1,87 @@
+//! The reasons why a peer rejects a request.
+//!
+//! On the wire a rejection is plain text, and releases 0.1.0 and 0.2.0 recognize some kinds by their prefix. The text
+//! is parsed once, on receipt, so all other code matches on [`Rejection`]. The prefixes must never change.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// The wire prefix of [`Rejection::Malformed`].
+pub const MALFORMED: &str = "malformed peer message";
+/// The wire prefix of [`Rejection::ReleaseTooOld`].
+const RELEASE_TOO_OLD: &str = "this cluster needs release";
+/// The wire prefix of [`Rejection::DiskFull`].
+const DISK_FULL: &str = "disk";
+
+/// The reason why a peer rejected a request. Each variant holds the text after its prefix.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "String", into = "String")]
+pub enum Rejection {
+    /// The peer cannot decode the message. An older release responds in this way to every request added after it.
+    Malformed(String),
+    /// The sender's release does not support the cluster version. The text starts with the required release.
+    ReleaseTooOld(String),
+    /// The leader's disk is almost full, so it accepts no proposals.
+    DiskFull(String),
+    /// Any other reason. No code depends on its text.
+    Other(String),
+}
+
+impl From<String> for Rejection {
+    fn from(text: String) -> Rejection {
+        let after = |prefix: &str, separator: &str| {
+            text.strip_prefix(prefix)?.strip_prefix(separator).map(str::to_owned)
+        };
+        let known = after(MALFORMED, ": ")
+            .map(Rejection::Malformed)
+            .or_else(|| after(RELEASE_TOO_OLD, " ").map(Rejection::ReleaseTooOld))
+            .or_else(|| after(DISK_FULL, ": ").map(Rejection::DiskFull));
+        known.unwrap_or(Rejection::Other(text))
+    }
+}
+
+impl From<Rejection> for String {
+    fn from(rejection: Rejection) -> String {
+        rejection.to_string()
+    }
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Rejection::Malformed(detail) => write!(f, "{MALFORMED}: {detail}"),
+            Rejection::ReleaseTooOld(detail) => write!(f, "{RELEASE_TOO_OLD} {detail}"),
+            Rejection::DiskFull(detail) => write!(f, "{DISK_FULL}: {detail}"),
+            Rejection::Other(text) => f.write_str(text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::PeerError;
+
+    #[test]
+    fn rejections_have_the_wire_format_of_released_versions() {
+        for (text, rejection) in [
+            ("malformed peer message: bad enum", Rejection::Malformed("bad enum".into())),
+            ("this cluster needs release 0.2.0: upgrade", Rejection::ReleaseTooOld("0.2.0: upgrade".into())),
+            ("disk: no free space", Rejection::DiskFull("no free space".into())),
+            ("disk quota exceeded", Rejection::Other("disk quota exceeded".into())),
+            ("", Rejection::Other(String::new())),
+        ] {
+            // gRPC carries the text as the status message.
+            assert_eq!(rejection.to_string(), text);
+            assert_eq!(Rejection::from(text.to_owned()), rejection);
+
+            // A frame carries the variant index of `PeerError`, the text's length, and the text.
+            let length = u8::try_from(text.len()).expect("the text is short");
+            let frame = [&[2, length][..], text.as_bytes()].concat();
+            let error = PeerError::Refused(rejection);
+            assert_eq!(postcard::to_allocvec(&error).expect("the error encodes"), frame);
+            assert_eq!(postcard::from_bytes::<PeerError>(&frame).expect("the frame decodes"), error);
+        }
+    }
+}
