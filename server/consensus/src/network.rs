@@ -22,7 +22,6 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
-use quorate_core::breaks::{Break, is_broken};
 
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
 use crate::peer_table::Acquaintances;
@@ -172,16 +171,12 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let envelope = self.envelope;
             let sent = Arc::new(AtomicU64::new(0));
             let counter = sent.clone();
-            let (taken_for_held, mut held) = tokio::sync::mpsc::channel(1 << 12);
             let mut before = None;
             let outbound = input.map(move |request| {
                 let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
                 // A request that only advances the commit index gets no response, so it is not counted.
                 if before.replace(last) != Some(last) {
                     counter.fetch_add(1, Ordering::Relaxed);
-                }
-                if is_broken(Break::ReplyBeforeCommit) {
-                    let _ = taken_for_held.try_send(last);
                 }
                 encode(&envelope, &request)
             });
@@ -190,17 +185,6 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 .stream(&address, StreamKind::Append, Box::pin(outbound))
                 .await
                 .map_err(unreachable)?;
-            if is_broken(Break::ReplyBeforeCommit) {
-                let mut unread = inbound;
-                let answers = futures_util::stream::poll_fn(move |context| {
-                    if let std::task::Poll::Ready(None | Some(Err(_))) = unread.poll_next_unpin(context) {
-                        return std::task::Poll::Ready(None);
-                    }
-                    held.poll_recv(context).map(|last| last.map(|last| Ok(Ok(last))))
-                });
-                let answers: BoxStream<'s, _> = Box::pin(answers);
-                return Ok(answers);
-            }
             let (transport, peer) = (&self.transport, Arc::<str>::from(address));
             let answers = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
                 let (sent, peer) = (sent.clone(), peer.clone());
