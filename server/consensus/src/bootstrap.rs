@@ -42,7 +42,7 @@ use tokio::time::sleep;
 
 use crate::cluster_id;
 use crate::config::ReplicaConfig;
-use crate::handshake::{self, Answer, Greeting};
+use crate::handshake::{self, Greeting, HandshakeResponse};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use quorate_runtime::environment::Environment;
 use quorate_storage::boot_counter_file::{Starts, StartsFile, StartsFileError};
@@ -55,11 +55,11 @@ use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, St
 use quorate_transport::rejection::Rejection;
 
 /// The pause between rounds of `Hello` requests.
-const ASK_AGAIN: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of one `Hello` request.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// A waiting member logs its status once in this many rounds.
-const ROUNDS_A_LINE: u32 = 50;
+const ROUNDS_PER_LOG_LINE: u32 = 50;
 
 /// A member's response to a `Hello` request, which is sent before Raft starts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,7 +79,7 @@ pub enum Hello {
         members: BTreeMap<u64, bool>,
     },
     /// The responder is a member, but cannot confirm the membership with a quorum now. The caller retries.
-    Unsure,
+    NoQuorum,
 }
 
 /// The reasons why a member may not take part in the cluster.
@@ -198,11 +198,11 @@ pub struct Founded {
     pub is_verified: bool,
     /// For a member that has just joined: the latest boot that the cluster has recorded for its id, on an
     /// earlier disk.
-    pub earlier_start: Option<Start>,
+    pub earlier_boot: Option<Start>,
 }
 
 impl FoundingError {
-    pub(super) fn turned_back(member: u64, directory: &Path, known: u64) -> FoundingError {
+    pub(super) fn rolled_back(member: u64, directory: &Path, known: u64) -> FoundingError {
         FoundingError::TurnedBack { member, directory: directory.display().to_string(), known }
     }
 }
@@ -220,10 +220,10 @@ pub async fn found_or_join(
 ) -> Result<Founded, FoundingError> {
     let cluster = cluster_id::by_name(&config.cluster_name);
     let stored = bootstrap_file::read(files, &config.data_dir)?;
-    let stored_birth = stored.as_ref().map(|record| record.birth);
+    let stored_incarnation_id = stored.as_ref().map(|record| record.birth);
     let record = match stored {
-        Some(record) if has_promised_nothing(&record, cluster) && record.id != config.member.0 => {
-            begin(config, cluster, environment, files)?
+        Some(record) if never_took_part(&record, cluster) && record.id != config.member.0 => {
+            create_record(config, cluster, environment, files)?
         }
         Some(record) => {
             check_owner(config, &record)?;
@@ -234,33 +234,33 @@ pub async fn found_or_join(
                     births,
                     is_new: false,
                     is_verified: false,
-                    earlier_start: None,
+                    earlier_boot: None,
                 });
             }
             record
         }
         None => {
             check_empty(files, &config.data_dir)?;
-            begin(config, cluster, environment, files)?
+            create_record(config, cluster, environment, files)?
         }
     };
     let founding = Founding::new(config, cluster, record.birth, transport);
-    if was_refused(&record) {
-        return Err(founding.refuse_again(&record.births).await);
+    if was_rejected(&record) {
+        return Err(founding.repeat_rejection(&record.births).await);
     }
     switch.set(founding.handler());
-    match founding.permission(switch).await {
+    match founding.wait_for_admission(switch).await {
         Ok((cluster, births)) => {
-            let earlier_start = founding.earlier_start.get().copied();
-            let is_verified = earlier_start.is_some() || stored_birth != Some(record.birth);
-            Ok(Founded { cluster, births, is_new: true, is_verified, earlier_start })
+            let earlier_boot = founding.earlier_boot.get().copied();
+            let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.birth);
+            Ok(Founded { cluster, births, is_new: true, is_verified, earlier_boot })
         }
-        Err(refusal @ FoundingError::DiskLost { .. }) => {
+        Err(rejection @ FoundingError::DiskLost { .. }) => {
             // Stop responding to peers: they must never mistake this member for a new initial member.
             switch.clear();
-            let births = founding.known_births();
+            let births = founding.known_incarnation_ids();
             bootstrap_file::write(files, &config.data_dir, &BirthRecord { births, ..record })?;
-            Err(refusal)
+            Err(rejection)
         }
         Err(error) => Err(error),
     }
@@ -272,16 +272,16 @@ pub async fn found_or_join(
 /// A peer has reported earlier that this disk was rolled back.
 pub fn read_starts(file: &StartsFile, member: u64, founded: &Founded) -> Result<Starts, FoundingError> {
     if founded.is_new {
-        file.write(founded.earlier_start.map_or(Starts::Anew, Starts::Latest))?;
+        file.write(founded.earlier_boot.map_or(Starts::Anew, Starts::Latest))?;
     }
     match file.read()? {
-        Starts::TurnedBack { known } => Err(FoundingError::turned_back(member, file.directory(), known)),
+        Starts::TurnedBack { known } => Err(FoundingError::rolled_back(member, file.directory(), known)),
         starts => Ok(starts),
     }
 }
 
 /// Writes a new incarnation id into a directory that is empty or was left by a member that never took part.
-fn begin(
+fn create_record(
     config: &ReplicaConfig,
     cluster: u128,
     environment: &Environment,
@@ -295,17 +295,17 @@ fn begin(
 }
 
 /// Returns whether the member that wrote `record` never took part in the cluster.
-fn has_promised_nothing(record: &BirthRecord, cluster: u128) -> bool {
+fn never_took_part(record: &BirthRecord, cluster: u128) -> bool {
     !record.is_member && record.cluster == cluster
 }
 
 /// Returns whether the cluster knows this member under another incarnation id.
-fn was_refused(record: &BirthRecord) -> bool {
+fn was_rejected(record: &BirthRecord) -> bool {
     record.births.get(&record.id).is_some_and(|birth| *birth != record.birth)
 }
 
 /// Records that this member takes part in the cluster. From now on an empty log means data loss.
-pub fn note_member(files: &dyn Files, directory: &Path, founded: &Founded) -> Result<(), FoundingError> {
+pub fn mark_as_member(files: &dyn Files, directory: &Path, founded: &Founded) -> Result<(), FoundingError> {
     let Some(record) = bootstrap_file::read(files, directory)? else {
         return Err(FoundingError::Foreign { directory: directory.display().to_string() });
     };
@@ -316,7 +316,7 @@ pub fn note_member(files: &dyn Files, directory: &Path, founded: &Founded) -> Re
 
 /// Checks that the data directory belongs to this member and this cluster.
 fn check_owner(config: &ReplicaConfig, record: &BirthRecord) -> Result<(), FoundingError> {
-    let is_of_cluster = cluster_id::fits(record.cluster, &config.cluster_name, &record.births);
+    let is_of_cluster = cluster_id::is_valid(record.cluster, &config.cluster_name, &record.births);
     if is_of_cluster && record.id == config.member.0 {
         return Ok(());
     }
@@ -329,14 +329,14 @@ fn check_owner(config: &ReplicaConfig, record: &BirthRecord) -> Result<(), Found
 
 /// Returns whether a directory with this entry still counts as empty: a temporary file, the lock file or
 /// `lost+found`.
-fn is_nothing(name: &str) -> bool {
+fn is_ignorable(name: &str) -> bool {
     name.ends_with(TEMPORARY_ENDING) || [LOCK, LOST_AND_FOUND].contains(&name)
 }
 
 /// Checks that a directory without a bootstrap file is empty.
 pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), FoundingError> {
     match files.list(directory) {
-        Ok(names) if names.iter().all(|name| is_nothing(name)) => Ok(()),
+        Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
         Ok(_) => Err(FoundingError::Foreign { directory: directory.display().to_string() }),
         Err(_) => Ok(()), // a missing directory is created later, which reports any error
     }
@@ -356,10 +356,10 @@ pub struct Founding {
     birth: Birth,
     births: Arc<Mutex<BTreeMap<u64, Birth>>>,
     /// The latest handshake response of each peer.
-    greeted: Mutex<BTreeMap<u64, Answer>>,
+    handshakes: Mutex<BTreeMap<u64, HandshakeResponse>>,
     name: String,
-    /// Set when this member is admitted as a learner; see [`Founded::earlier_start`].
-    earlier_start: OnceLock<Start>,
+    /// Set when this member is admitted as a learner; see [`Founded::earlier_boot`].
+    earlier_boot: OnceLock<Start>,
 }
 
 impl Founding {
@@ -382,9 +382,9 @@ impl Founding {
             transport,
             birth,
             births: Arc::new(Mutex::new(BTreeMap::from([(member, birth)]))),
-            greeted: Mutex::default(),
+            handshakes: Mutex::default(),
             name: config.cluster_name.clone(),
-            earlier_start: OnceLock::new(),
+            earlier_boot: OnceLock::new(),
         }
     }
 
@@ -394,7 +394,7 @@ impl Founding {
 
     /// Returns the handler that responds to peers during bootstrap.
     pub fn handler(&self) -> Arc<dyn PeerHandler> {
-        Arc::new(FoundingHandler {
+        Arc::new(BootstrapHandler {
             member: self.member,
             cluster: self.cluster,
             is_founder: !self.joins(),
@@ -408,50 +408,50 @@ impl Founding {
     ///
     /// # Errors
     /// [`FoundingError`] if the member may not take part.
-    pub async fn permission(
+    pub async fn wait_for_admission(
         &self,
         switch: &PeerSwitch,
     ) -> Result<(u128, BTreeMap<u64, Birth>), FoundingError> {
         let mut round = 0_u32;
         loop {
-            let silent = match self.joins() {
-                true => self.ask_to_join().await?,
-                false => self.ask_to_found().await?,
+            let pending_peers = match self.joins() {
+                true => self.join_round().await?,
+                false => self.bootstrap_round().await?,
             };
-            match silent {
-                None => return Ok((self.id()?, self.known_births())),
+            match pending_peers {
+                None => return Ok((self.id()?, self.known_incarnation_ids())),
                 Some(waiting_for) => {
                     switch.set_waits_for(&waiting_for);
-                    if round.is_multiple_of(ROUNDS_A_LINE) {
+                    if round.is_multiple_of(ROUNDS_PER_LOG_LINE) {
                         tracing::info!(member = self.member, "{waiting_for}");
                     }
                 }
             }
             round = round.wrapping_add(1);
-            sleep(ASK_AGAIN).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Returns the error for a disk that was rejected before. Queries the peers once, only to suggest an
     /// unused member id.
-    async fn refuse_again(&self, births: &BTreeMap<u64, Birth>) -> FoundingError {
-        let asked = match self.joins() {
-            true => self.ask_to_join().await,
-            false => self.ask_to_found().await,
+    async fn repeat_rejection(&self, births: &BTreeMap<u64, Birth>) -> FoundingError {
+        let result = match self.joins() {
+            true => self.join_round().await,
+            false => self.bootstrap_round().await,
         };
-        match asked {
-            Err(refusal @ FoundingError::DiskLost { .. }) => refusal,
+        match result {
+            Err(rejection @ FoundingError::DiskLost { .. }) => rejection,
             _ => self.disk_lost(births, &BTreeMap::new()),
         }
     }
 
     /// Runs one bootstrap round. Returns `None` when bootstrap is complete, otherwise what this member is
     /// waiting for.
-    async fn ask_to_found(&self) -> Result<Option<String>, FoundingError> {
+    async fn bootstrap_round(&self) -> Result<Option<String>, FoundingError> {
         let mut complete = true;
-        let mut silent = Vec::new();
+        let mut pending_peers = Vec::new();
         for (peer, address) in &self.others {
-            match self.ask(*peer, &address.peer).await {
+            match self.send_hello(*peer, &address.peer).await {
                 Ok(Hello::Founding { birth, births }) => {
                     self.births.lock().unwrap_or_else(PoisonError::into_inner).insert(*peer, birth);
                     // The peer must record this member's incarnation id first, or it would reject this member
@@ -463,52 +463,51 @@ impl Founding {
                 // cluster already runs, so join it.
                 Ok(Hello::Member { births, .. }) if !births.contains_key(&self.member) => {
                     self.join.store(true, Ordering::Relaxed);
-                    return self.ask_to_join().await;
+                    return self.join_round().await;
                 }
                 Ok(Hello::Member { births, members }) => {
                     let is_mine = births.get(&self.member) == Some(&self.birth);
-                    if is_mine && !self.has_told_id(*peer) {
-                        silent.push(format!("{peer} ({})", address.peer));
+                    if is_mine && !self.has_reported_id(*peer) {
+                        pending_peers.push(format!("{peer} ({})", address.peer));
                         continue;
                     }
-                    let refusal = self.disk_lost(&births, &members);
+                    let rejection = self.disk_lost(&births, &members);
                     *self.births.lock().unwrap_or_else(PoisonError::into_inner) = births;
-                    return if is_mine || is_broken(Break::WipedIdVotes) { Ok(None) } else { Err(refusal) };
+                    return if is_mine || is_broken(Break::WipedIdVotes) { Ok(None) } else { Err(rejection) };
                 }
-                Err(PeerError::Refused(reason)) => {
+                Err(PeerError::Rejected(reason)) => {
                     return Err(FoundingError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
-                Ok(Hello::Unsure) | Err(_) => silent.push(format!("{peer} ({})", address.peer)),
+                Ok(Hello::NoQuorum) | Err(_) => pending_peers.push(format!("{peer} ({})", address.peer)),
             }
         }
-        if silent.is_empty() && complete {
+        if pending_peers.is_empty() && complete {
             return Ok(None);
         }
         Ok(Some(format!(
             "the first start needs all initial members; waiting for member {}",
-            if silent.is_empty() {
+            if pending_peers.is_empty() {
                 "(all responded, exchanging incarnation ids)".to_owned()
             } else {
-                silent.join(", ")
+                pending_peers.join(", ")
             }
         )))
     }
 
     /// Runs one join round. Returns `None` once this member is a learner, otherwise what it is waiting for.
-    async fn ask_to_join(&self) -> Result<Option<String>, FoundingError> {
+    async fn join_round(&self) -> Result<Option<String>, FoundingError> {
         let mut has_quorum = true;
         for (peer, address) in &self.others {
-            match self.ask(*peer, &address.peer).await {
+            match self.send_hello(*peer, &address.peer).await {
                 Ok(Hello::Member { births, members }) => {
                     return match members.get(&self.member) {
                         Some(true) => Err(self.disk_lost(&births, &members)),
-                        Some(false) if self.has_told_id(*peer) => {
+                        Some(false) if self.has_reported_id(*peer) => {
                             *self.births.lock().unwrap_or_else(PoisonError::into_inner) = births;
-                            let Ok(start) = self.recorded_start(*peer, &address.peer, self.id()?).await
-                            else {
+                            let Ok(start) = self.recorded_boot(*peer, &address.peer, self.id()?).await else {
                                 continue;
                             };
-                            self.earlier_start.get_or_init(|| start);
+                            self.earlier_boot.get_or_init(|| start);
                             Ok(None)
                         }
                         Some(false) => Ok(Some(format!("member {peer} is starting"))),
@@ -519,8 +518,8 @@ impl Founding {
                     };
                 }
                 Ok(Hello::Founding { .. }) => {}
-                Ok(Hello::Unsure) => has_quorum = false,
-                Err(PeerError::Refused(reason)) => {
+                Ok(Hello::NoQuorum) => has_quorum = false,
+                Err(PeerError::Rejected(reason)) => {
                     return Err(FoundingError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
                 Err(_) => {}
@@ -534,47 +533,47 @@ impl Founding {
     }
 
     /// Sends a peer a handshake, which identifies its cluster, and then a `Hello` request.
-    async fn ask(&self, peer: u64, address: &str) -> Result<Hello, PeerError> {
+    async fn send_hello(&self, peer: u64, address: &str) -> Result<Hello, PeerError> {
         let envelope = Envelope { cluster: self.cluster, from: self.member, to: peer };
-        let greeting = handshake::of(self.member);
-        let answer = handshake::ask(self.transport.as_ref(), address, &envelope, &greeting).await?;
-        if let Answer::Greeting(theirs) = &answer
+        let greeting = handshake::base_message(self.member);
+        let response = handshake::exchange(self.transport.as_ref(), address, &envelope, &greeting).await?;
+        if let HandshakeResponse::Greeting(theirs) = &response
             && theirs.member == self.member
         {
             // The configuration still names this machine under the id of the member that it replaces.
             return Err(PeerError::Unreachable(format!("{address} is this member's own address")));
         }
-        self.greeted.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, answer);
+        self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, response);
         let hello = PeerRequest::Hello { birth: self.birth, is_founder: !self.joins() };
-        let answer = match self.transport.call(address, encode(&envelope, &hello), PATIENCE).await {
+        let response = match self.transport.call(address, encode(&envelope, &hello), TIMEOUT).await {
             // The peer has restarted since the handshake, so it takes this member for an old release. Retry.
-            Err(PeerError::Refused(reason @ Rejection::ReleaseTooOld(_))) => {
+            Err(PeerError::Rejected(reason @ Rejection::ReleaseTooOld(_))) => {
                 return Err(PeerError::Unreachable(reason.to_string()));
             }
-            answer => answer?,
+            response => response?,
         };
-        match decode::<PeerResponse>(&answer)?.1 {
+        match decode::<PeerResponse>(&response)?.1 {
             PeerResponse::Hello(hello) => Ok(hello),
             other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
         }
     }
 
     /// Returns the latest boot that a member of `cluster` has recorded for this member's id.
-    async fn recorded_start(&self, peer: u64, address: &str, cluster: u128) -> Result<Start, PeerError> {
+    async fn recorded_boot(&self, peer: u64, address: &str, cluster: u128) -> Result<Start, PeerError> {
         let envelope = Envelope { cluster, from: self.member, to: peer };
-        let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::of(self.member) };
-        Ok(match handshake::ask(self.transport.as_ref(), address, &envelope, &own).await? {
-            Answer::Greeting(theirs) => handshake::start_of(theirs.your_start),
-            Answer::Old => Start::default(),
+        let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::base_message(self.member) };
+        Ok(match handshake::exchange(self.transport.as_ref(), address, &envelope, &own).await? {
+            HandshakeResponse::Greeting(theirs) => handshake::boot_from_wire(theirs.your_start),
+            HandshakeResponse::Old => Start::default(),
         })
     }
 
     /// Returns whether a peer has reported its cluster id. Release 0.1.0 always uses the id derived from the
     /// name.
-    fn has_told_id(&self, member: u64) -> bool {
-        match self.greeted.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
-            Some(Answer::Greeting(theirs)) => !theirs.cluster.is_empty(),
-            Some(Answer::Old) => true,
+    fn has_reported_id(&self, member: u64) -> bool {
+        match self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
+            Some(HandshakeResponse::Greeting(theirs)) => !theirs.cluster.is_empty(),
+            Some(HandshakeResponse::Old) => true,
             None => false,
         }
     }
@@ -582,22 +581,24 @@ impl Founding {
     /// Returns the cluster id that a peer has reported, or else derives it from the initial members. If a
     /// peer runs release 0.1.0, the id is derived from the name alone.
     fn id(&self) -> Result<u128, FoundingError> {
-        let greeted = self.greeted.lock().unwrap_or_else(PoisonError::into_inner);
-        let births = self.known_births();
-        let told = greeted.iter().find_map(|(peer, answer)| match answer {
-            Answer::Greeting(theirs) => Some((*peer, handshake::id_of(&theirs.cluster)?)),
-            Answer::Old => None,
+        let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+        let births = self.known_incarnation_ids();
+        let reported = handshakes.iter().find_map(|(peer, response)| match response {
+            HandshakeResponse::Greeting(theirs) => Some((*peer, handshake::id_of(&theirs.cluster)?)),
+            HandshakeResponse::Old => None,
         });
-        match told {
-            Some((_, told)) if cluster_id::fits(told, &self.name, &births) => Ok(told),
-            Some((peer, told)) => Err(FoundingError::Disagreement {
+        match reported {
+            Some((_, reported)) if cluster_id::is_valid(reported, &self.name, &births) => Ok(reported),
+            Some((peer, reported)) => Err(FoundingError::Disagreement {
                 peer,
                 reason: format!(
-                    "it belongs to cluster {told:032x}, which has a different name or different initial members"
+                    "it belongs to cluster {reported:032x}, which has a different name or different initial members"
                 ),
             }),
-            None if greeted.values().any(|answer| *answer == Answer::Old) => Ok(self.cluster),
-            None => Ok(cluster_id::by_founders(&self.name, &births)),
+            None if handshakes.values().any(|response| *response == HandshakeResponse::Old) => {
+                Ok(self.cluster)
+            }
+            None => Ok(cluster_id::by_initial_members(&self.name, &births)),
         }
     }
 
@@ -610,7 +611,7 @@ impl Founding {
         }
     }
 
-    fn known_births(&self) -> BTreeMap<u64, Birth> {
+    fn known_incarnation_ids(&self) -> BTreeMap<u64, Birth> {
         self.births.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -618,7 +619,7 @@ impl Founding {
 /// Responds to handshakes and `Hello` requests during bootstrap or join. It has no access to Raft, so it
 /// cannot vote.
 #[derive(Debug)]
-struct FoundingHandler {
+struct BootstrapHandler {
     member: u64,
     cluster: u128,
     is_founder: bool,
@@ -626,13 +627,13 @@ struct FoundingHandler {
     births: Arc<Mutex<BTreeMap<u64, Birth>>>,
 }
 
-impl PeerHandler for FoundingHandler {
+impl PeerHandler for BootstrapHandler {
     fn call(&self, request: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let answer = decode::<PeerRequest>(&request).and_then(|(envelope, request)| {
+        let response = decode::<PeerRequest>(&request).and_then(|(envelope, request)| {
             if let PeerRequest::Greet(_) = request {
                 let back = Envelope { to: envelope.from, from: self.member, ..envelope };
-                let greeting = handshake::of(self.member).encode_to_vec();
-                return Ok(encode(&back, &PeerResponse::Greeted(greeting.into())));
+                let greeting = handshake::base_message(self.member).encode_to_vec();
+                return Ok(encode(&back, &PeerResponse::Handshake(greeting.into())));
             }
             if envelope.cluster != self.cluster || envelope.to != self.member {
                 return Err(PeerError::rejected(format!(
@@ -653,7 +654,7 @@ impl PeerHandler for FoundingHandler {
                 _ => Err(PeerError::Unreachable(format!("member {} has not started yet", self.member))),
             }
         });
-        async move { answer }.boxed()
+        async move { response }.boxed()
     }
 
     fn stream(&self, _kind: StreamKind, _input: Inbound) -> Inbound {

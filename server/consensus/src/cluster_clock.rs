@@ -22,11 +22,11 @@ use quorate_runtime::environment::Environment;
 use quorate_state::local_state::LocalState;
 
 /// How long a sample of a peer's clock stays valid. Handshakes refresh it more often than this.
-const FRESH: Duration = Duration::from_secs(60);
+const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
 /// How often the leader recomputes the bounds from the voters' clocks.
-const LOOK: Duration = Duration::from_secs(1);
+const BOUNDS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first leader of a new cluster waits for the clocks of the others.
-const SETTLES: Duration = Duration::from_secs(1);
+const FIRST_SAMPLES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Computes cluster time. Times are in microseconds. An *offset* is how far a clock is ahead of this
 /// process's monotonic clock.
@@ -35,19 +35,19 @@ pub struct ClusterClock {
     environment: Environment,
     local: Arc<LocalState>,
     origin: Instant,
-    known: Mutex<Known>,
-    news: Notify,
+    known: Mutex<ClockState>,
+    sample_added: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    others: BTreeMap<u64, Other>,
-    leading: Option<Leading>,
+struct ClockState {
+    others: BTreeMap<u64, ClockSample>,
+    leading: Option<LeaderClock>,
 }
 
 /// A sample of a peer's wall clock.
 #[derive(Clone, Copy, Debug)]
-struct Other {
+struct ClockSample {
     /// `None` if the peer runs release 0.1.0, which does not report its clock.
     offset: Option<i64>,
     heard: Instant,
@@ -55,14 +55,14 @@ struct Other {
 
 /// The clock's state during a term in which this member leads.
 #[derive(Clone, Copy, Debug)]
-struct Leading {
+struct LeaderClock {
     term: u64,
     offset: i64,
     bounds: Bounds,
     /// When `offset` was last updated.
     since: Instant,
     /// When `bounds` was last computed.
-    looked: Instant,
+    bounds_at: Instant,
     last: Timestamp,
 }
 
@@ -103,7 +103,7 @@ impl ClusterClock {
             local,
             origin: Instant::now(),
             known: Mutex::default(),
-            news: Notify::new(),
+            sample_added: Notify::new(),
         }
     }
 
@@ -114,11 +114,11 @@ impl ClusterClock {
 
     /// Records a peer's wall clock, read between `sent` and `received`. `wall_ms` is `None` if its release
     /// does not report it.
-    pub fn heard(&self, member: u64, wall_ms: Option<i64>, sent: Instant, received: Instant) {
+    pub fn record_sample(&self, member: u64, wall_ms: Option<i64>, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
         let offset = wall_ms.map(|wall_ms| wall_ms.saturating_mul(1000).saturating_sub(at));
-        self.lock().others.insert(member, Other { offset, heard: received });
-        self.news.notify_waiters();
+        self.lock().others.insert(member, ClockSample { offset, heard: received });
+        self.sample_added.notify_waiters();
     }
 
     /// If the cluster has no time yet, waits briefly for the clocks of a majority, so that a new cluster
@@ -129,7 +129,7 @@ impl ClusterClock {
         }
         let settled = async {
             loop {
-                let heard = self.news.notified();
+                let heard = self.sample_added.notified();
                 tokio::pin!(heard);
                 heard.as_mut().enable();
                 if self.bounds(&self.lock(), voters, Instant::now()) != Bounds::NONE {
@@ -138,7 +138,7 @@ impl ClusterClock {
                 heard.await;
             }
         };
-        if timeout(SETTLES, settled).await.is_err() {
+        if timeout(FIRST_SAMPLES_TIMEOUT, settled).await.is_err() {
             tracing::warn!(
                 "the clocks of a majority are unknown; cluster time starts from this member's clock"
             );
@@ -146,20 +146,20 @@ impl ClusterClock {
     }
 
     /// Returns the timestamp for the leader's next entry. Calls `voters` about once per second.
-    pub fn stamp(&self, term: u64, voters: impl Fn() -> Vec<u64>) -> Timestamp {
+    pub fn next_timestamp(&self, term: u64, voters: impl Fn() -> Vec<u64>) -> Timestamp {
         let now = Instant::now();
         let mut known = self.lock();
         let mut leading = match known.leading {
             Some(leading) if leading.term == term => leading,
             _ => {
-                let (offset, last) = self.followed();
+                let (offset, last) = self.applied_offset();
                 let bounds = self.bounds(&known, &voters(), now);
-                Leading { term, offset, bounds, since: now, looked: now, last }
+                LeaderClock { term, offset, bounds, since: now, bounds_at: now, last }
             }
         };
-        if now - leading.looked >= LOOK {
+        if now - leading.bounds_at >= BOUNDS_INTERVAL {
             leading.bounds = self.bounds(&known, &voters(), now);
-            leading.looked = now;
+            leading.bounds_at = now;
         }
         let elapsed = i64::try_from((now - leading.since).as_micros()).unwrap_or(i64::MAX);
         leading.offset = leading.bounds.correct(leading.offset, elapsed);
@@ -178,7 +178,7 @@ impl ClusterClock {
     /// Returns the offset of cluster time. It is corrected here because the applied time lags after a pause
     /// or shutdown, until the next write.
     fn offset(&self, voters: &[u64], now: Instant) -> i64 {
-        self.bounds(&self.lock(), voters, now).correct(self.followed().0, 0)
+        self.bounds(&self.lock(), voters, now).correct(self.applied_offset().0, 0)
     }
 
     /// Returns how far each known member's wall clock is ahead of cluster time, in milliseconds.
@@ -186,7 +186,7 @@ impl ClusterClock {
         let now = Instant::now();
         let offset = self.offset(voters, now);
         let known = self.lock();
-        let fresh = known.others.iter().filter(|(_, other)| now - other.heard < FRESH);
+        let fresh = known.others.iter().filter(|(_, other)| now - other.heard < SAMPLE_AGE_MAX);
         let own = (member, self.own(now));
         let clocks = fresh.filter_map(|(member, other)| Some((*member, other.offset?))).chain([own]);
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
@@ -194,7 +194,7 @@ impl ClusterClock {
 
     /// Returns the offset and the value of the last applied time. A new state uses the offset of this
     /// member's wall clock.
-    fn followed(&self) -> (i64, Timestamp) {
+    fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {
             Timestamp(0) => (self.own(Instant::now()), time),
@@ -202,10 +202,10 @@ impl ClusterClock {
         }
     }
 
-    fn bounds(&self, known: &Known, voters: &[u64], now: Instant) -> Bounds {
+    fn bounds(&self, known: &ClockState, voters: &[u64], now: Instant) -> Bounds {
         let heard = voters.iter().filter_map(|voter| known.others.get(voter));
         let fresh: Vec<Option<i64>> =
-            heard.filter(|other| now - other.heard < FRESH).map(|other| other.offset).collect();
+            heard.filter(|other| now - other.heard < SAMPLE_AGE_MAX).map(|other| other.offset).collect();
         let own = self.own(now);
         match Bounds::of(fresh.iter().flatten().copied().chain([own]).collect(), voters.len()) {
             // Release 0.1.0 does not report its clock and uses its own when it leads. Do the same among such
@@ -223,7 +223,7 @@ impl ClusterClock {
         i64::try_from(at.saturating_duration_since(self.origin).as_micros()).unwrap_or(i64::MAX)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
+    fn lock(&self) -> MutexGuard<'_, ClockState> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -235,7 +235,7 @@ mod tests {
     const DAY: i64 = 86_400_000_000;
 
     #[test]
-    fn one_wrong_clock_is_never_the_middle_one() {
+    fn one_wrong_clock_is_never_the_median() {
         for wrong in [-DAY, DAY] {
             assert_eq!(
                 Bounds::of(vec![0, 5, wrong], 3),

@@ -15,7 +15,7 @@ pub fn by_name(name: &str) -> u128 {
 }
 
 /// Derives the id from the cluster name and the initial members' incarnation ids.
-pub fn by_founders(name: &str, births: &BTreeMap<u64, Birth>) -> u128 {
+pub fn by_initial_members(name: &str, births: &BTreeMap<u64, Birth>) -> u128 {
     let mut hash = Sha256::new_with_prefix(name);
     for (member, birth) in births {
         hash.update(member.to_be_bytes());
@@ -25,8 +25,8 @@ pub fn by_founders(name: &str, births: &BTreeMap<u64, Birth>) -> u128 {
 }
 
 /// Returns whether `id` is valid for a cluster with this name and these initial members.
-pub fn fits(id: u128, name: &str, births: &BTreeMap<u64, Birth>) -> bool {
-    id == by_name(name) || id == by_founders(name, births)
+pub fn is_valid(id: u128, name: &str, births: &BTreeMap<u64, Birth>) -> bool {
+    id == by_name(name) || id == by_initial_members(name, births)
 }
 
 fn first_half(hash: Sha256) -> u128 {
@@ -40,11 +40,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clusters_of_one_name_differ_by_their_founders() {
+    fn same_name_clusters_differ_by_incarnation_ids() {
         let births = |first| BTreeMap::from([(1, first), (2, 8)]);
         assert_eq!(by_name("quorate"), 0x52a4_a093_9587_c5a1_8dd5_f3fb_453b_4034);
-        assert_ne!(by_founders("quorate", &births(7)), by_founders("quorate", &births(9)));
-        assert!(fits(by_founders("a", &births(7)), "a", &births(7)) && fits(by_name("a"), "a", &births(7)));
-        assert!(!fits(by_founders("a", &births(7)), "b", &births(7)));
+        assert_ne!(by_initial_members("quorate", &births(7)), by_initial_members("quorate", &births(9)));
+        assert!(
+            is_valid(by_initial_members("a", &births(7)), "a", &births(7))
+                && is_valid(by_name("a"), "a", &births(7))
+        );
+        assert!(!is_valid(by_initial_members("a", &births(7)), "b", &births(7)));
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 use quorate_core::id::MemberId;
 
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Inner, Replica, STATUS_PATIENCE};
+use crate::{Inner, Replica, STATUS_TIMEOUT};
 
 /// How long a digest request waits for its mark to be applied.
-const DIGEST_PATIENCE: Duration = Duration::from_secs(60);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One member's digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,33 +27,33 @@ impl Replica {
         &self,
         mark: u64,
         recompute: bool,
-        patience: Duration,
+        timeout: Duration,
     ) -> Vec<(MemberId, Result<MemberDigest, String>)> {
-        let asked = self.members().into_iter().map(|member| async move {
-            let answer = if member.id == self.inner.member {
+        let pending = self.members().into_iter().map(|member| async move {
+            let response = if member.id == self.inner.member {
                 self.inner.digest_at(mark, recompute).await
             } else {
                 let request = PeerRequest::Digest { mark, recompute };
-                match self.inner.ask_member(member.id.0, &request, patience).await {
+                match self.inner.call_member(member.id.0, &request, timeout).await {
                     Ok(PeerResponse::Digest(digest, again)) => Ok((digest, again)),
                     Ok(other) => Err(format!("unexpected response {other:?}")),
                     Err(error) => Err(error.to_string()),
                 }
             };
-            (member.id, answer.map(|(digest, recomputed)| MemberDigest { digest, recomputed }))
+            (member.id, response.map(|(digest, recomputed)| MemberDigest { digest, recomputed }))
         });
-        futures_util::future::join_all(asked).await
+        futures_util::future::join_all(pending).await
     }
 
     /// Orders `members` to stop if their digest at `mark` differs from the majority's.
     pub async fn stop_different(&self, mark: u64, majority: u128, members: &[MemberId]) {
         for member in members {
             if *member == self.inner.member {
-                self.inner.stop_if_different(mark, majority);
+                self.inner.stop_if_diverged(mark, majority);
                 continue;
             }
-            let request = PeerRequest::Differs { mark, majority };
-            if let Err(error) = self.inner.ask_member(member.0, &request, STATUS_PATIENCE).await {
+            let request = PeerRequest::StopIfDiverged { mark, majority };
+            if let Err(error) = self.inner.call_member(member.0, &request, STATUS_TIMEOUT).await {
                 tracing::error!(%member, %error, "a member's state differs from the majority's, but the request to stop it failed");
             }
         }
@@ -66,7 +66,7 @@ impl Inner {
     pub(crate) async fn digest_at(&self, mark: u64, recompute: bool) -> Result<(u128, Option<u128>), String> {
         let mut progress = self.local.progress();
         let applied = progress.wait_for(|_| self.local.digest_at_mark(mark).is_some());
-        let digest = match tokio::time::timeout(DIGEST_PATIENCE, applied).await {
+        let digest = match tokio::time::timeout(DIGEST_TIMEOUT, applied).await {
             Ok(Ok(_)) => self.local.digest_at_mark(mark),
             Ok(Err(_)) | Err(_) => None,
         };
@@ -84,7 +84,7 @@ impl Inner {
         Ok((digest, again))
     }
 
-    pub(crate) fn stop_if_different(&self, mark: u64, majority: u128) {
+    pub(crate) fn stop_if_diverged(&self, mark: u64, majority: u128) {
         if let Some(own) = self.local.digest_at_mark(mark)
             && own != majority
         {

@@ -14,40 +14,40 @@ use quorate_core::id::SessionId;
 use quorate_core::tenants::{Tenants, deepest};
 
 /// The bytes that one queue may send per round. The last command may exceed this.
-const TURN: usize = 16 << 10;
+const QUANTUM: usize = 16 << 10;
 /// Commands above this size in bytes count as large: one takes as long as hundreds of small ones.
-const LARGE: usize = 64 << 10;
+const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// Waiting commands, by tenant and size.
 #[derive(Debug, Default)]
-pub(super) struct Lanes {
-    lanes: BTreeMap<Name, Lane>,
+pub(super) struct FairQueue {
+    queues: BTreeMap<QueueKey, Queue>,
     /// For each session, the queue that holds its commands and their number.
-    homes: HashMap<SessionId, (Name, usize)>,
+    session_queues: HashMap<SessionId, (QueueKey, usize)>,
     /// The queue that was served last.
-    last: Option<Name>,
+    last: Option<QueueKey>,
     count: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Name {
+struct QueueKey {
     tenant: Arc<str>,
     is_large: bool,
 }
 
 #[derive(Debug, Default)]
-struct Lane {
+struct Queue {
     waiting: VecDeque<(Option<SessionId>, Bytes)>,
     /// The deficit counter: bytes that this queue may still send. Negative if it has exceeded its quantum.
-    left: i64,
+    deficit: i64,
 }
 
 /// Returns whether a command is large enough that small ones should overtake it.
 pub(super) fn is_large(command: &Bytes) -> bool {
-    command.len() > LARGE
+    command.len() > LARGE_COMMAND_BYTES
 }
 
-impl Lanes {
+impl FairQueue {
     pub fn count(&self) -> usize {
         self.count
     }
@@ -58,15 +58,17 @@ impl Lanes {
             Ok(Origin::Session { session, .. }) => Some(session),
             Ok(Origin::Call { .. } | Origin::House) | Err(_) => None,
         };
-        let home = session.and_then(|session| self.homes.get(&session)).map(|(home, _)| home.clone());
-        let name = home.unwrap_or_else(|| Name {
+        let session_queue = session
+            .and_then(|session| self.session_queues.get(&session))
+            .map(|(session_queue, _)| session_queue.clone());
+        let name = session_queue.unwrap_or_else(|| QueueKey {
             tenant: tenant_of(tenants, &command).unwrap_or_default().into(),
             is_large: is_large(&command),
         });
         if let Some(session) = session {
-            self.homes.entry(session).or_insert_with(|| (name.clone(), 0)).1 += 1;
+            self.session_queues.entry(session).or_insert_with(|| (name.clone(), 0)).1 += 1;
         }
-        self.lanes.entry(name).or_default().waiting.push_back((session, command));
+        self.queues.entry(name).or_default().waiting.push_back((session, command));
         self.count += 1;
     }
 
@@ -74,23 +76,23 @@ impl Lanes {
     pub fn take(&mut self, bytes_max: usize) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         while bytes < bytes_max {
-            let behind = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-            let next = self.lanes.range((behind, Bound::Unbounded)).next();
-            let Some((name, _)) = next.or_else(|| self.lanes.first_key_value()) else { break };
+            let after = self.last.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+            let next = self.queues.range((after, Bound::Unbounded)).next();
+            let Some((name, _)) = next.or_else(|| self.queues.first_key_value()) else { break };
             let name = name.clone();
-            let Some(lane) = self.lanes.get_mut(&name) else { break };
-            lane.left = (lane.left + TURN as i64).min(TURN as i64);
+            let Some(queue) = self.queues.get_mut(&name) else { break };
+            queue.deficit = (queue.deficit + QUANTUM as i64).min(QUANTUM as i64);
             while bytes < bytes_max
-                && lane.left > 0
-                && let Some((session, command)) = lane.waiting.pop_front()
+                && queue.deficit > 0
+                && let Some((session, command)) = queue.waiting.pop_front()
             {
                 bytes += command.len();
-                lane.left -= command.len() as i64;
+                queue.deficit -= command.len() as i64;
                 taken.push(command);
-                leave(&mut self.homes, session);
+                leave(&mut self.session_queues, session);
             }
-            if lane.waiting.is_empty() {
-                self.lanes.remove(&name);
+            if queue.waiting.is_empty() {
+                self.queues.remove(&name);
             }
             self.last = Some(name);
         }
@@ -109,12 +111,12 @@ fn tenant_of<'a>(tenants: &'a Tenants, command: &[u8]) -> Option<&'a str> {
     deepest(tenants, operation.path()?, Some).map(|(tenant, _)| tenant)
 }
 
-fn leave(homes: &mut HashMap<SessionId, (Name, usize)>, session: Option<SessionId>) {
+fn leave(session_queues: &mut HashMap<SessionId, (QueueKey, usize)>, session: Option<SessionId>) {
     let Some(session) = session else { return };
-    if let Some((_, waiting)) = homes.get_mut(&session) {
+    if let Some((_, waiting)) = session_queues.get_mut(&session) {
         *waiting -= 1;
         if *waiting == 0 {
-            homes.remove(&session);
+            session_queues.remove(&session);
         }
     }
 }
@@ -148,28 +150,28 @@ mod tests {
     #[test]
     fn one_tenants_many_writes_do_not_keep_another_waiting() {
         let tenants = Tenants::from([("/a".into(), Default::default()), ("/b".into(), Default::default())]);
-        let mut lanes = Lanes::default();
+        let mut queues = FairQueue::default();
         for number in 0..100 {
-            lanes.push(&tenants, write(1, number, "/a/x", TURN));
+            queues.push(&tenants, write(1, number, "/a/x", QUANTUM));
         }
-        lanes.push(&tenants, write(2, 0, "/b", 1));
-        lanes.push(&tenants, write(3, 0, "/other", 1));
-        let first = sessions(&lanes.take(3 * TURN));
+        queues.push(&tenants, write(2, 0, "/b", 1));
+        queues.push(&tenants, write(3, 0, "/other", 1));
+        let first = sessions(&queues.take(3 * QUANTUM));
         assert_eq!(first, [(3, 0), (1, 0), (2, 0), (1, 1), (1, 2)]);
-        assert_eq!(lanes.count(), 97);
-        assert_eq!(lanes.take(usize::MAX).len(), 97);
-        assert!(lanes.homes.is_empty() && lanes.lanes.is_empty() && lanes.take(1).is_empty());
+        assert_eq!(queues.count(), 97);
+        assert_eq!(queues.take(usize::MAX).len(), 97);
+        assert!(queues.session_queues.is_empty() && queues.queues.is_empty() && queues.take(1).is_empty());
     }
 
     #[test]
     fn a_session_that_writes_for_two_tenants_keeps_its_order() {
         let tenants = Tenants::from([("/a".into(), Default::default()), ("/b".into(), Default::default())]);
-        let mut lanes = Lanes::default();
+        let mut queues = FairQueue::default();
         for number in 0..10 {
-            lanes.push(&tenants, write(1, number, ["/b", "/a"][number as usize % 2], TURN));
-            lanes.push(&tenants, write(2, number, "/a", TURN));
+            queues.push(&tenants, write(1, number, ["/b", "/a"][number as usize % 2], QUANTUM));
+            queues.push(&tenants, write(2, number, "/a", QUANTUM));
         }
-        let all = sessions(&lanes.take(usize::MAX));
+        let all = sessions(&queues.take(usize::MAX));
         for session in [1, 2] {
             let numbers: Vec<u64> =
                 all.iter().filter(|(of, _)| *of == session).map(|(_, number)| *number).collect();
@@ -179,21 +181,21 @@ mod tests {
 
     #[test]
     fn a_small_command_waits_for_one_large_one_and_both_get_their_share() {
-        let mut lanes = Lanes::default();
+        let mut queues = FairQueue::default();
         for number in 0..10 {
-            lanes.push(&Tenants::new(), write(1, number, "/large", 1 << 20));
+            queues.push(&Tenants::new(), write(1, number, "/large", 1 << 20));
         }
         for number in 0..4000 {
-            lanes.push(&Tenants::new(), write(2, number, "/small", 1 << 10));
+            queues.push(&Tenants::new(), write(2, number, "/small", 1 << 10));
         }
         let mut taken = Vec::new();
         while taken.iter().filter(|(session, _)| *session == 1).count() < 3 {
-            taken.extend(sessions(&lanes.take(1 << 20)));
+            taken.extend(sessions(&queues.take(1 << 20)));
         }
         assert!(taken.iter().position(|(session, _)| *session == 1) > Some(0), "a small command comes first");
         assert!(taken.len() > 1800, "small commands get as many bytes as large ones: {}", taken.len());
-        lanes.push(&Tenants::new(), write(1, 10, "/small", 1));
-        let last = sessions(&lanes.take(usize::MAX)).into_iter().rfind(|(session, _)| *session == 1);
+        queues.push(&Tenants::new(), write(1, 10, "/small", 1));
+        let last = sessions(&queues.take(usize::MAX)).into_iter().rfind(|(session, _)| *session == 1);
         assert_eq!(last, Some((1, 10)), "a session's commands stay in order");
     }
 }

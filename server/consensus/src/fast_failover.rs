@@ -20,26 +20,26 @@ use crate::lease::Lease;
 const SLACK: Duration = Duration::from_millis(5);
 /// The delay between the campaigns of successive followers, and the base delay between one follower's
 /// attempts.
-const TURN: Duration = Duration::from_millis(30);
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(30);
 /// The number of attempts per follower. After these, Raft's own election timer is due anyway.
-const TRIES: u32 = 4;
+const ATTEMPTS: u32 = 4;
 
 /// Tracks the leader's lease and the end of its append stream.
 #[derive(Debug)]
-pub struct Succession {
+pub struct FastFailover {
     lease: Lease,
     /// The number of append streams that have ended, and the sender of the last one.
     ended: watch::Sender<(u64, u64)>,
 }
 
-impl Succession {
+impl FastFailover {
     /// Creates the tracker for leases of the given length.
-    pub fn new(lease: Duration) -> Succession {
-        Succession { lease: Lease::new(lease), ended: watch::Sender::new((0, 0)) }
+    pub fn new(lease: Duration) -> FastFailover {
+        FastFailover { lease: Lease::new(lease), ended: watch::Sender::new((0, 0)) }
     }
 
     /// Records that a leader has just sent entries or a heartbeat.
-    pub fn heard(&self) {
+    pub fn renew_lease(&self) {
         self.lease.renew();
     }
 
@@ -48,38 +48,38 @@ impl Succession {
         self.ended.send_modify(|(count, last)| (*count, *last) = (*count + 1, from));
     }
 
-    fn lease_ends(&self) -> Instant {
+    fn lease_expiry(&self) -> Instant {
         self.lease.end().map_or_else(Instant::now, |end| end + SLACK)
     }
 }
 
 /// Starts an election whenever the leader's append stream ends. Runs until shutdown.
 pub(super) async fn run(inner: Arc<Inner>) {
-    let mut ended = inner.succession.ended.subscribe();
+    let mut ended = inner.fast_failover.ended.subscribe();
     while ended.changed().await.is_ok() {
         let (_, from) = *ended.borrow_and_update();
-        let Some(rank) = rank_behind(&inner, from) else { continue };
-        sleep_until(inner.succession.lease_ends() + TURN * rank).await;
-        for turn in 0..TRIES {
+        let Some(rank) = election_rank(&inner, from) else { continue };
+        sleep_until(inner.fast_failover.lease_expiry() + CAMPAIGN_DELAY * rank).await;
+        for attempt in 0..ATTEMPTS {
             if inner.leadership.borrow().leader != Some(MemberId(from))
-                || inner.succession.lease_ends() > Instant::now()
+                || inner.fast_failover.lease_expiry() > Instant::now()
             {
                 break;
             }
-            if turn == 0 {
+            if attempt == 0 {
                 tracing::info!(leader = from, "the leader's connection has closed and its lease has ended");
             }
             if inner.raft.trigger().elect(true).await.is_err() {
                 return;
             }
-            sleep(TURN * (rank + 1)).await;
+            sleep(CAMPAIGN_DELAY * (rank + 1)).await;
         }
     }
 }
 
 /// Returns how many voters campaign before this member if `leader` fails. Returns `None` if `leader` is not
 /// the current leader or this member is not a voter.
-fn rank_behind(inner: &Inner, leader: u64) -> Option<u32> {
+fn election_rank(inner: &Inner, leader: u64) -> Option<u32> {
     if inner.leadership.borrow().leader != Some(MemberId(leader)) {
         return None;
     }

@@ -20,14 +20,14 @@ use quorate_transport::peer::{PeerError, PeerTransport};
 use quorate_transport::rejection::Rejection;
 
 /// The timeout of one handshake.
-pub const PATIENCE: Duration = Duration::from_millis(500);
+pub const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// This build's release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
 /// A peer's response to a handshake.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Answer {
+pub enum HandshakeResponse {
     /// The peer's handshake message.
     Greeting(Box<Greeting>),
     /// The peer runs release 0.1.0, which has no handshake and supports only cluster version 1.
@@ -35,7 +35,7 @@ pub enum Answer {
 }
 
 /// Returns a handshake message with only the member id and this build's versions set.
-pub fn of(member: u64) -> Greeting {
+pub fn base_message(member: u64) -> Greeting {
     Greeting {
         member,
         release: RELEASE.into(),
@@ -50,19 +50,19 @@ pub fn of(member: u64) -> Greeting {
 ///
 /// # Errors
 /// The request failed, or the response is not a handshake.
-pub async fn ask(
+pub async fn exchange(
     transport: &dyn PeerTransport,
     address: &str,
     envelope: &Envelope,
     greeting: &Greeting,
-) -> Result<Answer, PeerError> {
+) -> Result<HandshakeResponse, PeerError> {
     let request = PeerRequest::Greet(greeting.encode_to_vec().into());
-    let answer = match transport.call(address, encode(envelope, &request), PATIENCE).await {
-        Err(PeerError::Refused(Rejection::Malformed(_))) => return Ok(Answer::Old),
-        answer => answer?,
+    let response = match transport.call(address, encode(envelope, &request), TIMEOUT).await {
+        Err(PeerError::Rejected(Rejection::Malformed(_))) => return Ok(HandshakeResponse::Old),
+        response => response?,
     };
-    match decode::<PeerResponse>(&answer)?.1 {
-        PeerResponse::Greeted(bytes) => Ok(Answer::Greeting(Box::new(read(&bytes)?))),
+    match decode::<PeerResponse>(&response)?.1 {
+        PeerResponse::Handshake(bytes) => Ok(HandshakeResponse::Greeting(Box::new(read(&bytes)?))),
         other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
     }
 }
@@ -72,7 +72,7 @@ pub async fn ask(
 /// # Errors
 /// The bytes are malformed.
 pub fn read(bytes: &[u8]) -> Result<Greeting, PeerError> {
-    Greeting::decode(bytes).map_err(|error| PeerError::Refused(Rejection::Malformed(error.to_string())))
+    Greeting::decode(bytes).map_err(|error| PeerError::Rejected(Rejection::Malformed(error.to_string())))
 }
 
 /// Encodes a cluster id for a handshake.
@@ -96,11 +96,11 @@ pub fn address_from_wire(Address { name, peer, client, http }: Address) -> Membe
 }
 
 /// Converts a boot record to its wire form.
-pub fn told(Start { number, mark }: Start) -> Option<wire::Start> {
+pub fn boot_to_wire(Start { number, mark }: Start) -> Option<wire::Start> {
     Some(wire::Start { number, mark })
 }
 
 /// Converts a boot record from its wire form. An absent record becomes the default.
-pub fn start_of(told: Option<wire::Start>) -> Start {
-    told.map_or_else(Start::default, |wire::Start { number, mark }| Start { number, mark })
+pub fn boot_from_wire(boot: Option<wire::Start>) -> Start {
+    boot.map_or_else(Start::default, |wire::Start { number, mark }| Start { number, mark })
 }

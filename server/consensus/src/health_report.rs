@@ -15,7 +15,7 @@ use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1::StatusResponse;
 
 use crate::messages::{MemberStatus, PeerRequest, PeerResponse};
-use crate::{Inner, Replica, STATUS_PATIENCE};
+use crate::{Inner, Replica, STATUS_TIMEOUT};
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
@@ -76,9 +76,9 @@ impl Replica {
     ) -> Result<PeerReport, PeerError> {
         let request = PeerRequest::Report(request.encode_to_vec().into());
         let response = within(timeout, async {
-            match self.inner.ask_member(member.0, &request, timeout).await {
+            match self.inner.call_member(member.0, &request, timeout).await {
                 Err(error) if is_unsupported(&error) => {
-                    self.inner.ask_member(member.0, &PeerRequest::Status, timeout).await
+                    self.inner.call_member(member.0, &PeerRequest::Status, timeout).await
                 }
                 response => response,
             }
@@ -96,7 +96,7 @@ impl Replica {
     /// The exchange did not complete within `timeout`.
     pub async fn echo(&self, member: MemberId, size: usize, timeout: Duration) -> Result<(), PeerError> {
         let request = PeerRequest::Echo(vec![0; size].into());
-        match within(timeout, self.inner.ask_member(member.0, &request, timeout)).await {
+        match within(timeout, self.inner.call_member(member.0, &request, timeout)).await {
             Err(error) if !is_unsupported(&error) => Err(error),
             _ => Ok(()),
         }
@@ -106,7 +106,7 @@ impl Replica {
     pub async fn unreachable_members(&self) -> BTreeSet<u64> {
         let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
         let failures = others.map(|member| async move {
-            self.echo(member.id, 0, STATUS_PATIENCE).await.is_err().then_some(member.id.0)
+            self.echo(member.id, 0, STATUS_TIMEOUT).await.is_err().then_some(member.id.0)
         });
         join_all(failures).await.into_iter().flatten().collect()
     }
@@ -153,7 +153,7 @@ async fn within(
 }
 
 fn is_unsupported(error: &PeerError) -> bool {
-    matches!(error, PeerError::Refused(Rejection::Malformed(_)))
+    matches!(error, PeerError::Rejected(Rejection::Malformed(_)))
 }
 
 fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, PeerError> {

@@ -6,9 +6,9 @@ use quorate_core::id::MemberId;
 use tokio::sync::watch;
 
 use crate::leadership::follow_leadership;
-use crate::membership::Healthy;
+use crate::membership::IfHealthy;
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{QuorateRaft, Replica, STATUS_PATIENCE, membership};
+use crate::{QuorateRaft, Replica, STATUS_TIMEOUT, membership};
 
 /// The current leader and term, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl Replica {
             let last = if member.id == self.inner.member {
                 Some(self.inner.own_status().last_log_index)
             } else {
-                match self.inner.ask_member(member.id.0, &PeerRequest::Status, STATUS_PATIENCE).await {
+                match self.inner.call_member(member.id.0, &PeerRequest::Status, STATUS_TIMEOUT).await {
                     Ok(PeerResponse::Status(status)) => Some(status.last_log_index),
                     Ok(_) | Err(_) => None,
                 }
@@ -57,7 +57,7 @@ impl Replica {
         let best = self.furthest_follower().await.ok().map(|member| member.0);
         if let Some(to) = best {
             let change = membership::MembershipChange::Transfer { to };
-            if let Err(error) = self.inner.change_membership_here(change, Healthy::Stays).await {
+            if let Err(error) = self.inner.change_membership_on_leader(change, IfHealthy::Reject).await {
                 tracing::warn!(%error, to, "leadership transfer failed; the remaining members will hold an election");
             }
         }

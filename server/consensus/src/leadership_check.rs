@@ -31,34 +31,34 @@ use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
 /// The timeout of one request to a voter.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// If some voters do not support the request, how long to wait for a majority of the rest before committing
 /// an empty entry instead.
-const SOME_DO_NOT_KNOW: Duration = Duration::from_millis(100);
+const MIXED_RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pause before retrying an unreachable voter.
 const RETRY: Duration = Duration::from_millis(50);
 /// The capacity of the response channel. It holds at most one response per voter.
-const ANSWERS_MAX: usize = 64;
+const RESPONSES_MAX: usize = 64;
 
 /// Runs rounds of leadership checks against the voters.
 #[derive(Debug)]
-pub(super) struct Confirmation {
+pub(super) struct LeadershipCheck {
     inner: Arc<Inner>,
     round: u64,
-    questions: watch::Sender<Option<Question>>,
-    answers: mpsc::Receiver<Answer>,
-    answer: mpsc::Sender<Answer>,
+    requests: watch::Sender<Option<Request>>,
+    responses: mpsc::Receiver<Response>,
+    response_sender: mpsc::Sender<Response>,
     voters: BTreeMap<u64, TaskGuard>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Question {
+struct Request {
     round: u64,
     vote: Vote,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct Response {
     round: u64,
     voter: u64,
     /// `None` if the voter did not respond.
@@ -93,12 +93,12 @@ impl Claim {
     }
 }
 
-impl Confirmation {
+impl LeadershipCheck {
     /// Creates the checker. The tasks for the voters start with the first round.
-    pub fn new(inner: Arc<Inner>) -> Confirmation {
-        let (answer, answers) = mpsc::channel(ANSWERS_MAX);
-        let questions = watch::Sender::new(None);
-        Confirmation { inner, round: 0, questions, answers, answer, voters: BTreeMap::new() }
+    pub fn new(inner: Arc<Inner>) -> LeadershipCheck {
+        let (response_sender, responses) = mpsc::channel(RESPONSES_MAX);
+        let requests = watch::Sender::new(None);
+        LeadershipCheck { inner, round: 0, requests, responses, response_sender, voters: BTreeMap::new() }
     }
 
     /// Returns the index to apply before serving a read that arrived before this call. Returns `None` if this
@@ -110,17 +110,17 @@ impl Confirmation {
         let member = self.inner.member.0;
         let claim = self.inner.raft.with_raft_state(move |state| Claim::of(state, member)).await.ok()??;
         let voters: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
-        let knows = |voter: &u64| *voter == member || self.inner.acquaintances.has_greeted(*voter);
-        let knowing: BTreeSet<u64> = voters.iter().copied().filter(knows).collect();
+        let supports = |voter: &u64| *voter == member || self.inner.acquaintances.has_handshake(*voter);
+        let supporting: BTreeSet<u64> = voters.iter().copied().filter(supports).collect();
         if is_broken(Break::TrustsOpenraftsReadIndex) {
             let (read, _) = self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
             return Some(read.index());
         }
-        if knowing == voters || is_broken(Break::OldMembersDoNotCount) {
-            return self.majority_agrees(&claim, knowing).await.then_some(claim.index);
+        if supporting == voters || is_broken(Break::OldMembersDoNotCount) {
+            return self.majority_agrees(&claim, supporting).await.then_some(claim.index);
         }
-        if claim.is_majority(&knowing)
-            && let Ok(true) = timeout(SOME_DO_NOT_KNOW, self.majority_agrees(&claim, knowing)).await
+        if claim.is_majority(&supporting)
+            && let Ok(true) = timeout(MIXED_RELEASE_TIMEOUT, self.majority_agrees(&claim, supporting)).await
         {
             return Some(claim.index);
         }
@@ -129,57 +129,62 @@ impl Confirmation {
     }
 
     /// Queries the voters that support the request, until a majority agrees or no longer can.
-    async fn majority_agrees(&mut self, claim: &Claim, knowing: BTreeSet<u64>) -> bool {
-        self.ask(&knowing, claim.vote);
-        let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), knowing);
+    async fn majority_agrees(&mut self, claim: &Claim, supporting: BTreeSet<u64>) -> bool {
+        self.start_round(&supporting, claim.vote);
+        let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), supporting);
         while !claim.is_majority(&agree) && !is_broken(Break::OneVoterConfirms) {
             if !claim.is_majority(&may_agree) {
                 return false;
             }
-            let Some(answer) = self.answers.recv().await else { return false };
-            match answer.agrees {
-                _ if answer.round != self.round => {}
-                Some(true) => _ = agree.insert(answer.voter),
-                Some(false) | None => _ = may_agree.remove(&answer.voter),
+            let Some(response) = self.responses.recv().await else { return false };
+            match response.agrees {
+                _ if response.round != self.round => {}
+                Some(true) => _ = agree.insert(response.voter),
+                Some(false) | None => _ = may_agree.remove(&response.voter),
             }
         }
         true
     }
 
-    fn ask(&mut self, knowing: &BTreeSet<u64>, vote: Vote) {
-        self.voters.retain(|voter, _| knowing.contains(voter));
-        for voter in knowing.iter().filter(|voter| **voter != self.inner.member.0) {
+    fn start_round(&mut self, supporting: &BTreeSet<u64>, vote: Vote) {
+        self.voters.retain(|voter, _| supporting.contains(voter));
+        for voter in supporting.iter().filter(|voter| **voter != self.inner.member.0) {
             self.voters.entry(*voter).or_insert_with(|| {
-                let asking = ask(self.inner.clone(), *voter, self.questions.subscribe(), self.answer.clone());
-                TaskGuard::spawn("confirmation", asking)
+                let task = query_voter(
+                    self.inner.clone(),
+                    *voter,
+                    self.requests.subscribe(),
+                    self.response_sender.clone(),
+                );
+                TaskGuard::spawn("leadership check", task)
             });
         }
         self.round += 1;
-        self.questions.send_replace(Some(Question { round: self.round, vote }));
+        self.requests.send_replace(Some(Request { round: self.round, vote }));
     }
 }
 
 /// Sends the newest request to one voter whenever the previous one has completed.
-async fn ask(
+async fn query_voter(
     inner: Arc<Inner>,
     voter: u64,
-    mut questions: watch::Receiver<Option<Question>>,
-    answers: mpsc::Sender<Answer>,
+    mut requests: watch::Receiver<Option<Request>>,
+    responses: mpsc::Sender<Response>,
 ) {
     // The request for which this task was spawned may already have been published.
-    questions.mark_changed();
-    while questions.changed().await.is_ok() {
-        let Some(Question { round, vote }) = *questions.borrow_and_update() else { continue };
-        let agrees = match inner.ask_member(voter, &PeerRequest::Confirm(vote), PATIENCE).await {
+    requests.mark_changed();
+    while requests.changed().await.is_ok() {
+        let Some(Request { round, vote }) = *requests.borrow_and_update() else { continue };
+        let agrees = match inner.call_member(voter, &PeerRequest::Confirm(vote), TIMEOUT).await {
             Ok(PeerResponse::Confirmed(agrees)) => Some(agrees),
-            Err(PeerError::Refused(Rejection::Malformed(_))) => {
+            Err(PeerError::Rejected(Rejection::Malformed(_))) => {
                 // The voter was downgraded to release 0.1.0.
-                inner.acquaintances.forget_greeting(voter);
+                inner.acquaintances.forget_handshake(voter);
                 None
             }
             Ok(_) | Err(_) => None,
         };
-        if answers.send(Answer { round, voter, agrees }).await.is_err() {
+        if responses.send(Response { round, voter, agrees }).await.is_err() {
             return;
         }
         if agrees.is_none() {

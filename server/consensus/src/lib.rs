@@ -66,7 +66,7 @@ pub use replica::{QuorateRaft, Replica, Wiring};
 pub use session_touches::SessionTouches;
 
 use replica::Inner;
-use status::STATUS_PATIENCE;
+use status::STATUS_TIMEOUT;
 
 /// The log filter for openraft: only fatal errors. Otherwise it would log an unreachable member several times
 /// per second, and an error on every clean shutdown. [`quorate_runtime::log_throttle`] reports persistent

@@ -8,7 +8,7 @@ use quorate_core::id::MemberId;
 use tokio::time::Instant;
 
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Replica, STATUS_PATIENCE};
+use crate::{Replica, STATUS_TIMEOUT};
 
 /// For each link, the time up to which its exports have been imported.
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ impl Replica {
         if leader == self.inner.member.0 {
             return self.inner.link_lags.now();
         }
-        match self.inner.ask_member(leader, &PeerRequest::LinkLags, STATUS_PATIENCE).await {
+        match self.inner.call_member(leader, &PeerRequest::LinkLags, STATUS_TIMEOUT).await {
             Ok(PeerResponse::LinkLags(lags)) => lags,
             _ => BTreeMap::new(),
         }

@@ -14,9 +14,9 @@ use tokio::time::Instant;
 
 /// The maximum time that the log is retained during one transfer. A peer that stalls for longer needs a new
 /// snapshot.
-const SENDING_MAX: Duration = Duration::from_secs(600);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a peer may take to install a received snapshot and catch up.
-const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The log index from which entries are retained for each peer.
 #[derive(Debug)]
@@ -28,13 +28,13 @@ pub struct LogHolds {
 #[derive(Debug, Default)]
 struct Holds {
     by_peer: BTreeMap<u64, Hold>,
-    last_sending: u64,
+    last_transfer: u64,
 }
 
 #[derive(Debug)]
 struct Hold {
     /// The number of the transfer that created this hold.
-    sending: u64,
+    transfer: u64,
     index: u64,
     /// The total bytes appended to the log when the hold was created.
     appended: u64,
@@ -57,7 +57,7 @@ pub struct Log<'a> {
 /// over the hold.
 #[derive(Debug)]
 #[must_use = "dropping it ends the hold"]
-pub struct Sending {
+pub struct Transfer {
     holds: Arc<LogHolds>,
     peer: u64,
     number: u64,
@@ -72,13 +72,13 @@ impl LogHolds {
 
     /// Creates a hold for sending the snapshot at `index` to `peer`. `appended` is the total bytes appended
     /// to the log so far.
-    pub fn begin(self: &Arc<Self>, peer: u64, index: u64, appended: u64) -> Sending {
+    pub fn begin(self: &Arc<Self>, peer: u64, index: u64, appended: u64) -> Transfer {
         let mut holds = self.lock();
-        holds.last_sending += 1;
-        let number = holds.last_sending;
-        let until = Instant::now() + SENDING_MAX;
-        holds.by_peer.insert(peer, Hold { sending: number, index, appended, has_arrived: false, until });
-        Sending { holds: self.clone(), peer, number }
+        holds.last_transfer += 1;
+        let number = holds.last_transfer;
+        let until = Instant::now() + TRANSFER_TIMEOUT;
+        holds.by_peer.insert(peer, Hold { transfer: number, index, appended, has_arrived: false, until });
+        Transfer { holds: self.clone(), peer, number }
     }
 
     /// Releases finished or expired holds, and returns the index up to which the log may be purged.
@@ -113,21 +113,21 @@ impl LogHolds {
     }
 }
 
-impl Sending {
+impl Transfer {
     /// Records that the peer has received the whole snapshot. The hold remains while it catches up.
     pub fn arrived(self) {
         if let Some(hold) = self.own(&mut self.holds.lock()) {
             hold.has_arrived = true;
-            hold.until = Instant::now() + CATCH_UP_MAX;
+            hold.until = Instant::now() + CATCH_UP_TIMEOUT;
         }
     }
 
     fn own<'a>(&self, holds: &'a mut Holds) -> Option<&'a mut Hold> {
-        holds.by_peer.get_mut(&self.peer).filter(|hold| hold.sending == self.number)
+        holds.by_peer.get_mut(&self.peer).filter(|hold| hold.transfer == self.number)
     }
 }
 
-impl Drop for Sending {
+impl Drop for Transfer {
     fn drop(&mut self) {
         let mut holds = self.holds.lock();
         if self.own(&mut holds).is_some_and(|hold| !hold.has_arrived) {
@@ -161,13 +161,13 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_log_is_kept_from_a_snapshot_on_until_its_receiver_has_caught_up() {
+    async fn log_is_retained_until_the_snapshot_receiver_catches_up() {
         let holds = holds();
         assert_eq!(limit(&holds, 500, [900, 10]), 500, "no transfer is in progress");
-        let sending = holds.begin(3, 600, 600);
+        let transfer = holds.begin(3, 600, 600);
         assert_eq!(limit(&holds, 500, [900, 10]), 500, "the purge ends before the hold");
         assert_eq!(limit(&holds, 800, [900, 10]), 600);
-        sending.arrived();
+        transfer.arrived();
         assert_eq!(limit(&holds, 900, [900, 10]), 600, "the peer is installing the snapshot");
         assert_eq!(limit(&holds, 900, [900, 700]), 700, "the peer is catching up");
         assert_eq!(limit(&holds, 900, [950, 900]), 900);
@@ -175,53 +175,53 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_hold_ends_with_a_sending_that_fails_and_with_time() {
+    async fn hold_is_released_on_transfer_failure_or_timeout() {
         let holds = holds();
         drop(holds.begin(3, 600, 600));
         assert_eq!(limit(&holds, 800, [900, 10]), 800, "the transfer failed");
-        let sending = holds.begin(3, 600, 600);
-        advance(SENDING_MAX).await;
+        let transfer = holds.begin(3, 600, 600);
+        advance(TRANSFER_TIMEOUT).await;
         assert_eq!(limit(&holds, 800, [900, 10]), 800, "the transfer stalled");
-        drop(sending);
+        drop(transfer);
         holds.begin(3, 600, 600).arrived();
-        advance(CATCH_UP_MAX - Duration::from_secs(1)).await;
+        advance(CATCH_UP_TIMEOUT - Duration::from_secs(1)).await;
         assert_eq!(limit(&holds, 800, [900, 10]), 600);
         advance(Duration::from_secs(1)).await;
         assert_eq!(limit(&holds, 800, [900, 10]), 800, "the peer never caught up");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_hold_ends_with_the_growth_of_the_log_and_with_the_membership_of_its_peer() {
+    async fn hold_is_released_on_log_growth_or_peer_removal() {
         let holds = holds();
-        let sending = holds.begin(3, 600, 600);
+        let transfer = holds.begin(3, 600, 600);
         assert_eq!(limit(&holds, 1600, [1600, 10]), 600);
         assert_eq!(limit(&holds, 1601, [1601, 10]), 1601, "the log grew by 1,001 bytes");
         assert_eq!(limit(&holds, 1602, [1602, 10]), 1602, "the hold stays released");
-        drop(sending);
-        let sending = holds.begin(3, 1600, 1600);
+        drop(transfer);
+        let transfer = holds.begin(3, 1600, 1600);
         assert_eq!(
             limit_among(&holds, 1800, [(2, Some(1800)), (3, None)]),
             1600,
             "the matched index is unknown"
         );
         assert_eq!(limit_among(&holds, 1800, [(2, Some(1800))]), 1800, "the peer was removed");
-        drop(sending);
-        let sending = holds.begin(3, 1800, 1800);
+        drop(transfer);
+        let transfer = holds.begin(3, 1800, 1800);
         assert_eq!(limit(&holds, 1900, [1900, 10]), 1800);
         holds.clear();
         assert_eq!(limit(&holds, 1900, [1900, 10]), 1900, "the disk is full");
-        drop(sending);
+        drop(transfer);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_sending_that_a_newer_one_has_taken_over_leaves_its_hold_alone() {
+    async fn superseded_transfer_does_not_affect_the_newer_hold() {
         let holds = holds();
         let (older, late) = (holds.begin(3, 500, 500), holds.begin(3, 550, 550));
         let newer = holds.begin(3, 600, 600);
         drop(older);
         assert_eq!(limit(&holds, 800, [900, 10]), 600, "the newer transfer is in flight");
         late.arrived();
-        advance(CATCH_UP_MAX).await;
+        advance(CATCH_UP_TIMEOUT).await;
         assert_eq!(limit(&holds, 800, [900, 10]), 600, "the newer transfer is still in flight");
         drop(newer);
         assert_eq!(limit(&holds, 800, [900, 10]), 800);

@@ -23,22 +23,22 @@ use quorate_transport::rejection::Rejection;
 /// A learner may be promoted when it lags by no more than this many entries.
 pub(super) const PROMOTE_LAG_MAX: u64 = 1_000;
 /// How long a promotion waits for its learner to catch up.
-const CATCH_UP: Duration = Duration::from_secs(120);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a forwarded change may take.
-const PATIENCE: Duration = Duration::from_secs(150);
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(150);
 /// How long a membership change waits for a quorum.
-const CONFIRMED: Duration = Duration::from_secs(2);
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member that does not respond within this time may be replaced as lost.
-const SILENT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the leader may take to reset a learner's replication progress.
-const BEGINS_ANEW: Duration = Duration::from_millis(500);
+const RESET_LEARNER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a removal waits until the member's id is published. The leader publishes changes twice a second.
-const PUBLISHED_WITHIN: Duration = Duration::from_secs(5);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a removal polls for the published id.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The path of the znode in which the leader publishes the membership.
 pub const PUBLISHED: &str = "/zookeeper/config";
@@ -89,9 +89,9 @@ pub enum MembershipChange {
 
 /// The policy for replacing a member that still responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Healthy {
+pub enum IfHealthy {
     /// Reject the replacement.
-    Stays,
+    Reject,
     /// Replace the member anyway, as the operator has requested.
     MayGo,
 }
@@ -131,7 +131,7 @@ impl Replica {
     /// `BadArguments` for an invalid change; `NewConfigNoQuorum` if it would stop the cluster; `Unavailable`
     /// without a leader; `OutcomeUnknown` if the leader did not respond (check the status before retrying).
     pub async fn change_membership(&self, change: MembershipChange) -> Result<(), Error> {
-        self.change(change, Healthy::Stays).await
+        self.change(change, IfHealthy::Reject).await
     }
 
     /// Replaces a member that may still be healthy.
@@ -139,11 +139,11 @@ impl Replica {
     /// # Errors
     /// As [`Replica::change_membership`].
     pub async fn replace_healthy(&self, lost: u64, member: u64, address: MemberAddress) -> Result<(), Error> {
-        self.change(MembershipChange::Replace { lost, member, address }, Healthy::MayGo).await
+        self.change(MembershipChange::Replace { lost, member, address }, IfHealthy::MayGo).await
     }
 
-    async fn change(&self, change: MembershipChange, healthy: Healthy) -> Result<(), Error> {
-        let confirmed = timeout(CONFIRMED, self.read_barrier()).await;
+    async fn change(&self, change: MembershipChange, healthy: IfHealthy) -> Result<(), Error> {
+        let confirmed = timeout(QUORUM_TIMEOUT, self.read_barrier()).await;
         confirmed.map_err(|_| {
             unavailable("no quorum is reachable, and a membership change needs one; start more members")
         })??;
@@ -151,25 +151,25 @@ impl Replica {
         match leader {
             None => Err(Error::new(ErrorKind::Unavailable, "no leader: is there a quorum?")),
             Some(leader) if leader == self.inner.member => {
-                self.inner.change_membership_here(change, healthy).await
+                self.inner.change_membership_on_leader(change, healthy).await
             }
             Some(MemberId(leader)) => {
                 let request = match (change, healthy) {
-                    (MembershipChange::Replace { lost, member, address }, Healthy::MayGo) => {
+                    (MembershipChange::Replace { lost, member, address }, IfHealthy::MayGo) => {
                         PeerRequest::ReplaceHealthy { lost, member, address }
                     }
                     (change, _) => PeerRequest::Membership(change),
                 };
-                match self.inner.ask_member(leader, &request, PATIENCE).await {
+                match self.inner.call_member(leader, &request, FORWARD_TIMEOUT).await {
                     Ok(PeerResponse::Done) => Ok(()),
                     Ok(PeerResponse::Failed(error)) => Err(error),
                     Ok(other) => {
                         Err(Error::new(ErrorKind::Internal, format!("unexpected response {other:?}")))
                     }
-                    Err(PeerError::Refused(Rejection::Malformed(_))) => Err(bad(format!(
+                    Err(PeerError::Rejected(Rejection::Malformed(_))) => Err(bad_arguments(format!(
                         "member {leader} is the leader and runs an older release that does not support this change; upgrade it first"
                     ))),
-                    Err(PeerError::Refused(reason)) => Err(bad(reason.to_string())),
+                    Err(PeerError::Rejected(reason)) => Err(bad_arguments(reason.to_string())),
                     Err(error) => Err(Error::new(ErrorKind::OutcomeUnknown, error.to_string())),
                 }
             }
@@ -187,10 +187,10 @@ impl Inner {
     }
 
     /// Executes a membership change. This member must be the leader.
-    pub(super) async fn change_membership_here(
+    pub(super) async fn change_membership_on_leader(
         &self,
         change: MembershipChange,
-        healthy: Healthy,
+        healthy: IfHealthy,
     ) -> Result<(), Error> {
         if !matches!(change, MembershipChange::Transfer { .. }) {
             self.steps.settle().await?;
@@ -206,7 +206,9 @@ impl Inner {
             }
             MembershipChange::Promote { member } => {
                 if !known.contains_key(&member) {
-                    return Err(bad(format!("member {member} is not in the cluster; add it first")));
+                    return Err(bad_arguments(format!(
+                        "member {member} is not in the cluster; add it first"
+                    )));
                 }
                 if voters.contains(&member) {
                     return Ok(());
@@ -215,22 +217,26 @@ impl Inner {
             }
             MembershipChange::Remove { member } => {
                 if !known.contains_key(&member) {
-                    return Err(bad(format!("member {member} is not in the cluster")));
+                    return Err(bad_arguments(format!("member {member} is not in the cluster")));
                 }
                 if voters.len() == 1 && voters.contains(&member) {
-                    return Err(bad(format!("member {member} is the only voter and cannot be removed")));
+                    return Err(bad_arguments(format!(
+                        "member {member} is the only voter and cannot be removed"
+                    )));
                 }
                 self.remove(member).await
             }
             MembershipChange::Replace { lost, member, address } => {
                 if !known.contains_key(&lost) && !self.ids_used().contains(&lost) {
-                    return Err(bad(format!("member {lost} is not in the cluster and never was")));
+                    return Err(bad_arguments(format!("member {lost} is not in the cluster and never was")));
                 }
                 if lost == self.member.0 {
-                    return Err(bad(format!("member {lost} is the leader, so its disk is not lost")));
+                    return Err(bad_arguments(format!(
+                        "member {lost} is the leader, so its disk is not lost"
+                    )));
                 }
-                if known.contains_key(&lost) && healthy == Healthy::Stays {
-                    self.check_silent(lost).await?;
+                if known.contains_key(&lost) && healthy == IfHealthy::Reject {
+                    self.check_unreachable(lost).await?;
                 }
                 // A replacement that was interrupted, for example by a leader change, resumes where it
                 // stopped.
@@ -239,11 +245,11 @@ impl Inner {
                     self.check_new(member, &known).await?;
                     self.add_learner(member, address).await?;
                 }
-                self.put_in_place_of(lost, member).await
+                self.swap_members(lost, member).await
             }
             MembershipChange::Transfer { to } => {
                 if !voters.contains(&to) {
-                    return Err(bad(format!("member {to} is not a voter")));
+                    return Err(bad_arguments(format!("member {to} is not a voter")));
                 }
                 // On a transfer to the leader itself, Raft would elect another member.
                 if to == self.member.0 {
@@ -265,9 +271,9 @@ impl Inner {
     }
 
     /// Fails if `member` responds, because it is then not lost.
-    async fn check_silent(&self, member: u64) -> Result<(), Error> {
-        match self.ask_member(member, &PeerRequest::Status, SILENT).await {
-            Ok(_) => Err(bad(format!(
+    async fn check_unreachable(&self, member: u64) -> Result<(), Error> {
+        match self.call_member(member, &PeerRequest::Status, PROBE_TIMEOUT).await {
+            Ok(_) => Err(bad_arguments(format!(
                 "member {member} responds, so its disk is not lost; to replace it anyway, confirm that it is healthy \
                  (quorate cluster replace --healthy)"
             ))),
@@ -276,7 +282,7 @@ impl Inner {
     }
 
     /// Waits for learner `member` to catch up, then promotes it and removes `lost` in one change.
-    async fn put_in_place_of(&self, lost: u64, member: u64) -> Result<(), Error> {
+    async fn swap_members(&self, lost: u64, member: u64) -> Result<(), Error> {
         self.wait_caught_up(member).await?;
         let remove = self.membership().membership().get_node(&lost).map(|_| lost);
         if remove.is_some() {
@@ -287,15 +293,15 @@ impl Inner {
 
     async fn check_new(&self, member: u64, known: &BTreeMap<u64, MemberAddress>) -> Result<(), Error> {
         if member == 0 {
-            return Err(bad("member id 0 is reserved".into()));
+            return Err(bad_arguments("member id 0 is reserved".into()));
         }
         if known.contains_key(&member) {
-            return Err(bad(format!("member {member} is in the cluster already")));
+            return Err(bad_arguments(format!("member {member} is in the cluster already")));
         }
         // Catch up first, so that the list of used ids is current.
         self.read_barrier().await?;
         if self.ids_used().contains(&member) {
-            return Err(bad(format!(
+            return Err(bad_arguments(format!(
                 "member id {member} was used before; ids are never reused, choose a new one"
             )));
         }
@@ -334,10 +340,10 @@ impl Inner {
     async fn wait_published(&self, member: u64) -> Result<(), Error> {
         let published = async {
             while !self.ids_used().contains(&member) {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PUBLISHED_WITHIN, published).await.map_err(|_| {
+        timeout(PUBLISH_TIMEOUT, published).await.map_err(|_| {
             unavailable(format!("member {member} is not published in {PUBLISHED} yet; try again"))
         })
     }
@@ -345,7 +351,7 @@ impl Inner {
     /// Resets the leader's replication progress for a learner that restarts with an empty disk. Otherwise the
     /// leader would keep sending entries that the learner cannot append. Does nothing for a voter, which may
     /// not restart empty.
-    pub(super) async fn begins_anew(&self, member: u64) -> Result<(), Error> {
+    pub(super) async fn reset_learner(&self, member: u64) -> Result<(), Error> {
         let stored = self.membership();
         let is_learner = stored.membership().get_node(&member).is_some()
             && stored.membership().voter_ids().all(|voter| voter != member);
@@ -353,16 +359,17 @@ impl Inner {
         match leader {
             _ if !is_learner => Ok(()),
             None => Err(Error::new(ErrorKind::Unavailable, "no leader: is there a quorum?")),
-            Some(leader) if leader == self.member => self.begins_anew_here(member).await,
+            Some(leader) if leader == self.member => self.reset_learner_on_leader(member).await,
             Some(MemberId(leader)) => {
-                let asked = self.ask_member(leader, &PeerRequest::BeginsAnew(member), BEGINS_ANEW).await;
-                asked.map(drop).map_err(unavailable)
+                let pending =
+                    self.call_member(leader, &PeerRequest::ResetLearner(member), RESET_LEARNER_TIMEOUT).await;
+                pending.map(drop).map_err(unavailable)
             }
         }
     }
 
-    /// The leader's part of [`Inner::begins_anew`].
-    pub(super) async fn begins_anew_here(&self, learner: u64) -> Result<(), Error> {
+    /// The leader's part of [`Inner::reset_learner`].
+    pub(super) async fn reset_learner_on_leader(&self, learner: u64) -> Result<(), Error> {
         if self.matched().get(&learner).is_some_and(Option::is_some) {
             tracing::info!(
                 learner,
@@ -400,10 +407,13 @@ impl Inner {
                 }
             }
         };
-        timeout(CATCH_UP, caught_up).await.unwrap_or_else(|_| {
+        timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or_else(|_| {
             Err(Error::new(
                 ErrorKind::Unavailable,
-                format!("learner {member} did not catch up within {} s: is it running?", CATCH_UP.as_secs()),
+                format!(
+                    "learner {member} did not catch up within {} s: is it running?",
+                    CATCH_UP_TIMEOUT.as_secs()
+                ),
             ))
         })
     }
@@ -419,7 +429,7 @@ fn members_of(stored: &StoredMembership) -> Vec<Member> {
     members.collect()
 }
 
-fn bad(reason: String) -> Error {
+fn bad_arguments(reason: String) -> Error {
     Error::new(ErrorKind::BadArguments, reason)
 }
 

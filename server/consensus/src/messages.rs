@@ -61,7 +61,7 @@ pub enum PeerRequest {
     /// Asks the leader to change the membership.
     Membership(crate::membership::MembershipChange),
     /// Orders the recipient to stop if its digest at the mark differs from the majority's.
-    Differs {
+    StopIfDiverged {
         /// The ticket of the call that set the mark.
         mark: u64,
         /// The majority's digest at the mark.
@@ -75,7 +75,7 @@ pub enum PeerRequest {
         is_founder: bool,
     },
     /// Notifies the leader that this learner has restarted with an empty disk.
-    BeginsAnew(u64),
+    ResetLearner(u64),
     /// A handshake: a protobuf [`Greeting`](crate::handshake::Greeting).
     Greet(Bytes),
     /// Asks the leader to replace a member even if it is healthy.
@@ -122,9 +122,9 @@ pub enum PeerResponse {
     /// The membership change failed, or its outcome is unknown.
     Failed(Error),
     /// The leader's acknowledgement of session heartbeats.
-    Touched(Touched),
+    Touch(TouchResponse),
     /// The responder's handshake message.
-    Greeted(Bytes),
+    Handshake(Bytes),
     /// Whether the responder has no vote higher than the leader's.
     Confirmed(bool),
     /// The lag of each link, in milliseconds.
@@ -141,7 +141,7 @@ pub enum PeerResponse {
 
 /// The leader's acknowledgement of session heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Touched {
+pub struct TouchResponse {
     /// The index to apply before acknowledging the heartbeats to clients.
     pub index: u64,
     /// The sessions that are being expired regardless of these heartbeats, in order.
@@ -202,5 +202,5 @@ pub fn encode<M: Serialize>(envelope: &Envelope, message: &M) -> Bytes {
 pub fn decode<'a, M: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(Envelope, M), PeerError> {
     postcard::take_from_bytes::<Envelope>(bytes)
         .and_then(|(envelope, rest)| Ok((envelope, postcard::from_bytes(rest)?)))
-        .map_err(|error| PeerError::Refused(Rejection::Malformed(error.to_string())))
+        .map_err(|error| PeerError::Rejected(Rejection::Malformed(error.to_string())))
 }

@@ -108,11 +108,15 @@ impl PeerNetwork {
         Ok(self.acquaintances.address_of(self.envelope.to, &self.stored_address))
     }
 
-    async fn ask(&self, request: &PeerRequest, patience: Duration) -> Result<PeerResponse, PeerError> {
+    async fn send_request(
+        &self,
+        request: &PeerRequest,
+        timeout: Duration,
+    ) -> Result<PeerResponse, PeerError> {
         let address = self.address().await?;
         let request = encode(&self.envelope, request);
-        let answer = self.transport.call(&address, request, patience).await?;
-        Ok(decode(&answer)?.1)
+        let response = self.transport.call(&address, request, timeout).await?;
+        Ok(decode(&response)?.1)
     }
 }
 
@@ -186,7 +190,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 .await
                 .map_err(unreachable)?;
             let (transport, peer) = (&self.transport, Arc::<str>::from(address));
-            let answers = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
+            let responses = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
                 let (sent, peer) = (sent.clone(), peer.clone());
                 async move {
                     let (mut inbound, answered) = state?;
@@ -211,8 +215,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             // stream triggers an early election.
             let mut suspension = self.suspension.subscribe();
             let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
-            let answers: BoxStream<'s, _> = Box::pin(answers.take_until(suspended));
-            Ok(answers)
+            let responses: BoxStream<'s, _> = Box::pin(responses.take_until(suspended));
+            Ok(responses)
         })
     }
 
@@ -221,7 +225,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.ask(&PeerRequest::Vote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
+        match self.send_request(&PeerRequest::Vote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
             PeerResponse::Vote(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
@@ -232,7 +236,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.ask(&PeerRequest::PreVote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
+        match self.send_request(&PeerRequest::PreVote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
             PeerResponse::Vote(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
@@ -249,7 +253,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         let send = async {
             let address = self.address().await?;
             let opened = self.snapshots.open_for_peer(self.envelope.to).await;
-            let (meta, chunks, sending) = opened.map_err(PeerError::rejected)?;
+            let (meta, chunks, transfer) = opened.map_err(PeerError::rejected)?;
             let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
             // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
             let chunks = chunks.scan((), |(), chunk| std::future::ready(chunk.ok()));
@@ -264,14 +268,14 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 let acknowledged = self.transport.progress(&address, StreamKind::Snapshot).acknowledged;
                 Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
             };
-            let answer: Bytes = match next_response(&mut inbound, SNAPSHOT_STALL, position).await {
-                Some(answer) => answer?,
+            let response: Bytes = match next_response(&mut inbound, SNAPSHOT_STALL, position).await {
+                Some(response) => response?,
                 None => {
                     return Err(PeerError::Unreachable("snapshot stream ended without a response".into()));
                 }
             };
-            let (_, vote) = decode::<Vote>(&answer)?;
-            sending.arrived();
+            let (_, vote) = decode::<Vote>(&response)?;
+            transfer.arrived();
             Ok(SnapshotResponse::new(vote))
         };
         tokio::select! {
@@ -288,7 +292,11 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.ask(&PeerRequest::TransferLeader(request), option.soft_ttl()).await.map_err(unreachable)? {
+        match self
+            .send_request(&PeerRequest::TransferLeader(request), option.soft_ttl())
+            .await
+            .map_err(unreachable)?
+        {
             PeerResponse::TransferLeader(Ok(())) => Ok(Ok(())),
             PeerResponse::TransferLeader(Err(reason)) => Err(unreachable(PeerError::rejected(reason))),
             other => Err(unexpected(&other)),
@@ -353,6 +361,6 @@ fn unreachable(error: PeerError) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-fn unexpected(answer: &PeerResponse) -> RPCError<TypeConfig> {
-    RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected response {answer:?}"))))
+fn unexpected(response: &PeerResponse) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&AnyError::error(format!("unexpected response {response:?}"))))
 }

@@ -8,7 +8,7 @@ use quorate_core::rules::Rules;
 use quorate_transport::peer::PeerError;
 
 use crate::bootstrap::FoundingError;
-use crate::handshake::Answer;
+use crate::handshake::HandshakeResponse;
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use crate::{Inner, Replica, handshake};
 
@@ -24,10 +24,12 @@ pub struct MemberRules {
 }
 
 impl MemberRules {
-    fn new(member: MemberId, answer: Option<Answer>) -> MemberRules {
-        let (release, newest) = match answer {
-            Some(Answer::Greeting(greeting)) => (greeting.release, Some(Rules(greeting.rules_newest))),
-            Some(Answer::Old) => ("0.1.0".into(), Some(Rules::FIRST)),
+    fn new(member: MemberId, response: Option<HandshakeResponse>) -> MemberRules {
+        let (release, newest) = match response {
+            Some(HandshakeResponse::Greeting(greeting)) => {
+                (greeting.release, Some(Rules(greeting.rules_newest)))
+            }
+            Some(HandshakeResponse::Old) => ("0.1.0".into(), Some(Rules::FIRST)),
             None => (String::new(), None),
         };
         MemberRules { member, release, newest }
@@ -45,18 +47,19 @@ impl Replica {
 
     /// Returns the newest cluster version that each member supports, in id order.
     pub async fn rules_of_members(&self) -> Vec<MemberRules> {
-        let greetings = self.inner.greetings().await.into_iter();
-        greetings.map(|(member, answer)| MemberRules::new(MemberId(member), answer)).collect()
+        let handshake_responses = self.inner.handshake_responses().await.into_iter();
+        handshake_responses.map(|(member, response)| MemberRules::new(MemberId(member), response)).collect()
     }
 
     /// Returns whether `member` responds at a peer address. It need not have been added to the cluster yet.
     pub async fn is_at(&self, member: u64, address: &str) -> bool {
         let envelope = self.inner.envelope(member);
-        let greeting = handshake::of(self.inner.member.0);
-        let answer = handshake::ask(self.inner.transport.as_ref(), address, &envelope, &greeting).await;
-        answer.is_ok_and(|answer| match answer {
-            handshake::Answer::Greeting(theirs) => theirs.member == member,
-            handshake::Answer::Old => true,
+        let greeting = handshake::base_message(self.inner.member.0);
+        let response =
+            handshake::exchange(self.inner.transport.as_ref(), address, &envelope, &greeting).await;
+        response.is_ok_and(|response| match response {
+            handshake::HandshakeResponse::Greeting(theirs) => theirs.member == member,
+            handshake::HandshakeResponse::Old => true,
         })
     }
 
@@ -68,18 +71,18 @@ impl Replica {
 
 impl Inner {
     /// Sends a request to a member by id and returns the response.
-    pub(crate) async fn ask_member(
+    pub(crate) async fn call_member(
         &self,
         member: u64,
         request: &PeerRequest,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<PeerResponse, PeerError> {
         let Some(address) = self.peer_address(member) else {
             return Err(PeerError::Unreachable(format!("member {member} has no known address")));
         };
         let request = encode(&self.envelope(member), request);
-        let answer = self.transport.call(&address, request, patience).await?;
-        Ok(decode(&answer)?.1)
+        let response = self.transport.call(&address, request, timeout).await?;
+        Ok(decode(&response)?.1)
     }
 
     pub(crate) fn envelope(&self, to: u64) -> Envelope {

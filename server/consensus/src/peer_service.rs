@@ -14,9 +14,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::Inner;
 use crate::bootstrap::Hello;
-use crate::membership::{Healthy, MembershipChange};
+use crate::membership::{IfHealthy, MembershipChange};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
-use crate::proposer::{Group, Room, no_disk_room};
+use crate::proposer::{Group, Room, disk_full_rejection};
 use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
@@ -42,8 +42,8 @@ impl PeerHandler for PeerService {
                 PeerRequest::Hello { .. } if envelope.cluster == service.inner.name_id => {}
                 _ => service.check(&envelope)?,
             }
-            let answer = service.answer(envelope.from, request).await?;
-            Ok(encode(&service.reply_to(&envelope), &answer))
+            let response = service.handle(envelope.from, request).await?;
+            Ok(encode(&service.reply_to(&envelope), &response))
         }
         .boxed()
     }
@@ -87,10 +87,10 @@ impl PeerService {
 
     /// Confirms the membership with a quorum and resets the joining member's replication progress. Returns
     /// whether both succeeded.
-    async fn may_begin(&self, joiner: u64) -> bool {
+    async fn prepare_join(&self, joiner: u64) -> bool {
         let begun = async {
             self.inner.read_barrier().await?;
-            self.inner.begins_anew(joiner).await
+            self.inner.reset_learner(joiner).await
         };
         begun
             .await
@@ -100,89 +100,91 @@ impl PeerService {
             .is_ok()
     }
 
-    async fn answer(&self, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
+    async fn handle(&self, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         let inner = &self.inner;
         inner.suspension.record_request(from);
-        if is_of_raft(&request) {
-            inner.may_hear(from).await?;
+        if is_raft_request(&request) {
+            inner.check_sender(from).await?;
         }
         match request {
             PeerRequest::Append(request) => {
-                inner.succession.heard();
-                let answer = inner.raft.append_entries(request).await.map_err(refused)?;
-                if answer.is_success() {
-                    inner.pacemaker.accepted();
+                inner.fast_failover.renew_lease();
+                let response = inner.raft.append_entries(request).await.map_err(rejected)?;
+                if response.is_success() {
+                    inner.raft_ticker.accepted();
                 }
-                Ok(PeerResponse::Append(answer))
+                Ok(PeerResponse::Append(response))
             }
             PeerRequest::Vote(request) => {
-                inner.raft.vote(request).await.map(PeerResponse::Vote).map_err(refused)
+                inner.raft.vote(request).await.map(PeerResponse::Vote).map_err(rejected)
             }
             PeerRequest::PreVote(_) if inner.append_arriving.is_valid() => {
-                Err(refused("entries from the leader are arriving"))
+                Err(rejected("entries from the leader are arriving"))
             }
             PeerRequest::PreVote(request) => {
-                inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(refused)
+                inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(rejected)
             }
             PeerRequest::TransferLeader(request) => {
                 if let Some(reason) = inner.suspension.reason() {
                     return Ok(PeerResponse::TransferLeader(Err(reason.to_string())));
                 }
-                let taken = inner.raft.handle_transfer_leader(request).await.map_err(refused)?;
+                let taken = inner.raft.handle_transfer_leader(request).await.map_err(rejected)?;
                 Ok(PeerResponse::TransferLeader(taken.map_err(|error| error.to_string())))
             }
             PeerRequest::Confirm(vote) => {
-                inner.confirms(vote).await.map(PeerResponse::Confirmed).map_err(refused)
+                inner.confirms(vote).await.map(PeerResponse::Confirmed).map_err(rejected)
             }
             PeerRequest::ReadIndex => {
                 if inner.membership().membership().get_node(&from).is_none() {
                     return Ok(PeerResponse::NotMember);
                 }
                 self.check_leading()?;
-                inner.barrier.index().await.map(PeerResponse::ReadIndex).map_err(refused)
+                inner.barrier.index().await.map(PeerResponse::ReadIndex).map_err(rejected)
             }
             PeerRequest::Touch(sessions) => {
                 self.check_leading()?;
-                inner.touch_here(&sessions).await.map(PeerResponse::Touched).map_err(refused)
+                inner.touch_on_leader(&sessions).await.map(PeerResponse::Touch).map_err(rejected)
             }
             PeerRequest::LinkLags => {
                 self.check_leading()?;
                 Ok(PeerResponse::LinkLags(inner.link_lags.now()))
             }
-            PeerRequest::Sessions(sessions) => Ok(PeerResponse::Sessions(inner.session_facts(&sessions))),
+            PeerRequest::Sessions(sessions) => Ok(PeerResponse::Sessions(inner.session_details(&sessions))),
             PeerRequest::Report(request) => inner.health_report(from, request).await,
             PeerRequest::Echo(bytes) => Ok(PeerResponse::Echo(bytes)),
             PeerRequest::Status => Ok(PeerResponse::Status(Box::new(inner.own_status()))),
             PeerRequest::Digest { mark, recompute } => {
-                let (digest, again) = inner.digest_at(mark, recompute).await.map_err(refused)?;
+                let (digest, again) = inner.digest_at(mark, recompute).await.map_err(rejected)?;
                 Ok(PeerResponse::Digest(digest, again))
             }
-            PeerRequest::Differs { mark, majority } => {
-                inner.stop_if_different(mark, majority);
+            PeerRequest::StopIfDiverged { mark, majority } => {
+                inner.stop_if_diverged(mark, majority);
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Hello { is_founder, .. } => {
                 inner.check_release(from)?;
                 // A former learner may have become a voter, so a joining member must get the current,
                 // committed membership. Without a quorum its request times out, and it retries.
-                if !is_founder && !self.may_begin(from).await {
-                    return Ok(PeerResponse::Hello(Hello::Unsure));
+                if !is_founder && !self.prepare_join(from).await {
+                    return Ok(PeerResponse::Hello(Hello::NoQuorum));
                 }
                 Ok(PeerResponse::Hello(inner.hello()))
             }
-            PeerRequest::BeginsAnew(learner) => {
+            PeerRequest::ResetLearner(learner) => {
                 self.check_leading()?;
-                inner.begins_anew_here(learner).await.map_err(refused)?;
+                inner.reset_learner_on_leader(learner).await.map_err(rejected)?;
                 Ok(PeerResponse::Done)
             }
-            PeerRequest::Greet(greeting) => inner.greeted(from, &greeting).map(PeerResponse::Greeted),
+            PeerRequest::Greet(greeting) => {
+                inner.handle_handshake(from, &greeting).map(PeerResponse::Handshake)
+            }
             PeerRequest::ReplaceHealthy { lost, member, address } => {
                 let change = MembershipChange::Replace { lost, member, address };
-                let changed = inner.change_membership_here(change, Healthy::MayGo).await;
+                let changed = inner.change_membership_on_leader(change, IfHealthy::MayGo).await;
                 Ok(changed.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done))
             }
             PeerRequest::Membership(change) => {
-                let changed = inner.change_membership_here(change, Healthy::Stays).await;
+                let changed = inner.change_membership_on_leader(change, IfHealthy::Reject).await;
                 Ok(changed.map_or_else(PeerResponse::Failed, |()| PeerResponse::Done))
             }
         }
@@ -199,7 +201,7 @@ impl PeerService {
     fn append(&self, mut input: Inbound) -> Inbound {
         let service = self.clone();
         let (requests, receiver) = mpsc::channel::<AppendEntriesRequest<TypeConfig>>(APPEND_DEPTH);
-        let (answers, outbound) = mpsc::channel(APPEND_DEPTH);
+        let (responses, outbound) = mpsc::channel(APPEND_DEPTH);
         let reader = async move {
             let mut end = StreamEnd { inner: service.inner.clone(), from: None };
             let feed = async {
@@ -207,11 +209,11 @@ impl PeerService {
                     let (envelope, request) = decode::<AppendEntriesRequest<TypeConfig>>(&bytes)?;
                     service.check(&envelope)?;
                     if end.from.is_none() {
-                        service.inner.may_hear(envelope.from).await?;
+                        service.inner.check_sender(envelope.from).await?;
                     }
                     end.from = Some(envelope.from);
                     service.inner.append_arriving.revoke();
-                    service.inner.succession.heard();
+                    service.inner.fast_failover.renew_lease();
                     if requests.send(request).await.is_err() {
                         break;
                     }
@@ -221,36 +223,36 @@ impl PeerService {
             };
             let raft = service.inner.raft.clone();
             let envelope = Envelope { cluster: service.inner.cluster, from: service.inner.member.0, to: 0 };
-            let answer = async {
+            let respond = async {
                 let results = raft.stream_append(ReceiverStream::new(receiver));
                 futures_util::pin_mut!(results);
-                let mut told = None;
+                let mut last_reported = None;
                 while let Some(result) = results.next().await {
                     // Skip the response if the matched log id is unchanged: the request only advanced the
                     // commit index, and the leader expects no response (see `network`).
                     if let Ok(Ok(matching)) = &result
-                        && told.replace(*matching) == Some(*matching)
+                        && last_reported.replace(*matching) == Some(*matching)
                     {
                         continue;
                     }
                     let message = match result {
                         Ok(result) => Ok(encode::<StreamAppendResult<TypeConfig>>(&envelope, &result)),
-                        Err(fatal) => Err(refused(fatal)),
+                        Err(fatal) => Err(rejected(fatal)),
                     };
-                    if answers.send(message).await.is_err() {
+                    if responses.send(message).await.is_err() {
                         break;
                     }
                 }
             };
             // If the leader closes its side, respond to the remaining requests. Any other end closes both
             // sides, and the leader opens a new stream.
-            futures_util::pin_mut!(feed, answer);
+            futures_util::pin_mut!(feed, respond);
             tokio::select! {
                 fed = &mut feed => match fed {
-                    Ok(()) => answer.await,
-                    Err(error) => { let _ = answers.send(Err(error)).await; }
+                    Ok(()) => respond.await,
+                    Err(error) => { let _ = responses.send(Err(error)).await; }
                 },
-                () = &mut answer => {}
+                () = &mut respond => {}
             }
         };
         guarded(outbound, TaskGuard::spawn("append stream", reader))
@@ -258,7 +260,7 @@ impl PeerService {
 
     fn propose(&self, mut input: Inbound) -> Inbound {
         let service = self.clone();
-        let (answers, outbound) = mpsc::channel(1);
+        let (responses, outbound) = mpsc::channel(1);
         let reader = async move {
             let mut lost = service.inner.lost.subscribe();
             let mut leadership = service.inner.leadership.clone();
@@ -267,11 +269,13 @@ impl PeerService {
                 if leadership.borrow_and_update().leader != Some(service.inner.member) {
                     let error =
                         PeerError::rejected(format!("member {} is not the leader", service.inner.member));
-                    let _ = answers.send(Err(error)).await;
+                    let _ = responses.send(Err(error)).await;
                     return;
                 }
                 if *room_left.borrow_and_update() == Room::NoDisk {
-                    let _ = answers.send(Err(PeerError::Refused(no_disk_room(service.inner.member)))).await;
+                    let _ = responses
+                        .send(Err(PeerError::Rejected(disk_full_rejection(service.inner.member))))
+                        .await;
                     return;
                 }
                 tokio::select! {
@@ -287,7 +291,7 @@ impl PeerService {
                             Ok(commands.into_iter().map(|command| bytes.slice_ref(command)).collect::<Group>())
                         }) {
                             Ok(group) => group,
-                            Err(error) => { let _ = answers.send(Err(error)).await; return }
+                            Err(error) => { let _ = responses.send(Err(error)).await; return }
                         };
                         // The queue may stay full after this member loses leadership. The group is then
                         // dropped with the stream, and the sender proposes it again.
@@ -306,31 +310,31 @@ impl PeerService {
 
     fn snapshot(&self, mut input: Inbound) -> Inbound {
         let service = self.clone();
-        let (answers, outbound) = mpsc::channel(1);
+        let (responses, outbound) = mpsc::channel(1);
         let reader = async move {
             let installed = async {
-                let first = input.next().await.ok_or_else(|| refused("empty snapshot stream"))??;
+                let first = input.next().await.ok_or_else(|| rejected("empty snapshot stream"))??;
                 let (envelope, offer) = decode::<SnapshotOffer>(&first)?;
                 service.check(&envelope)?;
-                service.inner.may_hear(envelope.from).await?;
+                service.inner.check_sender(envelope.from).await?;
                 let snapshot =
-                    service.inner.snapshots.receive(offer.meta, &mut input).await.map_err(refused)?;
+                    service.inner.snapshots.receive(offer.meta, &mut input).await.map_err(rejected)?;
                 let response =
-                    service.inner.raft.install_full_snapshot(offer.vote, snapshot).await.map_err(refused)?;
+                    service.inner.raft.install_full_snapshot(offer.vote, snapshot).await.map_err(rejected)?;
                 Ok::<Bytes, PeerError>(encode::<Vote>(&service.reply_to(&envelope), &response.vote))
             };
-            let answer = installed.await;
-            if let Err(error) = &answer {
+            let result = installed.await;
+            if let Err(error) = &result {
                 tracing::warn!(%error, "failed to install a snapshot from the leader");
             }
-            let _ = answers.send(answer).await;
+            let _ = responses.send(result).await;
         };
         guarded(outbound, TaskGuard::spawn("snapshot stream", reader))
     }
 }
 
 /// Returns whether a request is part of the Raft protocol, and so requires a completed handshake.
-fn is_of_raft(request: &PeerRequest) -> bool {
+fn is_raft_request(request: &PeerRequest) -> bool {
     use PeerRequest::{Append, Confirm, PreVote, TransferLeader, Vote};
     matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
 }
@@ -345,7 +349,7 @@ impl Drop for StreamEnd {
     fn drop(&mut self) {
         self.inner.append_arriving.revoke();
         if let Some(from) = self.from {
-            self.inner.succession.stream_ended(from);
+            self.inner.fast_failover.stream_ended(from);
         }
     }
 }
@@ -359,7 +363,7 @@ fn guarded(receiver: mpsc::Receiver<Result<Bytes, PeerError>>, guard: TaskGuard)
     }))
 }
 
-fn refused(error: impl std::fmt::Display) -> PeerError {
+fn rejected(error: impl std::fmt::Display) -> PeerError {
     PeerError::rejected(error.to_string())
 }
 

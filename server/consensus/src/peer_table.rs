@@ -36,7 +36,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::Inner;
 use crate::bootstrap::FoundingError;
-use crate::handshake::{self, Answer, Greeting};
+use crate::handshake::{self, Greeting, HandshakeResponse};
 use crate::messages::Envelope;
 use crate::reconfiguration::Change;
 use quorate_storage::boot_counter_file::Starts;
@@ -45,17 +45,17 @@ use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
 /// The initial delay before a failed handshake is retried. It doubles up to [`REFRESH`].
-const AGAIN: Duration = Duration::from_millis(100);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 /// The delay before a handshake with a peer whose state has changed.
-const SOON: Duration = Duration::from_millis(10);
+const CHANGE_DELAY: Duration = Duration::from_millis(10);
 /// How often a successful handshake is repeated, because addresses and releases change.
 const REFRESH: Duration = Duration::from_secs(10);
 /// How long a Raft message waits for the handshake with its peer.
-const WORD_WAITS: Duration = Duration::from_millis(50);
+const HANDSHAKE_WAIT: Duration = Duration::from_millis(50);
 /// The interval at which the boot record is proposed until it has been applied locally.
-const COUNT_AGAIN: Duration = Duration::from_secs(1);
+const BOOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause before rechecking whether the cluster version supports boot records.
-const COUNT_SOON: Duration = Duration::from_millis(20);
+const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
 
 /// This member's identity and boot state at startup.
 #[derive(Debug)]
@@ -79,7 +79,7 @@ pub struct Introduction {
 impl Introduction {
     /// Returns whether the cluster has recorded a boot that is missing from this disk, which indicates a
     /// rollback.
-    fn has_forgotten(&self, known: Start) -> bool {
+    fn is_rolled_back(&self, known: Start) -> bool {
         let found = self.found();
         known.mark != self.mark && known != found && known.number >= found.number
     }
@@ -120,33 +120,33 @@ pub struct PresentAddress {
 #[derive(Debug)]
 pub struct Acquaintances {
     own: Introduction,
-    others: Mutex<BTreeMap<u64, Other>>,
+    others: Mutex<BTreeMap<u64, Peer>>,
     /// A counter that increases when `others` changes, to wake waiting tasks.
-    news: watch::Sender<u64>,
+    changes: watch::Sender<u64>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Other {
+struct Peer {
     /// Whether the peer has sent a handshake, which implies release 0.2.0 or later.
-    has_greeted: bool,
+    has_handshake: bool,
     /// Whether the peer has accepted this member's handshake.
-    has_answered: bool,
+    has_accepted: bool,
     /// The address at which the peer last responded.
     reached_at: Option<String>,
     /// The address at which the peer has reached this member.
     reaches_us_at: String,
     /// The addresses that the peer announces.
-    says: Option<MemberAddress>,
+    announced: Option<MemberAddress>,
     /// The peer's ZooKeeper client address; empty if it has none or it is unknown.
     zookeeper: String,
     /// The last warning logged about the peer, to suppress repeats.
-    complaint: String,
+    last_warning: String,
 }
 
 impl Acquaintances {
     /// Creates an empty table.
     pub fn new(own: Introduction) -> Acquaintances {
-        Acquaintances { own, others: Mutex::default(), news: watch::Sender::new(0) }
+        Acquaintances { own, others: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
     /// Returns the address at which `member` last responded, or else `stored`, its address in the membership.
@@ -162,14 +162,14 @@ impl Acquaintances {
     /// # Errors
     /// `Unreachable` if the handshake does not complete in time.
     pub async fn check(&self, member: u64) -> Result<(), PeerError> {
-        if self.has_answered(member) {
+        if self.has_accepted(member) {
             return Ok(());
         }
-        let mut news = self.news.subscribe();
+        let mut changes = self.changes.subscribe();
         // Wake the handshake task, so that it retries this peer now.
-        self.news.send_modify(|news| *news += 1);
-        let answered = news.wait_for(|_| self.has_answered(member));
-        match timeout(WORD_WAITS, answered).await {
+        self.changes.send_modify(|changes| *changes += 1);
+        let answered = changes.wait_for(|_| self.has_accepted(member));
+        match timeout(HANDSHAKE_WAIT, answered).await {
             Ok(Ok(_)) => Ok(()),
             _ => Err(PeerError::Unreachable(format!(
                 "the handshake with member {member} has not completed yet"
@@ -178,40 +178,40 @@ impl Acquaintances {
     }
 
     /// Returns whether `member` has sent a handshake, which implies release 0.2.0 or later.
-    pub fn has_greeted(&self, member: u64) -> bool {
+    pub fn has_handshake(&self, member: u64) -> bool {
         self.others
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .get(&member)
-            .is_some_and(|other| other.has_greeted)
+            .is_some_and(|other| other.has_handshake)
     }
 
     /// Treats `member` as running release 0.1.0 until its next handshake.
-    pub fn forget_greeting(&self, member: u64) {
-        self.note(member, |other| other.has_greeted = false);
+    pub fn forget_handshake(&self, member: u64) {
+        self.update(member, |other| other.has_handshake = false);
     }
 
     /// Returns whether this member may exchange Raft messages with `member`.
-    fn has_answered(&self, member: u64) -> bool {
-        self.own.is_verified || self.of(member).has_answered && self.peers_missing() == 0
+    fn has_accepted(&self, member: u64) -> bool {
+        self.own.is_verified || self.of(member).has_accepted && self.peers_missing() == 0
     }
 
     /// Returns how many more peers must accept this disk; see [`Introduction::peers_required`].
     fn peers_missing(&self) -> usize {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
-        self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_answered).count())
+        self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_accepted).count())
     }
 
-    fn of(&self, member: u64) -> Other {
+    fn of(&self, member: u64) -> Peer {
         self.others.lock().unwrap_or_else(PoisonError::into_inner).get(&member).cloned().unwrap_or_default()
     }
 
-    fn note(&self, member: u64, change: impl FnOnce(&mut Other)) {
+    fn update(&self, member: u64, change: impl FnOnce(&mut Peer)) {
         change(self.others.lock().unwrap_or_else(PoisonError::into_inner).entry(member).or_default());
-        self.news.send_modify(|news| *news += 1);
+        self.changes.send_modify(|changes| *changes += 1);
     }
 
-    fn note_zookeeper(&self, member: u64, address: &str) {
+    fn set_zookeeper_address(&self, member: u64, address: &str) {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let other = others.entry(member).or_default();
         if other.zookeeper != address {
@@ -224,65 +224,65 @@ impl Acquaintances {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let own = (self.own.member, self.own.address.zookeeper.clone());
         let known = others.iter().map(|(member, other)| (*member, other.zookeeper.clone()));
-        known.chain([own]).filter(|(_, door)| !door.is_empty()).collect()
+        known.chain([own]).filter(|(_, address)| !address.is_empty()).collect()
     }
 
     /// Logs a warning about a peer, unless it repeats the previous one.
-    fn complain(&self, member: u64, complaint: String) {
+    fn warn_once(&self, member: u64, last_warning: String) {
         let mut others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let other = others.entry(member).or_default();
-        if other.complaint != complaint {
-            tracing::warn!("{complaint}");
-            other.complaint = complaint;
+        if other.last_warning != last_warning {
+            tracing::warn!("{last_warning}");
+            other.last_warning = last_warning;
         }
     }
 }
 
 /// The outcome of a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Met {
+enum HandshakeOutcome {
     /// The peer responded and accepted this member.
-    Yes,
+    Accepted,
     /// The expected peer did not respond.
     No,
 }
 
 impl Inner {
     /// Handles a peer's handshake and returns the encoded response.
-    pub(super) fn greeted(&self, from: u64, bytes: &[u8]) -> Result<Bytes, PeerError> {
+    pub(super) fn handle_handshake(&self, from: u64, bytes: &[u8]) -> Result<Bytes, PeerError> {
         let theirs = handshake::read(bytes)?;
-        if !self.acquaintances.has_greeted(from) {
-            self.acquaintances.note(from, |other| other.has_greeted = true);
+        if !self.acquaintances.has_handshake(from) {
+            self.acquaintances.update(from, |other| other.has_handshake = true);
         }
-        let mut answer = self.greeting();
+        let mut response = self.handshake_message();
         if handshake::id_of(&theirs.cluster) == Some(self.cluster) {
-            self.acquaintances.note_zookeeper(from, &theirs.zookeeper);
+            self.acquaintances.set_zookeeper_address(from, &theirs.zookeeper);
             let known = self.acquaintances.of(from);
-            answer.your_start = handshake::told(self.start_of(from));
-            answer.reached_you_at = known.reached_at.unwrap_or_default();
-            let says = theirs.address.map(handshake::address_from_wire);
-            if !known.has_answered || known.says != says {
+            response.your_start = handshake::boot_to_wire(self.latest_boot(from));
+            response.reached_you_at = known.reached_at.unwrap_or_default();
+            let announced = theirs.address.map(handshake::address_from_wire);
+            if !known.has_accepted || known.announced != announced {
                 // This triggers an immediate handshake in return, which also tries the announced address.
-                self.acquaintances.note(from, |other| other.says = says);
+                self.acquaintances.update(from, |other| other.announced = announced);
             }
         }
-        Ok(answer.encode_to_vec().into())
+        Ok(response.encode_to_vec().into())
     }
 
     /// Rejects a bootstrapping or joining member whose release does not support the cluster version, before
     /// it receives entries that it cannot decode.
     pub(super) fn check_release(&self, member: u64) -> Result<(), PeerError> {
         let rules = self.local.with_state(|state| state.rules());
-        if rules == Rules::FIRST || self.acquaintances.has_greeted(member) {
+        if rules == Rules::FIRST || self.acquaintances.has_handshake(member) {
             return Ok(());
         }
         let release = rules.release().unwrap_or_default();
-        Err(PeerError::Refused(Rejection::ReleaseTooOld(format!(
+        Err(PeerError::Rejected(Rejection::ReleaseTooOld(format!(
             "{release}: install it, or a later one, for member {member}"
         ))))
     }
 
-    fn greeting(&self) -> Greeting {
+    fn handshake_message(&self) -> Greeting {
         let own = &self.acquaintances.own;
         let (rules, came_from) =
             self.local.with_state(|state| (state.rules().0, state.cluster().came_from.clone()));
@@ -291,30 +291,30 @@ impl Inner {
             cluster: handshake::id_bytes(self.cluster),
             came_from: came_from.into_iter().map(handshake::id_bytes).collect(),
             found: match own.starts {
-                Starts::Latest(found) => handshake::told(found),
+                Starts::Latest(found) => handshake::boot_to_wire(found),
                 Starts::Anew | Starts::TurnedBack { .. } => None,
             },
-            address: self.present_address().map(handshake::address_to_wire),
+            address: self.advertised_address().map(handshake::address_to_wire),
             wall_clock_ms: Some(self.clock.wall().0),
             zookeeper: own.address.zookeeper.clone(),
-            ..handshake::of(own.member)
+            ..handshake::base_message(own.member)
         }
     }
 
     /// Returns the latest known boot of `member`.
-    fn start_of(&self, member: u64) -> Start {
+    fn latest_boot(&self, member: u64) -> Start {
         let applied = self.local.with_state(|state| state.cluster().starts.get(&member).copied());
         applied.max(self.starts_in_log.get(&member).copied()).unwrap_or_default()
     }
 
     /// Returns the addresses that this member announces, or `None` if neither the configuration nor the
     /// membership has any.
-    fn present_address(&self) -> Option<MemberAddress> {
+    fn advertised_address(&self) -> Option<MemberAddress> {
         let present = &self.acquaintances.own.address;
         let stored = self.membership().membership().get_node(&self.member.0).cloned();
         match stored {
             // Prefer a host name in the membership to an IP address inferred from the listener.
-            Some(stored) if present.is_guess && !is_number(&stored.peer) => Some(stored),
+            Some(stored) if present.is_guess && !is_ip_address(&stored.peer) => Some(stored),
             _ if present.peer.is_empty() => stored,
             stored => Some(MemberAddress {
                 peer: present.peer.clone(),
@@ -332,14 +332,14 @@ impl Inner {
             if address.is_empty() {
                 return;
             }
-            let places = others.entry(member).or_default();
-            if !places.iter().any(|known| known == address) {
-                places.push(address.to_owned());
+            let addresses = others.entry(member).or_default();
+            if !addresses.iter().any(|known| known == address) {
+                addresses.push(address.to_owned());
             }
         };
         for (member, other) in self.acquaintances.others.lock().unwrap_or_else(PoisonError::into_inner).iter()
         {
-            add(*member, other.says.as_ref().map_or("", |says| &says.peer));
+            add(*member, other.announced.as_ref().map_or("", |announced| &announced.peer));
         }
         let stored = self.membership();
         let members: BTreeSet<u64> = stored.membership().nodes().map(|(member, _)| *member).collect();
@@ -361,17 +361,17 @@ impl Inner {
     async fn find(
         &self,
         member: u64,
-        places: Vec<String>,
-    ) -> Result<Option<(String, Answer)>, FoundingError> {
-        let own = self.greeting();
+        addresses: Vec<String>,
+    ) -> Result<Option<(String, HandshakeResponse)>, FoundingError> {
+        let own = self.handshake_message();
         let envelope = Envelope { cluster: self.cluster, from: self.member.0, to: member };
-        for address in places {
+        for address in addresses {
             let sent = Instant::now();
-            let theirs = match handshake::ask(self.transport.as_ref(), &address, &envelope, &own).await {
-                Ok(Answer::Greeting(theirs)) => theirs,
-                Ok(Answer::Old) => {
-                    self.clock.heard(member, None, sent, Instant::now());
-                    return Ok(Some((address, Answer::Old)));
+            let theirs = match handshake::exchange(self.transport.as_ref(), &address, &envelope, &own).await {
+                Ok(HandshakeResponse::Greeting(theirs)) => theirs,
+                Ok(HandshakeResponse::Old) => {
+                    self.clock.record_sample(member, None, sent, Instant::now());
+                    return Ok(Some((address, HandshakeResponse::Old)));
                 }
                 Err(error) => {
                     tracing::debug!(%error, member, address, "handshake failed");
@@ -388,7 +388,7 @@ impl Inner {
                 });
             }
             if cluster.is_some_and(|cluster| cluster != self.cluster) {
-                self.acquaintances.complain(
+                self.acquaintances.warn_once(
                     member,
                     format!(
                         "expected member {member} of this cluster ({:032x}) at {address}, but found member {} of \
@@ -409,58 +409,67 @@ impl Inner {
                 );
                 continue;
             }
-            self.clock.heard(member, theirs.wall_clock_ms, sent, Instant::now());
-            self.acquaintances.note_zookeeper(member, &theirs.zookeeper);
-            return Ok(Some((address, Answer::Greeting(theirs))));
+            self.clock.record_sample(member, theirs.wall_clock_ms, sent, Instant::now());
+            self.acquaintances.set_zookeeper_address(member, &theirs.zookeeper);
+            return Ok(Some((address, HandshakeResponse::Greeting(theirs))));
         }
         Ok(None)
     }
 
     /// Performs a handshake with one peer, and checks this member's boot counter against the peer's record.
-    async fn greet(&self, member: u64, places: Vec<String>) -> Result<Met, FoundingError> {
-        let Some((address, answer)) = self.find(member, places).await? else { return Ok(Met::No) };
-        let (known, reaches_us_at) = match answer {
-            Answer::Greeting(theirs) => (handshake::start_of(theirs.your_start), theirs.reached_you_at),
-            Answer::Old => (Start::default(), String::new()),
+    async fn handshake_with(
+        &self,
+        member: u64,
+        addresses: Vec<String>,
+    ) -> Result<HandshakeOutcome, FoundingError> {
+        let Some((address, response)) = self.find(member, addresses).await? else {
+            return Ok(HandshakeOutcome::No);
         };
-        self.check_remembered(known)?;
-        self.met(member, address, reaches_us_at);
-        Ok(Met::Yes)
+        let (known, reaches_us_at) = match response {
+            HandshakeResponse::Greeting(theirs) => {
+                (handshake::boot_from_wire(theirs.your_start), theirs.reached_you_at)
+            }
+            HandshakeResponse::Old => (Start::default(), String::new()),
+        };
+        self.check_rollback(known)?;
+        self.record_handshake(member, address, reaches_us_at);
+        Ok(HandshakeOutcome::Accepted)
     }
 
     /// Permanently marks this member's disk as rolled back if it lacks the boot `known`.
-    fn check_remembered(&self, known: Start) -> Result<(), FoundingError> {
-        if !self.acquaintances.own.has_forgotten(known) {
+    fn check_rollback(&self, known: Start) -> Result<(), FoundingError> {
+        if !self.acquaintances.own.is_rolled_back(known) {
             return Ok(());
         }
         self.starts_file.write(Starts::TurnedBack { known: known.number })?;
-        Err(FoundingError::turned_back(self.member.0, self.starts_file.directory(), known.number))
+        Err(FoundingError::rolled_back(self.member.0, self.starts_file.directory(), known.number))
     }
 
     /// Returns a fresh handshake response from every member, including this one; `None` for unreachable
     /// members.
-    pub(super) async fn greetings(&self) -> BTreeMap<u64, Option<Answer>> {
+    pub(super) async fn handshake_responses(&self) -> BTreeMap<u64, Option<HandshakeResponse>> {
         let stored = self.membership();
         let others =
             self.others().into_iter().filter(|(member, _)| stored.membership().get_node(member).is_some());
-        let asked = others.map(|(member, places)| async move {
+        let pending = others.map(|(member, addresses)| async move {
             // A member of another cluster counts as unreachable.
-            (member, self.find(member, places).await.ok().flatten().map(|(_, answer)| answer))
+            (member, self.find(member, addresses).await.ok().flatten().map(|(_, response)| response))
         });
-        let mut answers: BTreeMap<u64, Option<Answer>> =
-            futures_util::future::join_all(asked).await.into_iter().collect();
-        answers.insert(self.member.0, Some(Answer::Greeting(Box::new(self.greeting()))));
-        answers
+        let mut responses: BTreeMap<u64, Option<HandshakeResponse>> =
+            futures_util::future::join_all(pending).await.into_iter().collect();
+        responses
+            .insert(self.member.0, Some(HandshakeResponse::Greeting(Box::new(self.handshake_message()))));
+        responses
     }
 
-    fn met(&self, member: u64, address: String, reaches_us_at: String) {
+    fn record_handshake(&self, member: u64, address: String, reaches_us_at: String) {
         let known = self.acquaintances.of(member);
-        let is_news = !known.has_answered
+        let has_changed = !known.has_accepted
             || known.reached_at.as_deref() != Some(&*address)
             || known.reaches_us_at != reaches_us_at;
-        if is_news {
-            self.acquaintances.note(member, |other| {
-                other.has_answered = true;
+        if has_changed {
+            self.acquaintances.update(member, |other| {
+                other.has_accepted = true;
                 other.reached_at = Some(address);
                 other.reaches_us_at = reaches_us_at;
             });
@@ -472,9 +481,10 @@ impl Inner {
     /// # Errors
     /// [`FoundingError`] if this member must not take part in the cluster.
     pub(super) async fn greet_everybody(&self) -> Result<(), FoundingError> {
-        let greetings = self.others().into_iter().map(|(member, places)| self.greet(member, places));
-        for met in futures_util::future::join_all(greetings).await {
-            met?;
+        let handshakes =
+            self.others().into_iter().map(|(member, addresses)| self.handshake_with(member, addresses));
+        for outcome in futures_util::future::join_all(handshakes).await {
+            outcome?;
         }
         let missing = self.acquaintances.peers_missing();
         if missing > 0 {
@@ -488,7 +498,7 @@ impl Inner {
     }
 
     /// Returns whether a majority of the voters, counting this member, have accepted its handshake.
-    fn is_trusted(&self) -> bool {
+    fn is_accepted_by_majority(&self) -> bool {
         let stored = self.membership();
         let mut voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
         if voters.is_empty() {
@@ -496,34 +506,37 @@ impl Inner {
         }
         let trusting = voters
             .iter()
-            .filter(|voter| **voter == self.member.0 || self.acquaintances.has_answered(**voter))
+            .filter(|voter| **voter == self.member.0 || self.acquaintances.has_accepted(**voter))
             .count();
         trusting * 2 > voters.len() || voters.is_empty()
     }
 
     /// Checks that Raft messages from `member` may be accepted. A sender whose address is unknown cannot get
     /// a handshake, so it is accepted once a majority of the known voters has completed one.
-    pub(super) async fn may_hear(&self, member: u64) -> Result<(), PeerError> {
+    pub(super) async fn check_sender(&self, member: u64) -> Result<(), PeerError> {
         match self.acquaintances.check(member).await {
-            Err(_) if self.is_trusted() && !self.others().contains_key(&member) => Ok(()),
+            Err(_) if self.is_accepted_by_majority() && !self.others().contains_key(&member) => Ok(()),
             checked => checked,
         }
     }
 
     /// On the leader, writes changed and verified member addresses into the membership.
-    async fn settle_addresses(&self) {
+    async fn update_addresses(&self) {
         let leadership = *self.leadership.borrow();
         if leadership.leader != Some(self.member) {
             return;
         }
         let stored = self.membership();
         let others = self.acquaintances.others.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let own = self.present_address().filter(|own| {
+        let own = self.advertised_address().filter(|own| {
             let is_alone = stored.membership().nodes().count() == 1;
             is_alone || others.values().any(|other| other.reaches_us_at == own.peer)
         });
         let reached = others.into_iter().filter_map(|(member, other)| {
-            other.says.filter(|says| other.reached_at.as_ref() == Some(&says.peer)).map(|says| (member, says))
+            other
+                .announced
+                .filter(|announced| other.reached_at.as_ref() == Some(&announced.peer))
+                .map(|announced| (member, announced))
         });
         let moved: BTreeMap<u64, MemberAddress> = reached
             .chain(own.map(|own| (self.member.0, own)))
@@ -548,42 +561,46 @@ impl Inner {
 }
 
 /// The handshake schedule for one peer.
-struct Turn {
+struct Schedule {
     due: Instant,
     /// The current backoff after a failed handshake.
     pause: Duration,
-    is_under_way: bool,
+    is_in_flight: bool,
 }
 
 /// Runs handshakes until shutdown: with backoff for unreachable peers, and periodically for the rest.
 pub(super) async fn run(inner: Arc<Inner>) {
-    let mut news = inner.acquaintances.news.subscribe();
+    let mut changes = inner.acquaintances.changes.subscribe();
     let mut leadership = inner.leadership.clone();
-    let mut turns: BTreeMap<u64, Turn> = BTreeMap::new();
-    let mut under_way = FuturesUnordered::new();
+    let mut schedules: BTreeMap<u64, Schedule> = BTreeMap::new();
+    let mut in_flight = FuturesUnordered::new();
     loop {
         let now = Instant::now();
         let others = inner.others();
         // Drop the schedules of removed members.
-        turns.retain(|member, _| others.contains_key(member));
-        for (member, places) in others {
-            let turn = turns.entry(member).or_insert(Turn { due: now, pause: AGAIN, is_under_way: false });
-            if turn.due <= now && !turn.is_under_way {
-                turn.is_under_way = true;
+        schedules.retain(|member, _| others.contains_key(member));
+        for (member, addresses) in others {
+            let schedule = schedules.entry(member).or_insert(Schedule {
+                due: now,
+                pause: RETRY_DELAY_MIN,
+                is_in_flight: false,
+            });
+            if schedule.due <= now && !schedule.is_in_flight {
+                schedule.is_in_flight = true;
                 let inner = inner.clone();
-                under_way.push(async move { (member, inner.greet(member, places).await) });
+                in_flight.push(async move { (member, inner.handshake_with(member, addresses).await) });
             }
         }
-        let waiting = turns.values().filter(|turn| !turn.is_under_way);
-        let next = waiting.map(|turn| turn.due).min().unwrap_or(now + REFRESH);
+        let waiting = schedules.values().filter(|schedule| !schedule.is_in_flight);
+        let next = waiting.map(|schedule| schedule.due).min().unwrap_or(now + REFRESH);
         tokio::select! {
             biased;
-            Some((member, met)) = under_way.next() => {
-                let has_met = match met {
-                    Ok(met) => met == Met::Yes,
+            Some((member, outcome)) = in_flight.next() => {
+                let succeeded = match outcome {
+                    Ok(outcome) => outcome == HandshakeOutcome::Accepted,
                     Err(error @ FoundingError::ClusterRestored { .. }) => {
                         // A member that is already running only logs this error.
-                        inner.acquaintances.complain(member, error.to_string());
+                        inner.acquaintances.warn_once(member, error.to_string());
                         true
                     }
                     Err(error) => {
@@ -591,22 +608,22 @@ pub(super) async fn run(inner: Arc<Inner>) {
                         return;
                     }
                 };
-                if let Some(turn) = turns.get_mut(&member) {
-                    turn.is_under_way = false;
-                    turn.pause = if has_met { AGAIN } else { (turn.pause * 2).min(REFRESH) };
-                    turn.due = Instant::now() + if has_met { REFRESH } else { turn.pause };
+                if let Some(schedule) = schedules.get_mut(&member) {
+                    schedule.is_in_flight = false;
+                    schedule.pause = if succeeded { RETRY_DELAY_MIN } else { (schedule.pause * 2).min(REFRESH) };
+                    schedule.due = Instant::now() + if succeeded { REFRESH } else { schedule.pause };
                 }
-                inner.settle_addresses().await;
+                inner.update_addresses().await;
             }
-            changed = news.changed() => {
+            changed = changes.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                for (member, turn) in &mut turns {
+                for (member, schedule) in &mut schedules {
                     let other = inner.acquaintances.of(*member);
-                    let has_moved = other.says.is_some_and(|says| other.reached_at != Some(says.peer));
-                    if !other.has_answered || has_moved {
-                        turn.due = turn.due.min(Instant::now() + SOON);
+                    let has_moved = other.announced.is_some_and(|announced| other.reached_at != Some(announced.peer));
+                    if !other.has_accepted || has_moved {
+                        schedule.due = schedule.due.min(Instant::now() + CHANGE_DELAY);
                     }
                 }
             }
@@ -614,7 +631,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
                 if changed.is_err() {
                     return;
                 }
-                inner.settle_addresses().await;
+                inner.update_addresses().await;
             }
             () = sleep_until(next) => {}
         }
@@ -622,10 +639,10 @@ pub(super) async fn run(inner: Arc<Inner>) {
 }
 
 /// Increments the boot counter once a majority has accepted this member: first on disk, then through the log.
-pub(super) async fn count_start(inner: Arc<Inner>) {
-    let mut news = inner.acquaintances.news.subscribe();
-    while !inner.is_trusted() {
-        if let Ok(Err(_)) = timeout(COUNT_AGAIN, news.changed()).await {
+pub(super) async fn record_boot(inner: Arc<Inner>) {
+    let mut changes = inner.acquaintances.changes.subscribe();
+    while !inner.is_accepted_by_majority() {
+        if let Ok(Err(_)) = timeout(BOOT_RETRY_INTERVAL, changes.changed()).await {
             return;
         }
     }
@@ -633,9 +650,9 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
     if own.is_verified || own.starts == Starts::Anew {
         // Record the first boot only after catching up, so that every copy from before then is detected.
         while inner.read_barrier().await.is_err() {
-            sleep(COUNT_AGAIN).await;
+            sleep(BOOT_RETRY_INTERVAL).await;
         }
-        if let Err(error) = inner.check_remembered(inner.start_of(inner.member.0)) {
+        if let Err(error) = inner.check_rollback(inner.latest_boot(inner.member.0)) {
             inner.fatal.send_replace(Some(error.to_string()));
             return;
         }
@@ -658,7 +675,7 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
             && known.number >= number
         {
             // The applied state may contain a boot that no peer has reported.
-            if let Err(error) = inner.check_remembered(known) {
+            if let Err(error) = inner.check_rollback(known) {
                 inner.fatal.send_replace(Some(error.to_string()));
             }
             return;
@@ -667,11 +684,11 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
             tracing::debug!(%error, "failed to propose the boot record; will retry");
         }
         if keeps {
-            sleep(COUNT_AGAIN).await;
+            sleep(BOOT_RETRY_INTERVAL).await;
         } else {
             // The next entry may raise the cluster version, because the log is still being replayed after a
             // restart.
-            sleep(COUNT_SOON).await;
+            sleep(VERSION_POLL_DELAY).await;
             if progress.changed().await.is_err() {
                 return;
             }
@@ -680,7 +697,7 @@ pub(super) async fn count_start(inner: Arc<Inner>) {
 }
 
 /// Returns whether the host in `host:port` is an IP address.
-fn is_number(address: &str) -> bool {
+fn is_ip_address(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok()
 }
@@ -690,7 +707,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_has_forgotten_what_another_copy_of_it_has_started() {
+    fn boot_recorded_by_another_copy_reveals_a_rollback() {
         let start = |number, mark| Start { number, mark };
         let own = |starts| Introduction {
             member: 3,
@@ -702,15 +719,15 @@ mod tests {
             named: BTreeMap::new(),
         };
         let latest = own(Starts::Latest(start(2, 20)));
-        assert!(!latest.has_forgotten(Start::default()), "the cluster has recorded no boot");
-        assert!(!latest.has_forgotten(start(1, 10)) && !latest.has_forgotten(start(2, 20)));
-        assert!(!latest.has_forgotten(start(3, 30)), "the current boot");
-        assert!(latest.has_forgotten(start(3, 31)), "a later boot");
-        assert!(latest.has_forgotten(start(2, 21)), "another copy's second boot");
-        assert!(own(Starts::Anew).has_forgotten(start(1, 10)), "a copy from before the first boot");
-        assert!(!own(Starts::Anew).has_forgotten(Start::default()), "an interrupted bootstrap");
+        assert!(!latest.is_rolled_back(Start::default()), "the cluster has recorded no boot");
+        assert!(!latest.is_rolled_back(start(1, 10)) && !latest.is_rolled_back(start(2, 20)));
+        assert!(!latest.is_rolled_back(start(3, 30)), "the current boot");
+        assert!(latest.is_rolled_back(start(3, 31)), "a later boot");
+        assert!(latest.is_rolled_back(start(2, 21)), "another copy's second boot");
+        assert!(own(Starts::Anew).is_rolled_back(start(1, 10)), "a copy from before the first boot");
+        assert!(!own(Starts::Anew).is_rolled_back(Start::default()), "an interrupted bootstrap");
         assert!(
-            !own(Starts::Latest(Start::default())).has_forgotten(Start::default()),
+            !own(Starts::Latest(Start::default())).is_rolled_back(Start::default()),
             "no boot was ever recorded"
         );
     }

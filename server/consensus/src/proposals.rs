@@ -49,7 +49,7 @@ impl Replica {
 
     /// Returns why the leader currently rejects all writes, if it does.
     pub fn refusal(&self) -> Option<String> {
-        self.inner.refusal.borrow().clone()
+        self.inner.write_rejection.borrow().clone()
     }
 
     /// Sets the remaining disk and memory capacity, which determines the writes that this member rejects as

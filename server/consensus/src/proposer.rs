@@ -30,7 +30,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
 use crate::cluster_clock::ClusterClock;
-use crate::fair_queue::{Lanes, is_large};
+use crate::fair_queue::{FairQueue, is_large};
 use crate::messages::{Envelope, encode};
 use crate::peer_table::Acquaintances;
 use crate::throttle::Throttle;
@@ -46,28 +46,28 @@ const QUEUE_GROUPS: usize = 8192;
 /// The maximum bytes of queued groups. Beyond this, session writes wait and sessionless calls are rejected.
 const QUEUE_BYTES: usize = 64 << 20;
 /// The maximum number of queued leader-only commands. Beyond this, the caller retries later.
-const QUEUE_JUDGED: usize = 8192;
+const QUEUE_LEADER_ONLY: usize = 8192;
 /// The maximum number of groups dequeued at once.
 const TAKE_GROUPS: usize = 1024;
 /// The number of groups dequeued between size checks.
 const TAKE_STEP: usize = 16;
 /// The maximum number of leader-only commands dequeued at once. Each may delete a session with all its
 /// ephemeral nodes.
-const TAKE_JUDGED: usize = 256;
+const TAKE_LEADER_ONLY: usize = 256;
 /// An entry is closed when it holds this many bytes.
 const ENTRY_BYTES: usize = 512 << 10;
 /// The maximum number of entries in flight: one being synced and one being sent, while new commands
 /// accumulate. More entries would be smaller, and each has a fixed cost on every member.
-const ENTRIES_UNDER_WAY: usize = 2;
+const ENTRIES_IN_FLIGHT: usize = 2;
 /// Dequeuing stops at this many bytes, so that the remainder stays subject to the queue's limit.
-const TAKE_BYTES: usize = ENTRIES_UNDER_WAY * ENTRY_BYTES;
+const TAKE_BYTES: usize = ENTRIES_IN_FLIGHT * ENTRY_BYTES;
 /// The number of messages buffered for the leader before forwarding blocks.
 const FORWARD_DEPTH: usize = 16;
 /// The pause before retrying after the leader rejected proposals or was unreachable.
 const RETRY: Duration = Duration::from_millis(10);
 /// The pause after the leader reports a full disk. A new stream that is not rejected within this time clears
 /// that condition.
-const TAKEN: Duration = Duration::from_millis(200);
+const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 
 /// Commands that are proposed together, in order.
 pub type Group = Vec<Bytes>;
@@ -90,27 +90,27 @@ pub enum Room {
 pub struct ProposalQueue {
     sender: mpsc::Sender<Group>,
     /// The number of commands that have moved from the channel to the fair queues.
-    in_lanes: Arc<AtomicUsize>,
-    room: Arc<Semaphore>,
-    judged: mpsc::Sender<Judged>,
+    in_fair_queue: Arc<AtomicUsize>,
+    permits: Arc<Semaphore>,
+    leader_only: mpsc::Sender<LeaderCommand>,
 }
 
 /// The queue's receiving end.
-pub struct Queued {
+pub struct ProposalReceiver {
     groups: mpsc::Receiver<Group>,
     /// Per-tenant queues, used only while quotas exist or large commands are waiting.
-    lanes: Lanes,
+    queues: FairQueue,
     /// Queue bytes held by commands waiting in the per-tenant queues.
     held: usize,
-    in_lanes: Arc<AtomicUsize>,
+    in_fair_queue: Arc<AtomicUsize>,
     tenants: watch::Receiver<Arc<Tenants>>,
     /// The free queue capacity in bytes. Dequeuing a group returns its permits.
-    room: Arc<Semaphore>,
-    judged: mpsc::Receiver<Judged>,
+    permits: Arc<Semaphore>,
+    leader_only: mpsc::Receiver<LeaderCommand>,
 }
 
 /// A leader-only command, fenced by the term in which the leader decided on it.
-pub struct Judged {
+pub struct LeaderCommand {
     term: u64,
     command: Bytes,
 }
@@ -118,13 +118,13 @@ pub struct Judged {
 impl ProposalQueue {
     /// Queues a group, waiting while the queue is full.
     pub async fn push(&self, group: Group) -> Result<(), Error> {
-        let room = tokio::select! {
+        let permits = tokio::select! {
             biased;
-            room = self.room.acquire_many(room_of(&group)) => room.map_err(|_| stopped())?,
+            permits = self.permits.acquire_many(queue_bytes(&group)) => permits.map_err(|_| stopped())?,
             () = self.sender.closed() => return Err(stopped()),
         };
         self.sender.send(group).await.map_err(|_| stopped())?;
-        room.forget();
+        permits.forget();
         Ok(())
     }
 
@@ -133,7 +133,7 @@ impl ProposalQueue {
     /// # Errors
     /// `Overloaded` if the queue is full. Retry with backoff.
     pub fn try_push(&self, group: Group) -> Result<(), Error> {
-        let Ok(room) = self.room.try_acquire_many(room_of(&group)) else {
+        let Ok(permits) = self.permits.try_acquire_many(queue_bytes(&group)) else {
             return Err(Error::new(
                 ErrorKind::Overloaded,
                 format!("proposal queue is full ({} MiB); retry with backoff", QUEUE_BYTES >> 20),
@@ -146,7 +146,7 @@ impl ProposalQueue {
             ),
             mpsc::error::TrySendError::Closed(_) => stopped(),
         })?;
-        room.forget();
+        permits.forget();
         Ok(())
     }
 
@@ -155,10 +155,10 @@ impl ProposalQueue {
     /// # Errors
     /// `Overloaded` if the queue is full. The caller should decide again later.
     pub fn try_push_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
-        self.judged.try_send(Judged { term, command }).map_err(|error| match error {
+        self.leader_only.try_send(LeaderCommand { term, command }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::new(
                 ErrorKind::Overloaded,
-                format!("proposal queue is full ({QUEUE_JUDGED} leader-only commands)"),
+                format!("proposal queue is full ({QUEUE_LEADER_ONLY} leader-only commands)"),
             ),
             mpsc::error::TrySendError::Closed(_) => stopped(),
         })
@@ -166,23 +166,23 @@ impl ProposalQueue {
 
     /// Returns the number of waiting groups, plus the commands in the fair queues.
     pub fn depth(&self) -> usize {
-        self.sender.max_capacity() - self.sender.capacity() + self.in_lanes.load(Ordering::Relaxed)
+        self.sender.max_capacity() - self.sender.capacity() + self.in_fair_queue.load(Ordering::Relaxed)
     }
 }
 
-impl Queued {
+impl ProposalReceiver {
     /// Dequeues more groups into `taken`, up to the limits, and releases the queue capacity of all of them.
     fn take_more(&mut self, taken: &mut Vec<Group>) {
         let tenants = self.tenants.borrow_and_update().clone();
-        if !tenants.is_empty() || self.lanes.count() > 0 {
-            return self.take_turns(&tenants, taken);
+        if !tenants.is_empty() || self.queues.count() > 0 {
+            return self.take_fairly(&tenants, taken);
         }
         let (mut bytes, mut counted) = (0, 0);
         loop {
             if taken[counted..].iter().flatten().any(is_large) {
-                return self.take_turns(&tenants, taken);
+                return self.take_fairly(&tenants, taken);
             }
-            bytes += taken[counted..].iter().map(|group| room_of(group) as usize).sum::<usize>();
+            bytes += taken[counted..].iter().map(|group| queue_bytes(group) as usize).sum::<usize>();
             counted = taken.len();
             if bytes >= TAKE_BYTES
                 || counted >= TAKE_GROUPS
@@ -191,30 +191,30 @@ impl Queued {
                 break;
             }
         }
-        self.room.add_permits(bytes);
+        self.permits.add_permits(bytes);
     }
 
     /// Dequeues in round-robin order. First moves all waiting commands to the fair queues, to avoid
     /// head-of-line blocking.
-    fn take_turns(&mut self, tenants: &Tenants, taken: &mut Vec<Group>) {
+    fn take_fairly(&mut self, tenants: &Tenants, taken: &mut Vec<Group>) {
         loop {
             for group in taken.drain(..) {
-                self.held += room_of(&group) as usize;
-                group.into_iter().for_each(|command| self.lanes.push(tenants, command));
+                self.held += queue_bytes(&group) as usize;
+                group.into_iter().for_each(|command| self.queues.push(tenants, command));
             }
             if self.groups.recv_many(taken, TAKE_STEP).now_or_never().is_none_or(|count| count == 0) {
                 break;
             }
         }
-        let turn = self.lanes.take(TAKE_BYTES);
-        let back = match self.lanes.count() {
+        let batch = self.queues.take(TAKE_BYTES);
+        let back = match self.queues.count() {
             0 => self.held,
-            _ => self.held.min(turn.iter().map(Bytes::len).sum()),
+            _ => self.held.min(batch.iter().map(Bytes::len).sum()),
         };
         self.held -= back;
-        self.room.add_permits(back);
-        self.in_lanes.store(self.lanes.count(), Ordering::Relaxed);
-        taken.push(turn);
+        self.permits.add_permits(back);
+        self.in_fair_queue.store(self.queues.count(), Ordering::Relaxed);
+        taken.push(batch);
     }
 }
 
@@ -222,15 +222,19 @@ impl Queued {
 ///
 /// # Cancel safety
 /// Cancel safe: no group is lost.
-async fn next(groups: &mut mpsc::Receiver<Group>, in_lanes: &AtomicUsize, taken: &mut Vec<Group>) -> usize {
-    match in_lanes.load(Ordering::Relaxed) {
+async fn next(
+    groups: &mut mpsc::Receiver<Group>,
+    in_fair_queue: &AtomicUsize,
+    taken: &mut Vec<Group>,
+) -> usize {
+    match in_fair_queue.load(Ordering::Relaxed) {
         0 => groups.recv_many(taken, TAKE_STEP).await,
         waiting => waiting,
     }
 }
 
 /// Returns the queue bytes that a group occupies, capped at the queue's capacity.
-fn room_of(group: &[Bytes]) -> u32 {
+fn queue_bytes(group: &[Bytes]) -> u32 {
     group.iter().map(Bytes::len).sum::<usize>().min(QUEUE_BYTES) as u32
 }
 
@@ -251,38 +255,38 @@ pub struct Proposer {
     pub(super) lost: watch::Sender<u64>,
     pub(super) room_left: watch::Receiver<Room>,
     /// Why the leader currently rejects all writes, if it does.
-    pub(super) refusal: watch::Sender<Option<String>>,
-    pub(super) queue: Queued,
+    pub(super) write_rejection: watch::Sender<Option<String>>,
+    pub(super) queue: ProposalReceiver,
     pub(super) throttle: Throttle,
 }
 
 /// Creates the proposal queue. Its receiving end goes to the [`Proposer`].
-pub fn proposal_queue(tenants: watch::Receiver<Arc<Tenants>>) -> (ProposalQueue, Queued) {
+pub fn proposal_queue(tenants: watch::Receiver<Arc<Tenants>>) -> (ProposalQueue, ProposalReceiver) {
     let (sender, groups) = mpsc::channel(QUEUE_GROUPS);
-    let (judged, judged_receiver) = mpsc::channel(QUEUE_JUDGED);
-    let room = Arc::new(Semaphore::new(QUEUE_BYTES));
-    let in_lanes = Arc::new(AtomicUsize::new(0));
-    let queued = Queued {
+    let (leader_only, leader_only_receiver) = mpsc::channel(QUEUE_LEADER_ONLY);
+    let permits = Arc::new(Semaphore::new(QUEUE_BYTES));
+    let in_fair_queue = Arc::new(AtomicUsize::new(0));
+    let queued = ProposalReceiver {
         groups,
-        lanes: Lanes::default(),
+        queues: FairQueue::default(),
         held: 0,
-        in_lanes: in_lanes.clone(),
+        in_fair_queue: in_fair_queue.clone(),
         tenants,
-        room: room.clone(),
-        judged: judged_receiver,
+        permits: permits.clone(),
+        leader_only: leader_only_receiver,
     };
-    (ProposalQueue { sender, in_lanes, room, judged }, queued)
+    (ProposalQueue { sender, in_fair_queue, permits, leader_only }, queued)
 }
 
 /// Why leading or forwarding ended.
-enum Turn {
+enum Exit {
     /// The leader has changed or is unknown.
     LeaderChanged,
     /// The member is shutting down.
     Stopped,
 }
 
-type UnderWay = futures_util::future::BoxFuture<'static, (Payload, Option<ClientWriteResult<TypeConfig>>)>;
+type InFlight = futures_util::future::BoxFuture<'static, (Payload, Option<ClientWriteResult<TypeConfig>>)>;
 
 impl Proposer {
     /// Serves the queue until shutdown.
@@ -291,9 +295,9 @@ impl Proposer {
             let leadership = *self.leadership.borrow_and_update();
             if leadership.leader.is_none_or(|leader| leader.0 == self.envelope.from) {
                 // A previous leader's rejection no longer applies.
-                self.refuse(None);
+                self.set_write_rejection(None);
             }
-            let turn = match leadership.leader {
+            let exit = match leadership.leader {
                 Some(MemberId(leader)) if leader == self.envelope.from => self.lead(leadership).await,
                 Some(MemberId(leader)) => match self.address_of(leader) {
                     Some(address) => self.forward(leader, &address).await,
@@ -302,32 +306,32 @@ impl Proposer {
                 },
                 None => self.wait_for_change().await,
             };
-            if matches!(turn, Turn::Stopped) {
+            if matches!(exit, Exit::Stopped) {
                 return;
             }
         }
     }
 
-    async fn wait_for_change(&mut self) -> Turn {
+    async fn wait_for_change(&mut self) -> Exit {
         match self.leadership.changed().await {
-            Ok(()) => Turn::LeaderChanged,
-            Err(_) => Turn::Stopped,
+            Ok(()) => Exit::LeaderChanged,
+            Err(_) => Exit::Stopped,
         }
     }
 
     /// Waits for the leader's address. A new member may learn of the leader before it has the membership
     /// entry with that address.
-    async fn wait_for_address(&mut self, leader: u64) -> Turn {
+    async fn wait_for_address(&mut self, leader: u64) -> Exit {
         let mut metrics = self.raft.server_metrics();
         while self.address_of(leader).is_none() {
             tokio::select! {
                 changed = self.leadership.changed() => {
-                    return if changed.is_ok() { Turn::LeaderChanged } else { Turn::Stopped };
+                    return if changed.is_ok() { Exit::LeaderChanged } else { Exit::Stopped };
                 }
-                changed = metrics.changed() => if changed.is_err() { return Turn::Stopped },
+                changed = metrics.changed() => if changed.is_err() { return Exit::Stopped },
             }
         }
-        Turn::LeaderChanged
+        Exit::LeaderChanged
     }
 
     fn address_of(&self, member: u64) -> Option<MemberAddress> {
@@ -340,26 +344,26 @@ impl Proposer {
         self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
-    async fn lead(&mut self, leadership: Leadership) -> Turn {
+    async fn lead(&mut self, leadership: Leadership) -> Exit {
         self.clock.settle(&self.voters()).await;
-        let mut under_way: FuturesOrdered<UnderWay> = FuturesOrdered::new();
+        let mut in_flight: FuturesOrdered<InFlight> = FuturesOrdered::new();
         let mut taken: Vec<Group> = Vec::new();
-        let mut judged: Vec<Judged> = Vec::new();
+        let mut leader_only: Vec<LeaderCommand> = Vec::new();
         loop {
             let room = *self.room_left.borrow_and_update();
-            self.refuse(
-                (room == Room::NoDisk).then(|| no_disk_room(MemberId(self.envelope.from)).to_string()),
+            self.set_write_rejection(
+                (room == Room::NoDisk).then(|| disk_full_rejection(MemberId(self.envelope.from)).to_string()),
             );
             tokio::select! {
                 biased;
                 changed = self.leadership.changed() => {
                     self.note_lost();
-                    return if changed.is_ok() { Turn::LeaderChanged } else { Turn::Stopped };
+                    return if changed.is_ok() { Exit::LeaderChanged } else { Exit::Stopped };
                 }
-                Some((payload, result)) = under_way.next(), if !under_way.is_empty() => {
-                    if is_refused(&result) {
-                        match self.propose_again(leadership, payload, &mut under_way).await {
-                            Some(again) => under_way = again,
+                Some((payload, result)) = in_flight.next(), if !in_flight.is_empty() => {
+                    if is_rejected(&result) {
+                        match self.propose_again(leadership, payload, &mut in_flight).await {
+                            Some(again) => in_flight = again,
                             None => {
                                 self.note_lost();
                                 return self.wait_for_change().await;
@@ -370,30 +374,30 @@ impl Proposer {
                     }
                 }
                 Ok(()) = self.room_left.changed() => {}
-                count = self.queue.judged.recv_many(&mut judged, TAKE_JUDGED),
-                    if under_way.len() < ENTRIES_UNDER_WAY && room != Room::NoDisk => {
+                count = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY),
+                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Room::NoDisk => {
                     if count == 0 {
-                        return Turn::Stopped;
+                        return Exit::Stopped;
                     }
                     // Include client commands, so that they are not starved when thousands of sessions expire
                     // at once.
                     self.queue.take_more(&mut taken);
-                    let of_this_term = judged.drain(..).filter(|judged| judged.term == leadership.term);
-                    taken.insert(0, of_this_term.map(|judged| judged.command).collect());
+                    let of_this_term = leader_only.drain(..).filter(|leader_only| leader_only.term == leadership.term);
+                    taken.insert(0, of_this_term.map(|leader_only| leader_only.command).collect());
                     self.throttle.admit_all(&mut taken);
-                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut under_way).await.is_none() {
-                        return Turn::Stopped;
+                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut in_flight).await.is_none() {
+                        return Exit::Stopped;
                     }
                 }
-                count = next(&mut self.queue.groups, &self.queue.in_lanes, &mut taken),
-                    if under_way.len() < ENTRIES_UNDER_WAY && room != Room::NoDisk => {
+                count = next(&mut self.queue.groups, &self.queue.in_fair_queue, &mut taken),
+                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Room::NoDisk => {
                     if count == 0 {
-                        return Turn::Stopped;
+                        return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
                     self.throttle.admit_all(&mut taken);
-                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut under_way).await.is_none() {
-                        return Turn::Stopped;
+                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut in_flight).await.is_none() {
+                        return Exit::Stopped;
                     }
                 }
             }
@@ -401,8 +405,8 @@ impl Proposer {
     }
 
     /// Batches commands into as few entries as the size limit allows.
-    fn gather(&self, term: u64, commands: impl Iterator<Item = Bytes>) -> Vec<Payload> {
-        let time = self.clock.stamp(term, || self.voters());
+    fn build_entries(&self, term: u64, commands: impl Iterator<Item = Bytes>) -> Vec<Payload> {
+        let time = self.clock.next_timestamp(term, || self.voters());
         let stamp = Stamp { time, entropy: self.environment.entropy() };
         let mut payloads = Vec::new();
         let mut builder = BatchBuilder::new(stamp);
@@ -430,20 +434,20 @@ impl Proposer {
         &self,
         term: u64,
         commands: impl Iterator<Item = Bytes>,
-        under_way: &mut FuturesOrdered<UnderWay>,
+        in_flight: &mut FuturesOrdered<InFlight>,
     ) -> Option<()> {
-        for payload in self.gather(term, commands) {
-            under_way.push_back(self.propose(term, payload).await?);
+        for payload in self.build_entries(term, commands) {
+            in_flight.push_back(self.propose(term, payload).await?);
         }
         Some(())
     }
 
     /// Appends an entry in `term`, or not at all: Raft may be in a later term than `leadership` shows.
-    async fn propose(&self, term: u64, payload: Payload) -> Option<UnderWay> {
-        let (responder, answer) = ProgressResponder::complete_only();
+    async fn propose(&self, term: u64, payload: Payload) -> Option<InFlight> {
+        let (responder, response) = ProgressResponder::complete_only();
         let leader = CommittedLeaderId { term, node_id: self.envelope.from };
         self.raft.write(payload.clone()).with_leader(leader).responder(responder).await.ok()?;
-        Some(answer.map(move |result| (payload, result.ok())).boxed())
+        Some(response.map(move |result| (payload, result.ok())).boxed())
     }
 
     /// Proposes again, in order, the entries that Raft rejected for lack of a recent quorum. Returns `None`
@@ -452,12 +456,12 @@ impl Proposer {
         &mut self,
         leadership: Leadership,
         first: Payload,
-        under_way: &mut FuturesOrdered<UnderWay>,
-    ) -> Option<FuturesOrdered<UnderWay>> {
-        let mut refused = VecDeque::from([first]);
-        while let Some((payload, result)) = under_way.next().await {
-            if is_refused(&result) {
-                refused.push_back(payload);
+        in_flight: &mut FuturesOrdered<InFlight>,
+    ) -> Option<FuturesOrdered<InFlight>> {
+        let mut rejected = VecDeque::from([first]);
+        while let Some((payload, result)) = in_flight.next().await {
+            if is_rejected(&result) {
+                rejected.push_back(payload);
             }
         }
         sleep(RETRY).await;
@@ -465,54 +469,54 @@ impl Proposer {
             return None;
         }
         let mut again = FuturesOrdered::new();
-        for payload in refused {
+        for payload in rejected {
             again.push_back(self.propose(leadership.term, payload).await?);
         }
         Some(again)
     }
 
-    async fn forward(&mut self, leader: u64, address: &MemberAddress) -> Turn {
+    async fn forward(&mut self, leader: u64, address: &MemberAddress) -> Exit {
         let (sender, receiver) = mpsc::channel::<Bytes>(FORWARD_DEPTH);
         let outbound = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let address = self.acquaintances.address_of(leader, &address.peer);
         let opening = self.transport.stream(&address, StreamKind::Propose, Box::pin(outbound));
         let opened = tokio::select! {
             biased;
-            turn = self.wait_for_change() => return turn,
+            exit = self.wait_for_change() => return exit,
             opened = opening => opened,
         };
         let mut inbound = match opened {
             Ok(inbound) => inbound,
             Err(error) => {
                 tracing::debug!(%error, leader, "failed to open a proposal stream to the leader");
-                self.refuse(None);
+                self.set_write_rejection(None);
                 sleep(RETRY).await;
-                return Turn::LeaderChanged;
+                return Exit::LeaderChanged;
             }
         };
         let envelope = Envelope { to: leader, ..self.envelope };
         let mut taken: Vec<Group> = Vec::new();
-        let is_taken_at = Instant::now() + TAKEN;
+        let accepted_at = Instant::now() + DISK_FULL_RETRY;
         loop {
             tokio::select! {
                 biased;
                 changed = self.leadership.changed() => {
                     self.note_lost();
-                    return if changed.is_ok() { Turn::LeaderChanged } else { Turn::Stopped };
+                    return if changed.is_ok() { Exit::LeaderChanged } else { Exit::Stopped };
                 }
                 ended = inbound.next() => {
-                    if let Some(Err(PeerError::Refused(why @ Rejection::DiskFull(_)))) = ended {
-                        self.refuse(Some(why.to_string()));
+                    if let Some(Err(PeerError::Rejected(why @ Rejection::DiskFull(_)))) = ended {
+                        self.set_write_rejection(Some(why.to_string()));
                         self.note_lost();
-                        sleep(TAKEN).await;
-                        return Turn::LeaderChanged;
+                        sleep(DISK_FULL_RETRY).await;
+                        return Exit::LeaderChanged;
                     }
                     break;
                 }
-                () = sleep_until(is_taken_at), if self.refusal.borrow().is_some() => self.refuse(None),
-                count = next(&mut self.queue.groups, &self.queue.in_lanes, &mut taken) => {
+                () = sleep_until(accepted_at), if self.write_rejection.borrow().is_some() => self.set_write_rejection(None),
+                count = next(&mut self.queue.groups, &self.queue.in_fair_queue, &mut taken) => {
                     if count == 0 {
-                        return Turn::Stopped;
+                        return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
                     let commands: Group = taken.drain(..).flatten().collect();
@@ -520,18 +524,18 @@ impl Proposer {
                         let message = encode(&envelope, &part);
                         tokio::select! {
                             biased;
-                            turn = self.wait_for_change() => {
+                            exit = self.wait_for_change() => {
                                 self.note_lost();
-                                return turn;
+                                return exit;
                             }
                             _ = inbound.next() => {
                                 self.note_lost();
                                 sleep(RETRY).await;
-                                return Turn::LeaderChanged;
+                                return Exit::LeaderChanged;
                             }
                             sent = sender.send(message) => if sent.is_err() {
                                 self.note_lost();
-                                return Turn::LeaderChanged;
+                                return Exit::LeaderChanged;
                             },
                         }
                     }
@@ -540,14 +544,14 @@ impl Proposer {
         }
         self.note_lost();
         sleep(RETRY).await;
-        Turn::LeaderChanged
+        Exit::LeaderChanged
     }
 
-    fn refuse(&self, why: Option<String>) {
-        self.refusal.send_if_modified(|known| {
-            let is_news = *known != why;
+    fn set_write_rejection(&self, why: Option<String>) {
+        self.write_rejection.send_if_modified(|known| {
+            let has_changed = *known != why;
             *known = why;
-            is_news
+            has_changed
         });
     }
 
@@ -557,7 +561,7 @@ impl Proposer {
 }
 
 /// Returns the rejection for a leader whose disk is almost full.
-pub(super) fn no_disk_room(leader: MemberId) -> Rejection {
+pub(super) fn disk_full_rejection(leader: MemberId) -> Rejection {
     Rejection::DiskFull(format!(
         "free space on the leader, {leader}, is below a quarter of its reserve (disk_reserve_mb), so nothing \
          can be written; free up disk space on that member"
@@ -569,17 +573,17 @@ pub(super) fn no_disk_room(leader: MemberId) -> Rejection {
 fn admitted(groups: &mut Vec<Group>, room: Room) -> impl Iterator<Item = Bytes> {
     groups.drain(..).flatten().map(move |command| match room {
         Room::Enough => command,
-        Room::LittleMemory => without_growth(command, LITTLE_MEMORY),
-        Room::LittleDisk | Room::NoDisk => without_growth(command, LITTLE_DISK),
+        Room::LittleMemory => reject_if_growing(command, LOW_MEMORY),
+        Room::LittleDisk | Room::NoDisk => reject_if_growing(command, LOW_DISK),
     })
 }
 
-const LITTLE_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
-const LITTLE_MEMORY: &str =
+const LOW_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
+const LOW_MEMORY: &str =
     "memory: the leader is almost out of memory; delete data or give the members more memory";
 
 /// Returns the command unchanged, or a rejection if it would grow the tree.
-fn without_growth(encoded: Bytes, why: &'static str) -> Bytes {
+fn reject_if_growing(encoded: Bytes, why: &'static str) -> Bytes {
     let Ok(mut command) = Command::decode(&encoded) else { return encoded };
     if !command.operation.grows() {
         return encoded;
@@ -608,7 +612,7 @@ fn parts(commands: Group) -> Vec<Group> {
 }
 
 /// Returns whether Raft rejected the entry without appending it, so that it is safe to propose again.
-fn is_refused(result: &Option<ClientWriteResult<TypeConfig>>) -> bool {
+fn is_rejected(result: &Option<ClientWriteResult<TypeConfig>>) -> bool {
     matches!(result, Some(Err(ClientWriteError::ForwardToLeader(_))))
 }
 
@@ -616,7 +620,7 @@ fn is_refused(result: &Option<ClientWriteResult<TypeConfig>>) -> bool {
 mod tests {
     use super::*;
 
-    fn nobody() -> watch::Receiver<Arc<Tenants>> {
+    fn no_tenants() -> watch::Receiver<Arc<Tenants>> {
         watch::channel(Arc::default()).1
     }
 
@@ -625,14 +629,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn groups_wait_for_bytes_and_the_room_comes_back_in_order() {
+    async fn full_queue_blocks_senders_and_resumes_in_order() {
         const PIECE: usize = 64 << 10;
-        let (queue, mut queued) = proposal_queue(nobody());
+        let (queue, mut queued) = proposal_queue(no_tenants());
         for _ in 0..QUEUE_BYTES / PIECE {
             queue.push(group(PIECE)).await.expect("the queue has capacity");
         }
-        let refused = queue.try_push(group(1)).map_err(|error| error.kind);
-        assert_eq!(refused, Err(ErrorKind::Overloaded));
+        let rejected = queue.try_push(group(1)).map_err(|error| error.kind);
+        assert_eq!(rejected, Err(ErrorKind::Overloaded));
         let mut next = std::pin::pin!(queue.push(group(7)));
         assert!(tokio::time::timeout(Duration::from_secs(60), &mut next).await.is_err());
         let mut taken = Vec::new();
@@ -646,11 +650,11 @@ mod tests {
             taken.append(&mut more);
         }
         assert_eq!(taken[taken.len() - 2..], [group(7), group(8)]);
-        assert_eq!(queue.room.available_permits(), QUEUE_BYTES);
+        assert_eq!(queue.permits.available_permits(), QUEUE_BYTES);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn with_quotas_commands_keep_their_room_until_their_turn() {
+    async fn fair_queue_commands_hold_capacity_until_dequeued() {
         let tenants = Arc::new(Tenants::from([("/a".into(), Default::default())]));
         let (queue, mut queued) = proposal_queue(watch::channel(tenants).1);
         for _ in 0..QUEUE_BYTES / ENTRY_BYTES {
@@ -668,12 +672,12 @@ mod tests {
             tokio::task::yield_now().await;
         }
         count += taken.drain(..).flatten().count();
-        assert_eq!((count, queue.room.available_permits()), (QUEUE_BYTES / ENTRY_BYTES, QUEUE_BYTES));
+        assert_eq!((count, queue.permits.available_permits()), (QUEUE_BYTES / ENTRY_BYTES, QUEUE_BYTES));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn who_gives_up_waiting_takes_no_room_along() {
-        let (queue, mut queued) = proposal_queue(nobody());
+    async fn cancelled_push_leaks_no_capacity() {
+        let (queue, mut queued) = proposal_queue(no_tenants());
         for _ in 0..QUEUE_GROUPS {
             queue.try_push(group(1)).expect("the queue has capacity");
         }
@@ -683,12 +687,12 @@ mod tests {
             queued.take_more(&mut Vec::new());
             tokio::task::yield_now().await;
         }
-        assert_eq!(queue.room.available_permits(), QUEUE_BYTES);
+        assert_eq!(queue.permits.available_permits(), QUEUE_BYTES);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_waits_for_room_hears_of_the_end() {
-        let (queue, queued) = proposal_queue(nobody());
+    async fn blocked_push_fails_when_the_queue_closes() {
+        let (queue, queued) = proposal_queue(no_tenants());
         queue.push(group(QUEUE_BYTES + 1)).await.expect("an empty queue accepts a group of any size");
         let waits = queue.push(group(1));
         let ends = async { drop(queued) };

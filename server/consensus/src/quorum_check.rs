@@ -87,7 +87,7 @@ impl Inner {
             Error::new(ErrorKind::Unavailable, detail)
         };
         let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        self.ask_member(target, &PeerRequest::Status, PROGRESS_TIMEOUT).await.map_err(|_| unreachable())?;
+        self.call_member(target, &PeerRequest::Status, PROGRESS_TIMEOUT).await.map_err(|_| unreachable())?;
         let check = |replicating: &BTreeSet<u64>| replicating.get(&target).map(drop).ok_or_else(unreachable);
         self.wait_replicated(last, &BTreeSet::from([target]), check).await
     }

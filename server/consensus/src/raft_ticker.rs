@@ -15,16 +15,16 @@ use crate::lease::Lease;
 
 /// The heartbeat interval and leader lease that control openraft's timer.
 #[derive(Debug)]
-pub struct Pacemaker {
+pub struct RaftTicker {
     heartbeat: Duration,
     /// Renewed only by heartbeats that Raft has accepted, because a deposed leader may keep sending.
     lease: Lease,
 }
 
-impl Pacemaker {
+impl RaftTicker {
     /// Creates a ticker with the given heartbeat interval and lease length.
-    pub fn new(heartbeat: Duration, lease: Duration) -> Pacemaker {
-        Pacemaker { heartbeat, lease: Lease::new(lease) }
+    pub fn new(heartbeat: Duration, lease: Duration) -> RaftTicker {
+        RaftTicker { heartbeat, lease: Lease::new(lease) }
     }
 
     /// Records that Raft has accepted a heartbeat from the current leader.
@@ -41,20 +41,20 @@ impl Pacemaker {
 /// Triggers heartbeats, and pauses or resumes openraft's timer, until shutdown.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut leadership = inner.leadership.clone();
-    let pacemaker = &inner.pacemaker;
+    let raft_ticker = &inner.raft_ticker;
     loop {
         let leader = leadership.borrow_and_update().leader;
-        let left = pacemaker.lease_left();
+        let left = raft_ticker.lease_left();
         let pause = if leader == Some(inner.member) {
             inner.raft.runtime_config().tick(false);
             if inner.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            inner.beat.next(pacemaker.heartbeat)
+            inner.beat.next(raft_ticker.heartbeat)
         } else {
             let may_elect = leader.is_none() || left.is_zero() && !inner.append_arriving.is_valid();
             inner.raft.runtime_config().tick(may_elect);
-            sleep(if may_elect || left.is_zero() { pacemaker.lease.length() } else { left })
+            sleep(if may_elect || left.is_zero() { raft_ticker.lease.length() } else { left })
         };
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },

@@ -13,7 +13,7 @@ use quorate_core::id::MemberId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use crate::leadership_check::Confirmation;
+use crate::leadership_check::LeadershipCheck;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Leadership, Replica};
 
@@ -24,7 +24,7 @@ const RETRY: Duration = Duration::from_millis(10);
 /// Pause after the leader has responded that this member was removed.
 const REMOVED_RETRY: Duration = Duration::from_secs(1);
 /// How long a round may take.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The queue of reads that wait for the next read index round.
 #[derive(Debug, Default)]
@@ -61,7 +61,7 @@ impl Barrier {
 
 /// Runs read index rounds on demand until shutdown.
 pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leadership>) {
-    let mut confirmation = Confirmation::new(inner.clone());
+    let mut confirmation = LeadershipCheck::new(inner.clone());
     loop {
         inner.barrier.ready.notified().await;
         let mut waiting = inner.barrier.take();
@@ -90,15 +90,15 @@ pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leade
     }
 }
 
-async fn round(inner: &Inner, confirmation: &mut Confirmation, leader: Option<MemberId>) -> Option<u64> {
+async fn round(inner: &Inner, confirmation: &mut LeadershipCheck, leader: Option<MemberId>) -> Option<u64> {
     let leader = leader?;
     if leader == inner.member {
-        return timeout(PATIENCE, confirmation.round()).await.ok().flatten();
+        return timeout(TIMEOUT, confirmation.round()).await.ok().flatten();
     }
     if is_broken(Break::FollowersAskNobody) {
         return Some(inner.local.progress_now().index);
     }
-    match inner.ask_member(leader.0, &PeerRequest::ReadIndex, PATIENCE).await {
+    match inner.call_member(leader.0, &PeerRequest::ReadIndex, TIMEOUT).await {
         Ok(PeerResponse::ReadIndex(index)) => Some(index),
         Ok(PeerResponse::NotMember) => {
             inner.serving.is_removed.send_replace(true);

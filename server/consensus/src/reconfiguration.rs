@@ -27,7 +27,7 @@ use quorate_storage::types::MemberAddress;
 const WAITING_MAX: usize = 16;
 /// The pause before a new leader retries completing an interrupted change. It may need a moment to reach a
 /// quorum.
-const AGAIN: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A membership change. It is resolved against the membership at execution time, so concurrent changes cannot
 /// undo each other, or together leave the cluster without a quorum.
@@ -68,7 +68,7 @@ impl Steps {
     /// # Cancel safety
     /// Once queued, the change is executed even if the future is dropped.
     pub(super) async fn take(&self, change: Change) -> Result<(), Error> {
-        self.ask(Some(change)).await
+        self.submit(Some(change)).await
     }
 
     /// Completes any interrupted change, and waits until the effective membership is committed.
@@ -76,14 +76,14 @@ impl Steps {
     /// # Errors
     /// As for [`Steps::take`].
     pub(super) async fn settle(&self) -> Result<(), Error> {
-        self.ask(None).await
+        self.submit(None).await
     }
 
-    async fn ask(&self, change: Option<Change>) -> Result<(), Error> {
+    async fn submit(&self, change: Option<Change>) -> Result<(), Error> {
         let stopping = || Error::new(ErrorKind::Unavailable, "this member is stopping");
-        let (done, answer) = oneshot::channel();
+        let (done, response) = oneshot::channel();
         self.0.send(Step { change, done }).await.map_err(|_| stopping())?;
-        answer.await.map_err(|_| stopping())?
+        response.await.map_err(|_| stopping())?
     }
 }
 
@@ -106,7 +106,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
                 Ok(()) => is_settled = false,
                 Err(_) => return,
             },
-            () = sleep(AGAIN), if !is_settled => {
+            () = sleep(RETRY_INTERVAL), if !is_settled => {
                 let leads = leadership.borrow().leader == Some(inner.member);
                 let owes_nothing = !leads || !is_joint(&inner) || is_broken(Break::ChangeStaysCutShort);
                 is_settled = owes_nothing || settle(&inner).await.is_ok();
@@ -133,7 +133,7 @@ async fn take(inner: &Inner, change: Option<Change>) -> Result<(), Error> {
             }
             commit(inner, ChangeMembers::SetNodes(moved)).await
         }
-        None => agreement(inner).await,
+        None => wait_committed(inner).await,
     }
 }
 
@@ -157,7 +157,7 @@ async fn change_members(inner: &Inner, promote: Option<u64>, remove: Option<u64>
 
 /// Waits until the effective membership is committed. Until then, one inherited from an earlier leader may be
 /// reverted.
-async fn agreement(inner: &Inner) -> Result<(), Error> {
+async fn wait_committed(inner: &Inner) -> Result<(), Error> {
     let mut metrics = inner.raft.server_metrics();
     loop {
         {

@@ -23,7 +23,7 @@ use quorate_storage::log_store::{LogReader, WriterMode};
 use quorate_storage::types::{EntryPayload, TypeConfig};
 
 /// The approximate number of log bytes read at once.
-const PART: usize = 4 << 20;
+const READ_BYTES: usize = 4 << 20;
 
 /// The data recovered from one member's disk.
 #[derive(Debug)]
@@ -101,13 +101,13 @@ fn apply(
 ) -> Result<(), StorageError> {
     loop {
         let entries =
-            reader.read(range.clone(), PART).map_err(|error| StorageError::State(error.to_string()))?;
+            reader.read(range.clone(), READ_BYTES).map_err(|error| StorageError::State(error.to_string()))?;
         let Some(end) = entries.last().map(|entry| entry.log_id) else { return Ok(()) };
         for entry in entries {
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
             let (stamp, commands) = Batch::to_apply(&payload.0).map_err(|error| {
-                let (index, place) = (entry.log_id.index, directory.display());
-                StorageError::State(format!("{place}: log entry {index} cannot be applied: {error}"))
+                let (index, path) = (entry.log_id.index, directory.display());
+                StorageError::State(format!("{path}: log entry {index} cannot be applied: {error}"))
             })?;
             for command in &commands {
                 state.apply(&stamp, command);

@@ -23,14 +23,14 @@ use quorate_transport::peer::PeerTransport;
 use tokio::sync::watch;
 
 use crate::cluster_clock::ClusterClock;
-use crate::fast_failover::Succession;
+use crate::fast_failover::FastFailover;
 use crate::leadership::follow_leadership;
 use crate::link_lags::LinkLags;
 use crate::messages::Envelope;
 use crate::peer_service::PeerService;
 use crate::peer_table::Acquaintances;
 use crate::proposer::{ProposalQueue, Proposer, Room, proposal_queue};
-use crate::raft_ticker::Pacemaker;
+use crate::raft_ticker::RaftTicker;
 use crate::read_barrier::Barrier;
 use crate::reconfiguration::Steps;
 use crate::serving::{ServingState, Timeouts};
@@ -64,8 +64,8 @@ pub(crate) struct Inner {
     pub(crate) queue: ProposalQueue,
     pub(crate) steps: Steps,
     pub(crate) barrier: Barrier,
-    pub(crate) succession: Succession,
-    pub(crate) pacemaker: Pacemaker,
+    pub(crate) fast_failover: FastFailover,
+    pub(crate) raft_ticker: RaftTicker,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) lost: watch::Sender<u64>,
     pub(crate) births: BTreeMap<u64, Birth>,
@@ -80,7 +80,7 @@ pub(crate) struct Inner {
     /// Whether this machine is low on disk space or memory.
     pub(crate) room_left: watch::Sender<Room>,
     /// Why the leader currently rejects all writes, if it does.
-    pub(crate) refusal: watch::Sender<Option<String>>,
+    pub(crate) write_rejection: watch::Sender<Option<String>>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) link_lags: LinkLags,
     pub(crate) health_reporter: std::sync::OnceLock<std::sync::Weak<dyn health_report::HealthReporter>>,
@@ -153,10 +153,10 @@ impl Replica {
     pub fn start(wiring: Wiring) -> (Replica, Vec<TaskGuard>) {
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let (queue, queued) = proposal_queue(wiring.local.tenants());
-        let (steps, asked) = reconfiguration::steps();
+        let (steps, pending) = reconfiguration::steps();
         let lost = watch::Sender::new(0);
         let room_left = watch::Sender::new(Room::Enough);
-        let refusal = watch::Sender::new(None);
+        let write_rejection = watch::Sender::new(None);
         let envelope = Envelope { cluster: wiring.cluster, from: wiring.member.0, to: 0 };
         let clock = Arc::new(ClusterClock::new(wiring.environment.clone(), wiring.local.clone()));
         let proposer = Proposer {
@@ -170,7 +170,7 @@ impl Replica {
             metrics: wiring.metrics,
             lost: lost.clone(),
             room_left: room_left.subscribe(),
-            refusal: refusal.clone(),
+            write_rejection: write_rejection.clone(),
             queue: queued,
             throttle: Throttle::new(wiring.local.tenants()),
         };
@@ -185,8 +185,8 @@ impl Replica {
             queue,
             steps,
             barrier: Barrier::default(),
-            succession: Succession::new(wiring.lease),
-            pacemaker: Pacemaker::new(wiring.heartbeat, wiring.lease),
+            fast_failover: FastFailover::new(wiring.lease),
+            raft_ticker: RaftTicker::new(wiring.heartbeat, wiring.lease),
             leadership: leadership.clone(),
             lost,
             births: wiring.births,
@@ -196,7 +196,7 @@ impl Replica {
             name_id: wiring.name_id,
             fatal: watch::Sender::new(None),
             room_left: room_left.clone(),
-            refusal,
+            write_rejection,
             clock,
             link_lags: LinkLags::default(),
             health_reporter: Default::default(),
@@ -211,7 +211,7 @@ impl Replica {
             TaskGuard::spawn("leadership", follow_leadership(wiring.raft, leadership_sender)),
             TaskGuard::spawn("proposer", proposer.run()),
             TaskGuard::spawn("read barrier", read_barrier::run(inner.clone(), leadership)),
-            TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), asked)),
+            TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), pending)),
             TaskGuard::spawn("fast failover", fast_failover::run(inner.clone())),
             TaskGuard::spawn("raft ticker", raft_ticker::run(inner.clone())),
             TaskGuard::spawn("serving state", serving::run(inner.clone())),
@@ -219,7 +219,7 @@ impl Replica {
             TaskGuard::spawn("disk monitor", watchdog::monitor_disk(inner.clone(), wiring.log)),
             TaskGuard::spawn("checkpoints", snapshots::run_checkpoints(inner.clone())),
             TaskGuard::spawn("handshakes", peer_table::run(inner.clone())),
-            TaskGuard::spawn("boot counter", peer_table::count_start(inner.clone())),
+            TaskGuard::spawn("boot counter", peer_table::record_boot(inner.clone())),
         ];
         (Replica { inner }, tasks)
     }

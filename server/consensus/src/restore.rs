@@ -67,7 +67,7 @@ pub fn begin(
     })?;
     let birth = u128::from_le_bytes(environment.entropy());
     let births = BTreeMap::from([(config.member.0, birth)]);
-    let cluster = cluster_id::by_founders(&config.cluster_name, &births);
+    let cluster = cluster_id::by_initial_members(&config.cluster_name, &births);
     let contradiction = |error: LoadError| StorageError::State(error.to_string());
     let state = state()?.into_restored(cluster, old).map_err(contradiction)?;
     let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };

@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_member_that_reaches_a_quorum_but_applies_late_is_behind_until_it_has_caught_up() {
+    async fn member_that_applies_late_is_stale_until_it_catches_up() {
         let (mut rounds, behind) = (Rounds::default(), Serving::Stale(StaleReason::Behind));
         for index in 1..=5 {
             advance(SECOND).await;

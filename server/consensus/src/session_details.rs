@@ -8,7 +8,7 @@ use quorate_core::id::SessionId;
 use serde::{Deserialize, Serialize};
 
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Inner, Replica, STATUS_PATIENCE};
+use crate::{Inner, Replica, STATUS_TIMEOUT};
 
 /// The details of one session that only individual members know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub struct SessionFacts {
 
 impl Inner {
     /// Returns this member's local details of the sessions.
-    pub(super) fn session_facts(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionFacts> {
+    pub(super) fn session_details(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionFacts> {
         let is_leader = self.leadership.borrow().leader.is_some_and(|leader| leader == self.member);
         let identities = self.local.identities_of(sessions);
         let facts = |(session, identities): (&SessionId, Vec<Identity>)| {
@@ -36,12 +36,12 @@ impl Inner {
 impl Replica {
     /// Collects and merges the details of the sessions from all members. Members that time out are skipped.
     pub async fn ask_sessions(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
-        let mut known = self.inner.session_facts(&sessions);
+        let mut known = self.inner.session_details(&sessions);
         let request = PeerRequest::Sessions(sessions);
         let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
-        let asked = others.map(|member| self.inner.ask_member(member.id.0, &request, STATUS_PATIENCE));
-        for answer in futures_util::future::join_all(asked).await {
-            let Ok(PeerResponse::Sessions(theirs)) = answer else { continue };
+        let pending = others.map(|member| self.inner.call_member(member.id.0, &request, STATUS_TIMEOUT));
+        for response in futures_util::future::join_all(pending).await {
+            let Ok(PeerResponse::Sessions(theirs)) = response else { continue };
             for (session, facts) in theirs {
                 let known = known.entry(session).or_default();
                 known.silent_ms = known.silent_ms.or(facts.silent_ms);

@@ -7,11 +7,11 @@ use quorate_core::breaks::{Break, is_broken};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId};
 
-use crate::messages::{PeerRequest, PeerResponse, Touched};
+use crate::messages::{PeerRequest, PeerResponse, TouchResponse};
 use crate::{Inner, Replica};
 
 /// How long the leader may take to confirm session heartbeats.
-const TOUCH_PATIENCE: Duration = Duration::from_secs(2);
+const TOUCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Receives session heartbeats on the leader. Implementations must not block.
 pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
@@ -30,7 +30,7 @@ impl Replica {
     ///
     /// # Errors
     /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.
-    pub async fn touch(&self, sessions: Vec<(SessionId, AttachEpoch)>) -> Result<Touched, Error> {
+    pub async fn touch(&self, sessions: Vec<(SessionId, AttachEpoch)>) -> Result<TouchResponse, Error> {
         let mut leadership = self.inner.leadership.clone();
         let leader = leadership.borrow_and_update().leader;
         tokio::select! {
@@ -49,20 +49,20 @@ impl Inner {
         &self,
         leader: Option<MemberId>,
         sessions: Vec<(SessionId, AttachEpoch)>,
-    ) -> Result<Touched, Error> {
+    ) -> Result<TouchResponse, Error> {
         match leader {
             None => Err(Error::new(ErrorKind::Unavailable, "no leader")),
             Some(leader) if leader == self.member => {
-                let touched = tokio::time::timeout(TOUCH_PATIENCE, self.touch_here(&sessions)).await;
+                let touched = tokio::time::timeout(TOUCH_TIMEOUT, self.touch_on_leader(&sessions)).await;
                 touched
                     .map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum responded in time; retry"))?
             }
             Some(MemberId(leader)) => self
-                .ask_member(leader, &PeerRequest::Touch(sessions), TOUCH_PATIENCE)
+                .call_member(leader, &PeerRequest::Touch(sessions), TOUCH_TIMEOUT)
                 .await
                 .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
-                .and_then(|answer| match answer {
-                    PeerResponse::Touched(touched) => Ok(touched),
+                .and_then(|response| match response {
+                    PeerResponse::Touch(touched) => Ok(touched),
                     other => {
                         Err(Error::new(ErrorKind::Unavailable, format!("unexpected response {other:?}")))
                     }
@@ -71,7 +71,10 @@ impl Inner {
     }
 
     /// Records session heartbeats on the leader, then confirms its leadership with a quorum.
-    pub(crate) async fn touch_here(&self, sessions: &[(SessionId, AttachEpoch)]) -> Result<Touched, Error> {
+    pub(crate) async fn touch_on_leader(
+        &self,
+        sessions: &[(SessionId, AttachEpoch)],
+    ) -> Result<TouchResponse, Error> {
         let unavailable = |why| Error::new(ErrorKind::Unavailable, why);
         let leading = *self.leadership.borrow();
         if leading.leader != Some(self.member) {
@@ -79,7 +82,7 @@ impl Inner {
         }
         let ending = self.touches.touch(sessions);
         if is_broken(Break::HeartbeatWithoutQuorum) {
-            return Ok(Touched::default());
+            return Ok(TouchResponse::default());
         }
         // The heartbeats count only if this member is still the leader *after* recording them.
         let index = self.barrier.index().await?;
@@ -87,6 +90,6 @@ impl Inner {
         if *self.leadership.borrow() != leading {
             return Err(unavailable("the leader changed during the request; retry"));
         }
-        Ok(Touched { index, ending })
+        Ok(TouchResponse { index, ending })
     }
 }

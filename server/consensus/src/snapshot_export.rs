@@ -10,13 +10,13 @@ use tokio::time::Instant;
 use crate::{Replica, snapshots};
 
 /// How long a checkpoint for a snapshot may take.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a snapshot of a new cluster waits for the cluster id to be stored in the state.
-const ID_PATIENCE: Duration = Duration::from_secs(5);
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval at which a snapshot request polls for a durable checkpoint.
-const SNAPSHOT_LOOK: Duration = Duration::from_millis(100);
+const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Replica {
     /// Exports a snapshot file that includes everything applied on this member so far.
@@ -27,16 +27,16 @@ impl Replica {
         let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
         self.wait_for_id().await;
         let applied = self.inner.local.progress_now().index;
-        let deadline = Instant::now() + SNAPSHOT_PATIENCE;
+        let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
         while self.inner.snapshots.durable_index() < applied {
             if Instant::now() >= deadline {
                 return Err(unavailable(format!(
                     "no checkpoint completed within {} s",
-                    SNAPSHOT_PATIENCE.as_secs()
+                    SNAPSHOT_TIMEOUT.as_secs()
                 )));
             }
             self.inner.raft.trigger().snapshot().await.map_err(|fatal| unavailable(fatal.to_string()))?;
-            tokio::time::sleep(SNAPSHOT_LOOK).await;
+            tokio::time::sleep(SNAPSHOT_POLL_INTERVAL).await;
         }
         self.inner.snapshots.export().await.map_err(unavailable)
     }
@@ -60,9 +60,9 @@ impl Replica {
     /// snapshot knows its origin.
     async fn wait_for_id(&self) {
         let mut progress = self.inner.local.progress();
-        let is_there = || self.inner.local.with_state(|state| state.cluster().id != 0);
-        if self.has_own_id() && !is_there() {
-            let _ = tokio::time::timeout(ID_PATIENCE, progress.wait_for(|_| is_there())).await;
+        let is_stored = || self.inner.local.with_state(|state| state.cluster().id != 0);
+        if self.has_own_id() && !is_stored() {
+            let _ = tokio::time::timeout(CLUSTER_ID_TIMEOUT, progress.wait_for(|_| is_stored())).await;
         }
     }
 }

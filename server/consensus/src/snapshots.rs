@@ -28,7 +28,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::Inner;
 use crate::config::Checkpoints;
-use crate::log_retention::{Log, LogHolds, Sending};
+use crate::log_retention::{Log, LogHolds, Transfer};
 use crate::proposer::Room;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
@@ -40,9 +40,9 @@ use quorate_storage::types::{Entry, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::{Inbound, PeerError};
 
 /// How often to check whether a checkpoint is due.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A checkpoint that is still running is logged as a warning at this interval.
-const LONG: Duration = Duration::from_secs(60);
+const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
 
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
@@ -72,7 +72,7 @@ impl std::fmt::Debug for SnapshotHandle {
 pub type Snapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
 /// The chunks of a snapshot file, in order. An error ends the stream.
-pub type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, CheckpointError>> + Send>>;
+pub type Chunks = Pin<Box<dyn Stream<Item = Result<Bytes, CheckpointError>> + Send>>;
 
 /// A snapshot file that is being exported.
 pub struct Export {
@@ -83,7 +83,7 @@ pub struct Export {
     /// The digest of the snapshot's state.
     pub digest: u128,
     /// The file's contents.
-    pub chunks: Pieces,
+    pub chunks: Chunks,
 }
 
 /// Manages one member's checkpoints and snapshot transfers.
@@ -92,7 +92,7 @@ pub struct Snapshots {
     files: SnapshotStore,
     log: LogReader,
     local: Arc<LocalState>,
-    rules: Checkpoints,
+    policy: Checkpoints,
     holds: Arc<LogHolds>,
     /// The metadata of the frozen view, while it is being written.
     frozen: Mutex<Option<CheckpointMeta>>,
@@ -113,7 +113,7 @@ impl Snapshots {
         files: SnapshotStore,
         log: LogReader,
         local: Arc<LocalState>,
-        rules: Checkpoints,
+        policy: Checkpoints,
         durable: Option<CheckpointMeta>,
     ) -> Snapshots {
         Snapshots {
@@ -121,8 +121,8 @@ impl Snapshots {
             files,
             log,
             local,
-            rules,
-            holds: Arc::new(LogHolds::new(rules.log_bytes.saturating_mul(HELD_MAX))),
+            policy,
+            holds: Arc::new(LogHolds::new(policy.log_bytes.saturating_mul(HELD_MAX))),
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
         }
@@ -219,10 +219,10 @@ impl Snapshots {
 
     /// Opens the durable checkpoint as a stream of chunks for `peer`, and retains the following log entries
     /// for that peer.
-    pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Pieces, Sending), String> {
+    pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
         let (meta, pieces) = self.open_file().await.map_err(|error| error.to_string())?;
-        let sending = self.holds.begin(peer, meta.applied.index, self.log.figures().bytes_written);
-        Ok((meta.snapshot_meta(), pieces, sending))
+        let transfer = self.holds.begin(peer, meta.applied.index, self.log.figures().bytes_written);
+        Ok((meta.snapshot_meta(), pieces, transfer))
     }
 
     /// Opens the durable checkpoint as a stream of chunks for an export.
@@ -231,7 +231,7 @@ impl Snapshots {
         Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
     }
 
-    async fn open_file(&self) -> Result<(CheckpointMeta, Pieces), CheckpointError> {
+    async fn open_file(&self) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
         let files = self.files.clone();
         let built = self.checkpointer.run(move |store| {
             let file = files.build(store)?;
@@ -296,7 +296,7 @@ async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
     match input.next().await {
         None => Ok(None),
         Some(Ok(piece)) => Ok(Some(piece)),
-        Some(Err(error @ (PeerError::Unreachable(_) | PeerError::Timeout(_) | PeerError::Refused(_)))) => {
+        Some(Err(error @ (PeerError::Unreachable(_) | PeerError::Timeout(_) | PeerError::Rejected(_)))) => {
             Err(error.to_string())
         }
     }
@@ -319,9 +319,9 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
     // to be corrupt.
     let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
     let mut purged = before;
-    let mut told = Duration::ZERO;
+    let mut warned_at = Duration::ZERO;
     loop {
-        inner.beat.next(LOOK).await;
+        inner.beat.next(POLL_INTERVAL).await;
         let durable = snapshots.durable_index();
         if durable > last {
             (before, last) = (last, durable);
@@ -341,19 +341,19 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
             purged = limit;
         }
         let applied = inner.local.progress_now().index;
-        let is_due = appended.saturating_sub(written.0) >= snapshots.rules.log_bytes
-            || (written.1.elapsed() >= snapshots.rules.interval && applied > durable);
-        let is_under_way = lock(&snapshots.frozen).is_some();
-        if is_due && !is_under_way {
+        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes
+            || (written.1.elapsed() >= snapshots.policy.interval && applied > durable);
+        let is_in_flight = lock(&snapshots.frozen).is_some();
+        if is_due && !is_in_flight {
             written = (appended, Instant::now());
-            told = Duration::ZERO;
+            warned_at = Duration::ZERO;
             if inner.raft.trigger().snapshot().await.is_err() {
                 return;
             }
         }
         let took = written.1.elapsed();
-        if is_under_way && took >= told + LONG {
-            told = took;
+        if is_in_flight && took >= warned_at + SLOW_CHECKPOINT {
+            warned_at = took;
             tracing::warn!(
                 seconds = took.as_secs(),
                 "a checkpoint is still being written, and the log is kept until it is durable: is the disk slow?"

@@ -102,7 +102,7 @@ impl Disk {
     pub fn machine() -> Disk {
         Disk {
             files: Arc::new(DiskFiles),
-            checkpoints: Arc::new(|place| Ok(Arc::new(SledCheckpoints::open(place)?))),
+            checkpoints: Arc::new(|path| Ok(Arc::new(SledCheckpoints::open(path)?))),
             writer: WriterMode::Thread,
             work: WorkMode::Thread,
             segments: None,
@@ -154,8 +154,8 @@ pub fn open(
     let directory = config.data_dir.join("log");
     // An interrupted bootstrap may already have created the log and stored a vote in it. A crash before the
     // first segment is durable leaves only a temporary file.
-    let is_whole = |name: &String| !name.ends_with(TEMPORARY_ENDING);
-    let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_whole));
+    let is_complete = |name: &String| !name.ends_with(TEMPORARY_ENDING);
+    let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_complete));
     let begin = if is_new && !has_begun { Begin::New } else { Begin::Existing };
     let mut options = LogOptions::new(directory);
     options.files = disk.files.clone();
@@ -169,11 +169,11 @@ pub fn open(
     if let Some((file, offset)) = opened.cut {
         tracing::info!(file = %file.display(), offset, "truncated a torn tail of the log that was never acknowledged");
     }
-    let place = config.data_dir.join("checkpoint");
+    let path = config.data_dir.join("checkpoint");
     let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join("snapshots"))?;
     let purged = log.reader().figures().purged;
     let OpenedCheckpoint { store, loaded } =
-        open_or_rebuild(&disk.checkpoints, &place, &files, purged, index_seed)?;
+        open_or_rebuild(&disk.checkpoints, &path, &files, purged, index_seed)?;
     let (state, durable) = match loaded {
         Some((state, meta)) => (state, Some(meta)),
         None => (State::with_index_seed(index_seed), None),
@@ -228,21 +228,23 @@ pub async fn start_raft(
     if founded.is_new {
         // Only one initial member initializes Raft, so that there is no race for the first term.
         let is_founder = !config.join && founded.births.contains_key(&config.member.0);
-        let founds = is_founder && config.founders.keys().next() == Some(&config.member.0);
-        if founds && !raft.is_initialized().await.map_err(|fatal| StorageError::Raft(fatal.to_string()))? {
+        let initializes = is_founder && config.founders.keys().next() == Some(&config.member.0);
+        if initializes
+            && !raft.is_initialized().await.map_err(|fatal| StorageError::Raft(fatal.to_string()))?
+        {
             raft.initialize(config.founders.clone())
                 .await
                 .map_err(|error| StorageError::Raft(error.to_string()))?;
         }
-        bootstrap::note_member(disk.as_ref(), &config.data_dir, founded)?;
+        bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, founded)?;
     }
-    let starts_in_log = read_starts(&mut tail, local.progress_now().index).await?;
+    let starts_in_log = read_boots(&mut tail, local.progress_now().index).await?;
     Ok(Started { raft, snapshots, starts_in_log, log: tail, suspension })
 }
 
 /// Returns each member's latest boot in the log after `applied`. Uncommitted entries count too, because a
 /// member writes a boot to its disk before proposing it.
-async fn read_starts(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Start>, StorageError> {
+async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Start>, StorageError> {
     let mut starts = BTreeMap::new();
     let mut next = applied + 1;
     loop {

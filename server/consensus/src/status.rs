@@ -13,10 +13,10 @@ use crate::proposer::Room;
 use crate::{Inner, Replica, membership};
 
 /// A member that has not responded to the leader for this long does not count as following it.
-const FOLLOWS: Duration = Duration::from_secs(2);
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a status request to a peer.
-pub(crate) const STATUS_PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// Returns this member's status.
@@ -68,7 +68,7 @@ impl Replica {
             .heartbeat
             .iter()
             .flatten()
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < FOLLOWS));
+            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < FOLLOWER_TIMEOUT));
         let matched = |id: &u64| metrics.replication.as_ref()?.get(id)?.as_ref().map(|log_id| log_id.index());
         let near = answered
             .filter(|(id, _)| matched(id).is_some_and(|index| index + membership::PROMOTE_LAG_MAX >= last));

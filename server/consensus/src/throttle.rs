@@ -15,12 +15,12 @@ use tokio::time::Instant;
 pub(super) struct Throttle {
     tenants: watch::Receiver<Arc<Tenants>>,
     /// For each path, the remaining tokens and the time of the last refill.
-    left: BTreeMap<String, (f64, Instant)>,
+    tokens: BTreeMap<String, (f64, Instant)>,
 }
 
 impl Throttle {
     pub fn new(tenants: watch::Receiver<Arc<Tenants>>) -> Throttle {
-        Throttle { tenants, left: BTreeMap::new() }
+        Throttle { tenants, tokens: BTreeMap::new() }
     }
 
     /// Replaces commands that exceed their rate limit with rejections.
@@ -34,7 +34,7 @@ impl Throttle {
     /// Reloads the quotas and drops unused buckets. Returns `None` if no write rate is limited.
     fn now(&mut self) -> Option<Arc<Tenants>> {
         let tenants = self.tenants.borrow_and_update().clone();
-        self.left.retain(|path, _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
+        self.tokens.retain(|path, _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
         tenants.values().any(|limits| limits.writes.is_some()).then_some(tenants)
     }
 
@@ -51,25 +51,26 @@ impl Throttle {
             .paths()
             .filter_map(|path| deepest(tenants, path, |limits| limits.writes))
             .collect();
-        let Some((path, most)) = limited.iter().find(|(path, most)| *self.refill(path, **most as f64) < 1.0)
+        let Some((path, limit)) =
+            limited.iter().find(|(path, limit)| *self.refill(path, **limit as f64) < 1.0)
         else {
-            for (path, most) in limited {
-                *self.refill(path, most as f64) -= 1.0;
+            for (path, limit) in limited {
+                *self.refill(path, limit as f64) -= 1.0;
             }
             return encoded;
         };
-        let detail = format!("the quota of {path} allows {most} writes a second; retry with backoff");
+        let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
         command.operation = Operation::Refused(Error::new(ErrorKind::Overloaded, detail));
         command.encoded()
     }
 
     /// Refills the bucket of `path` for the elapsed time, and returns its tokens.
-    fn refill(&mut self, path: &str, most: f64) -> &mut f64 {
+    fn refill(&mut self, path: &str, limit: f64) -> &mut f64 {
         let now = Instant::now();
-        let (left, since) = self.left.entry(path.into()).or_insert((most, now));
-        *left = (*left + most * (now - *since).as_secs_f64()).min(most);
+        let (tokens, since) = self.tokens.entry(path.into()).or_insert((limit, now));
+        *tokens = (*tokens + limit * (now - *since).as_secs_f64()).min(limit);
         *since = now;
-        left
+        tokens
     }
 }
 
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_path_gets_its_writes_a_second_and_no_more() {
+    async fn writes_per_second_are_limited_per_path() {
         let tenants = Arc::new(Tenants::from([("/a".into(), "writes=10".parse().expect("limits"))]));
         let (_sender, receiver) = watch::channel(tenants);
         let mut throttle = Throttle::new(receiver);

@@ -197,7 +197,8 @@ async fn monitor_leading(inner: &Inner) -> StaleReason {
             followers.entry(voter).or_default().observe(Sample {
                 has_responded: contacts.responded.contains(&voter),
                 // Release 0.1.0, which has no handshake, sends no periodic requests either.
-                has_requested: contacts.requested.contains(&voter) || !inner.acquaintances.has_greeted(voter),
+                has_requested: contacts.requested.contains(&voter)
+                    || !inner.acquaintances.has_handshake(voter),
                 behind_at: (matched < last).then(|| matched.unwrap_or(0)),
                 acknowledged: inner.bytes_acknowledged(voter),
             });
@@ -254,7 +255,10 @@ async fn quorum_receives_probe(inner: &Inner, timeout: Duration) -> bool {
 /// Returns whether a request with this payload reaches a peer. Older releases reject it, but only after reading it.
 async fn delivers(inner: &Inner, peer: u64, payload: &'static [u8]) -> bool {
     let request = PeerRequest::Echo(Bytes::from_static(payload));
-    matches!(inner.ask_member(peer, &request, inner.timeouts.stall).await, Ok(_) | Err(PeerError::Refused(_)))
+    matches!(
+        inner.call_member(peer, &request, inner.timeouts.stall).await,
+        Ok(_) | Err(PeerError::Rejected(_))
+    )
 }
 
 #[cfg(test)]
@@ -277,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_gives_way_when_it_is_the_obstacle() {
+    fn leader_is_suspended_when_it_blocks_writes() {
         let none = Duration::ZERO;
         assert_eq!(after_a_minute(TIMEOUT, |_, _| IN_SYNC), Some(StaleReason::DiskStalled));
         assert_eq!(after_a_minute(none, |_, _| STUCK), Some(StaleReason::CannotReplicate));

@@ -35,13 +35,13 @@ pub fn open(data_dir: &Path) -> io::Result<BoxStream<'static, Socket>> {
     let callers = futures_util::stream::unfold((listener, file), |(listener, file)| async move {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) if is_ours(&stream) => {
+                Ok((stream, _)) if is_own_user_or_root(&stream) => {
                     return Some((Socket::of_superuser(stream), (listener, file)));
                 }
                 Ok(_) => tracing::warn!("rejected a connection to {NAME} from another local user"),
                 Err(error) => {
                     tracing::debug!(%error, "failed to accept a connection to {NAME}");
-                    tokio::time::sleep(crate::connection_limit::AGAIN).await;
+                    tokio::time::sleep(crate::connection_limit::ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -62,7 +62,7 @@ impl Drop for SocketFile {
 
 /// Returns whether the caller is root or the member's own user. This covers the moment before the file's mode
 /// is set.
-fn is_ours(stream: &UnixStream) -> bool {
+fn is_own_user_or_root(stream: &UnixStream) -> bool {
     let caller = stream.peer_cred().map(|credentials| credentials.uid());
     caller.is_ok_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw())
 }

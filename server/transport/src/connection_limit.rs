@@ -14,17 +14,17 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
 /// One in this many file descriptors is reserved for the member's own use.
-const RESERVED_PART: usize = 4;
+const RESERVED_DIVISOR: usize = 4;
 /// The maximum number of reserved file descriptors.
 const RESERVED_MAX: usize = 1024;
 /// The pause after a failed `accept`.
-pub(super) const AGAIN: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The limit on client connections, shared by all frontends of a process.
 #[derive(Clone, Debug)]
 pub struct Admission {
-    room: Arc<Semaphore>,
-    most: usize,
+    permits: Arc<Semaphore>,
+    max: usize,
     is_full: Arc<AtomicBool>,
 }
 
@@ -33,14 +33,14 @@ impl Admission {
     pub fn of_process() -> Admission {
         static ADMISSION: LazyLock<Admission> = LazyLock::new(|| {
             let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-            Admission::beside(files.unwrap_or(usize::MAX))
+            Admission::for_file_limit(files.unwrap_or(usize::MAX))
         });
         ADMISSION.clone()
     }
 
-    fn beside(files: usize) -> Admission {
-        let most = (files - (files / RESERVED_PART).min(RESERVED_MAX)).min(Semaphore::MAX_PERMITS);
-        Admission { room: Arc::new(Semaphore::new(most)), most, is_full: Arc::default() }
+    fn for_file_limit(files: usize) -> Admission {
+        let max = (files - (files / RESERVED_DIVISOR).min(RESERVED_MAX)).min(Semaphore::MAX_PERMITS);
+        Admission { permits: Arc::new(Semaphore::new(max)), max, is_full: Arc::default() }
     }
 
     /// Accepts the next client within the limit, and returns it with its permit. Closes connections beyond
@@ -51,17 +51,17 @@ impl Admission {
     pub async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
         loop {
             let (stream, address) = accept(listener).await;
-            if let Ok(place) = self.room.clone().try_acquire_owned() {
-                if self.room.available_permits() > self.most / 10
+            if let Ok(permit) = self.permits.clone().try_acquire_owned() {
+                if self.permits.available_permits() > self.max / 10
                     && self.is_full.swap(false, Ordering::Relaxed)
                 {
                     tracing::info!("client connections are below the limit again");
                 }
-                return (stream, address, place);
+                return (stream, address, permit);
             }
             if !self.is_full.swap(true, Ordering::Relaxed) {
                 tracing::warn!(
-                    clients = self.most,
+                    clients = self.max,
                     "client connections have reached the file descriptor limit, so new ones are rejected. Raise the limit of \
                      open files (LimitNOFILE, ulimit -n)"
                 );
@@ -77,7 +77,7 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
             Ok(accepted) => return accepted,
             Err(error) => {
                 tracing::debug!(%error, "failed to accept a connection");
-                sleep(AGAIN).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -88,8 +88,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_the_descriptors_is_left_to_the_member() {
-        assert_eq!(Admission::beside(256).most, 192);
-        assert_eq!(Admission::beside(1_000_000).most, 998_976);
+    fn some_file_descriptors_are_reserved_for_the_member() {
+        assert_eq!(Admission::for_file_limit(256).max, 192);
+        assert_eq!(Admission::for_file_limit(1_000_000).max, 998_976);
     }
 }

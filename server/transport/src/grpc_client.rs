@@ -30,7 +30,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 
 /// The traffic that a connection carries: unary calls or one kind of stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Lane {
+enum Purpose {
     Calls,
     Stream(StreamKind),
 }
@@ -39,7 +39,7 @@ enum Lane {
 #[derive(Debug, Default)]
 pub struct GrpcTransport {
     dialer: Dialer,
-    channels: Mutex<HashMap<(String, Lane), Channel>>,
+    channels: Mutex<HashMap<(String, Purpose), Channel>>,
 }
 
 impl GrpcTransport {
@@ -48,9 +48,9 @@ impl GrpcTransport {
         GrpcTransport { dialer, channels: Mutex::default() }
     }
 
-    fn client(&self, address: &str, lane: Lane) -> Result<PeerClient<Channel>, PeerError> {
+    fn client(&self, address: &str, purpose: Purpose) -> Result<PeerClient<Channel>, PeerError> {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
-        let key = (address.to_owned(), lane);
+        let key = (address.to_owned(), purpose);
         let channel = match channels.get(&key) {
             Some(channel) => channel.clone(),
             None => {
@@ -78,15 +78,15 @@ impl PeerTransport for GrpcTransport {
         &self,
         address: &str,
         request: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let client = self.client(address, Lane::Calls);
+        let client = self.client(address, Purpose::Calls);
         Box::pin(async move {
             let mut client = client?;
-            match tokio::time::timeout(patience, client.call(Parcel { body: request })).await {
-                Ok(Ok(answer)) => Ok(answer.into_inner().body),
+            match tokio::time::timeout(timeout, client.call(Parcel { body: request })).await {
+                Ok(Ok(response)) => Ok(response.into_inner().body),
                 Ok(Err(status)) => Err(peer_error(&status)),
-                Err(_) => Err(PeerError::Timeout(patience)),
+                Err(_) => Err(PeerError::Timeout(timeout)),
             }
         })
     }
@@ -97,26 +97,26 @@ impl PeerTransport for GrpcTransport {
         kind: StreamKind,
         input: Outbound,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
-        let client = self.client(address, Lane::Stream(kind));
-        let parcels = Parcels(input);
+        let client = self.client(address, Purpose::Stream(kind));
+        let messages = OutboundMessages(input);
         match client {
-            Ok(client) => Box::pin(converse(client, kind, parcels)),
+            Ok(client) => Box::pin(open_stream(client, kind, messages)),
             Err(error) => Box::pin(std::future::ready(Err(error))),
         }
     }
 }
 
-async fn converse(
+async fn open_stream(
     mut client: PeerClient<Channel>,
     kind: StreamKind,
-    parcels: Parcels,
+    messages: OutboundMessages,
 ) -> Result<Inbound, PeerError> {
-    let answer = match kind {
-        StreamKind::Append => client.append(parcels).await,
-        StreamKind::Propose => client.propose(parcels).await,
-        StreamKind::Snapshot => client.snapshot(parcels).await,
+    let response = match kind {
+        StreamKind::Append => client.append(messages).await,
+        StreamKind::Propose => client.propose(messages).await,
+        StreamKind::Snapshot => client.snapshot(messages).await,
     };
-    let inbound = answer.map_err(|status| peer_error(&status))?.into_inner();
+    let inbound = response.map_err(|status| peer_error(&status))?.into_inner();
     Ok(Box::pin(inbound.map(into_body)))
 }
 
@@ -129,9 +129,9 @@ fn into_body(parcel: Result<Parcel, Status>) -> Result<Bytes, PeerError> {
 
 /// Wraps each outgoing message in the protobuf `Parcel`. This is a named type because the compiler cannot
 /// prove that a mapped trait object is `Send` through tonic's generics.
-struct Parcels(Outbound);
+struct OutboundMessages(Outbound);
 
-impl Stream for Parcels {
+impl Stream for OutboundMessages {
     type Item = Parcel;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Parcel>> {

@@ -24,24 +24,24 @@ pub fn peer_server(switch: PeerSwitch) -> PeerServer<PeerListener> {
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-type Answers = Pin<Box<dyn Stream<Item = Result<Parcel, Status>> + Send>>;
+type Responses = Pin<Box<dyn Stream<Item = Result<Parcel, Status>> + Send>>;
 
 impl PeerListener {
-    fn converse(
+    fn open_stream(
         &self,
         kind: StreamKind,
         request: Request<Streaming<Parcel>>,
-    ) -> Result<Response<Answers>, Status> {
+    ) -> Result<Response<Responses>, Status> {
         let handler = self.switch.current().map_err(|error| status(&error))?;
         let inbound: Inbound = Box::pin(request.into_inner().map(|parcel| match parcel {
             Ok(parcel) => Ok(parcel.body),
             Err(status) => Err(PeerError::Unreachable(status.to_string())),
         }));
-        let answers = handler.stream(kind, inbound).map(|answer| match answer {
+        let responses = handler.stream(kind, inbound).map(|response| match response {
             Ok(body) => Ok(Parcel { body }),
             Err(error) => Err(status(&error)),
         });
-        Ok(Response::new(Box::pin(answers)))
+        Ok(Response::new(Box::pin(responses)))
     }
 }
 
@@ -55,28 +55,28 @@ impl Peer for PeerListener {
         }
     }
 
-    type AppendStream = Answers;
+    type AppendStream = Responses;
 
-    async fn append(&self, request: Request<Streaming<Parcel>>) -> Result<Response<Answers>, Status> {
-        self.converse(StreamKind::Append, request)
+    async fn append(&self, request: Request<Streaming<Parcel>>) -> Result<Response<Responses>, Status> {
+        self.open_stream(StreamKind::Append, request)
     }
 
-    type ProposeStream = Answers;
+    type ProposeStream = Responses;
 
-    async fn propose(&self, request: Request<Streaming<Parcel>>) -> Result<Response<Answers>, Status> {
-        self.converse(StreamKind::Propose, request)
+    async fn propose(&self, request: Request<Streaming<Parcel>>) -> Result<Response<Responses>, Status> {
+        self.open_stream(StreamKind::Propose, request)
     }
 
-    type SnapshotStream = Answers;
+    type SnapshotStream = Responses;
 
-    async fn snapshot(&self, request: Request<Streaming<Parcel>>) -> Result<Response<Answers>, Status> {
-        self.converse(StreamKind::Snapshot, request)
+    async fn snapshot(&self, request: Request<Streaming<Parcel>>) -> Result<Response<Responses>, Status> {
+        self.open_stream(StreamKind::Snapshot, request)
     }
 }
 
 fn status(error: &PeerError) -> Status {
     match error {
-        PeerError::Refused(reason) => Status::failed_precondition(reason.to_string()),
+        PeerError::Rejected(reason) => Status::failed_precondition(reason.to_string()),
         PeerError::Unreachable(_) | PeerError::Timeout(_) => Status::unavailable(error.to_string()),
     }
 }

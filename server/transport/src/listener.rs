@@ -22,11 +22,11 @@ use crate::security::socket::Socket;
 use quorate_runtime::tasks::TaskGuard;
 
 /// The timeout for writing a rejection to a client.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of accepted connections that may wait for the server.
-const ON_THE_WAY: usize = 16;
+const BACKLOG: usize = 16;
 /// The pause before retrying when no server is receiving connections.
-const AGAIN: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The response to plaintext HTTP clients, such as browsers, probes and scrapers, on a port that requires
 /// TLS.
 const TLS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 45\r\nconnection: close\r\n\r\n\
@@ -36,21 +36,21 @@ this port requires TLS: write https:// first\n";
 #[derive(Debug)]
 pub struct Arrivals {
     listener: TcpListener,
-    gate: Gate,
+    acceptor: Gate,
     /// The connection limit, or `None` for a port without one.
-    admission: Option<Admission>,
-    at_gate: JoinSet<Option<Socket>>,
+    limit: Option<Admission>,
+    handshakes: JoinSet<Option<Socket>>,
 }
 
 impl Arrivals {
     /// Creates a listener that is subject to the process's limit on client connections.
-    pub fn of_clients(listener: TcpListener, gate: Gate) -> Arrivals {
-        Arrivals { admission: Some(Admission::of_process()), ..Arrivals::of_anybody(listener, gate) }
+    pub fn of_clients(listener: TcpListener, acceptor: Gate) -> Arrivals {
+        Arrivals { limit: Some(Admission::of_process()), ..Arrivals::of_anybody(listener, acceptor) }
     }
 
     /// Creates a listener without a connection limit, for peers and operators.
-    pub fn of_anybody(listener: TcpListener, gate: Gate) -> Arrivals {
-        Arrivals { listener, gate, admission: None, at_gate: JoinSet::new() }
+    pub fn of_anybody(listener: TcpListener, acceptor: Gate) -> Arrivals {
+        Arrivals { listener, acceptor, limit: None, handshakes: JoinSet::new() }
     }
 
     /// Returns the next accepted connection.
@@ -59,17 +59,17 @@ impl Arrivals {
     /// Cancel safe: no connection is lost.
     pub async fn next(&mut self) -> Socket {
         loop {
-            let (stream, address, place) = tokio::select! {
-                arrived = take(&self.listener, self.admission.as_ref()) => arrived,
-                Some(passed) = self.at_gate.join_next(), if !self.at_gate.is_empty() => match passed {
+            let (stream, address, permit) = tokio::select! {
+                arrived = take(&self.listener, self.limit.as_ref()) => arrived,
+                Some(passed) = self.handshakes.join_next(), if !self.handshakes.is_empty() => match passed {
                     Ok(Some(arrival)) => return arrival,
                     _ => continue,
                 },
             };
-            let gate = self.gate.clone();
-            self.at_gate.spawn(async move {
-                let mut socket = gate.admit(stream, address).await?;
-                socket.place = place;
+            let acceptor = self.acceptor.clone();
+            self.handshakes.spawn(async move {
+                let mut socket = acceptor.admit(stream, address).await?;
+                socket.permit = permit;
                 Some(socket)
             });
         }
@@ -77,7 +77,7 @@ impl Arrivals {
 
     /// Converts the listener into a stream of connections.
     pub fn into_stream(self) -> BoxStream<'static, Socket> {
-        let next = |mut arrivals: Arrivals| async move { Some((arrivals.next().await, arrivals)) };
+        let next = |mut listener: Arrivals| async move { Some((listener.next().await, listener)) };
         futures_util::stream::unfold(self, next).boxed()
     }
 }
@@ -87,27 +87,27 @@ impl Arrivals {
 #[derive(Debug)]
 pub struct Reception {
     to: Arc<Mutex<mpsc::Sender<Socket>>>,
-    _leading: TaskGuard,
+    _task: TaskGuard,
 }
 
 impl Reception {
     /// Starts accepting. Connections wait until the first server is attached.
-    pub fn open(arrivals: Arrivals) -> Reception {
+    pub fn open(listener: Arrivals) -> Reception {
         let to = Arc::new(Mutex::new(mpsc::channel(1).0));
-        Reception { _leading: TaskGuard::spawn("accept loop", lead(arrivals, to.clone())), to }
+        Reception { _task: TaskGuard::spawn("accept loop", forward(listener, to.clone())), to }
     }
 
     /// Returns a stream of all future connections. The previous server receives no more.
     pub fn next_server(&self) -> BoxStream<'static, Socket> {
-        let (sender, receiver) = mpsc::channel(ON_THE_WAY);
+        let (sender, receiver) = mpsc::channel(BACKLOG);
         *lock(&self.to) = sender;
         ReceiverStream::new(receiver).chain(futures_util::stream::pending()).boxed()
     }
 }
 
-async fn lead(mut arrivals: Arrivals, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
+async fn forward(mut listener: Arrivals, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
     loop {
-        let mut arrival = arrivals.next().await;
+        let mut arrival = listener.next().await;
         loop {
             let server = lock(&to).clone();
             match server.send(arrival).await {
@@ -115,7 +115,7 @@ async fn lead(mut arrivals: Arrivals, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
                 // The server has stopped. Keep the connection for the next one.
                 Err(SendError(back)) => arrival = back,
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
         }
     }
 }
@@ -126,12 +126,12 @@ fn lock(to: &Mutex<mpsc::Sender<Socket>>) -> MutexGuard<'_, mpsc::Sender<Socket>
 
 async fn take(
     listener: &TcpListener,
-    admission: Option<&Admission>,
+    limit: Option<&Admission>,
 ) -> (TcpStream, SocketAddr, Option<OwnedSemaphorePermit>) {
-    match admission {
-        Some(admission) => {
-            let (stream, address, place) = admission.accept(listener).await;
-            (stream, address, Some(place))
+    match limit {
+        Some(limit) => {
+            let (stream, address, permit) = limit.accept(listener).await;
+            (stream, address, Some(permit))
         }
         None => {
             let (stream, address) = accept(listener).await;
@@ -151,9 +151,9 @@ impl axum::serve::Listener for Arrivals {
                 let address = arrival.caller().address;
                 return (arrival, address);
             }
-            self.at_gate.spawn(async move {
+            self.handshakes.spawn(async move {
                 // The connection is rejected anyway, so a write error does not matter.
-                let _ = timeout(PATIENCE, arrival.write_all(TLS_ONLY)).await;
+                let _ = timeout(REJECTION_TIMEOUT, arrival.write_all(TLS_ONLY)).await;
                 None
             });
         }

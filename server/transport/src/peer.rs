@@ -29,13 +29,13 @@ pub enum PeerError {
     Timeout(Duration),
     /// The peer rejected the request, with this reason.
     #[error("peer rejected the request: {0}")]
-    Refused(Rejection),
+    Rejected(Rejection),
 }
 
 impl PeerError {
     /// Creates a rejection from its text, classified as the receiving peer would classify it.
     pub fn rejected(text: impl Into<String>) -> PeerError {
-        PeerError::Refused(Rejection::from(text.into()))
+        PeerError::Rejected(Rejection::from(text.into()))
     }
 }
 
@@ -67,7 +67,7 @@ pub trait PeerTransport: Send + Sync + fmt::Debug + 'static {
         &self,
         address: &str,
         request: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
     /// Opens a bidirectional stream that sends `input`, and returns the peer's responses.

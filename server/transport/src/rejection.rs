@@ -79,7 +79,7 @@ mod tests {
             // A frame carries the variant index of `PeerError`, the text's length, and the text.
             let length = u8::try_from(text.len()).expect("the text is short");
             let frame = [&[2, length][..], text.as_bytes()].concat();
-            let error = PeerError::Refused(rejection);
+            let error = PeerError::Rejected(rejection);
             assert_eq!(postcard::to_allocvec(&error).expect("the error encodes"), frame);
             assert_eq!(postcard::from_bytes::<PeerError>(&frame).expect("the frame decodes"), error);
         }

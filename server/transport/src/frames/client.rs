@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// After this time, a peer that needed the gRPC fallback is tried with frames again, because it may have been
 /// upgraded.
-const ASK_AGAIN: Duration = Duration::from_secs(10);
+const FALLBACK_DURATION: Duration = Duration::from_secs(10);
 
 type Connection = Framed<Box<dyn ByteStream>, Codec>;
 
@@ -59,17 +59,17 @@ struct Shared {
     /// The transport for peers of older releases.
     fallback: Arc<dyn PeerTransport>,
     /// The connection pool for each peer address. An entry is dropped after a failure.
-    known: Mutex<BTreeMap<String, Known>>,
+    pools: Mutex<BTreeMap<String, Pool>>,
     /// The byte counters for each peer address and stream kind. They are kept across failures.
     counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct Pool {
     /// Connections without a call in flight, each with the time at which it became idle.
     idle: Vec<(Instant, Connection)>,
     /// When the peer was found to need the fallback.
-    knows_none_since: Option<Instant>,
+    fallback_since: Option<Instant>,
 }
 
 impl FrameTransport {
@@ -81,7 +81,7 @@ impl FrameTransport {
     /// Creates a transport over any byte streams. `fallback` is used for peers that do not echo the opening
     /// bytes.
     pub fn over(connector: Arc<dyn Connector>, fallback: Arc<dyn PeerTransport>) -> FrameTransport {
-        let shared = Shared { connector, fallback, known: Mutex::default(), counters: Mutex::default() };
+        let shared = Shared { connector, fallback, pools: Mutex::default(), counters: Mutex::default() };
         FrameTransport { shared: Arc::new(shared) }
     }
 }
@@ -103,16 +103,16 @@ impl PeerTransport for FrameTransport {
         &self,
         address: &str,
         request: Bytes,
-        patience: Duration,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (shared, address) = (self.shared.clone(), address.to_owned());
         Box::pin(async move {
-            let answer = timeout(patience, shared.ask(&address, request, patience)).await;
-            let answer = answer.unwrap_or(Err(PeerError::Timeout(patience)));
-            if !matches!(answer, Ok(_) | Err(PeerError::Refused(_))) {
+            let response = tokio::time::timeout(timeout, shared.call(&address, request, timeout)).await;
+            let response = response.unwrap_or(Err(PeerError::Timeout(timeout)));
+            if !matches!(response, Ok(_) | Err(PeerError::Rejected(_))) {
                 shared.forget(&address);
             }
-            answer
+            response
         })
     }
 
@@ -124,7 +124,7 @@ impl PeerTransport for FrameTransport {
     ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
         let (shared, address) = (self.shared.clone(), address.to_owned());
         Box::pin(async move {
-            let opened = shared.converse(&address, kind, input).await;
+            let opened = shared.open_stream(&address, kind, input).await;
             if opened.is_err() {
                 shared.forget(&address);
             }
@@ -138,26 +138,31 @@ impl PeerTransport for FrameTransport {
 }
 
 impl Shared {
-    async fn ask(&self, address: &str, request: Bytes, patience: Duration) -> Result<Bytes, PeerError> {
+    async fn call(&self, address: &str, request: Bytes, timeout: Duration) -> Result<Bytes, PeerError> {
         let mut connection = match self.idle(address) {
             Some(connection) => connection,
             None => match self.open(address, Purpose::Calls).await? {
                 Some(socket) => Framed::new(socket, Codec::new()),
-                None => return self.fallback.call(address, request, patience).await,
+                None => return self.fallback.call(address, request, timeout).await,
             },
         };
         connection.send(Frame::Message(request)).await.map_err(|error| unreachable(&error))?;
-        let answer = match connection.next().await {
-            Some(Ok(Frame::Message(answer))) => Ok(answer),
+        let response = match connection.next().await {
+            Some(Ok(Frame::Message(response))) => Ok(response),
             Some(Ok(Frame::Failed(error))) => Err(error),
             Some(Err(error)) => return Err(unreachable(&error)),
             Some(Ok(Frame::End | Frame::Keepalive { .. })) | None => return Err(closed()),
         };
-        self.keep(address, connection);
-        answer
+        self.return_to_pool(address, connection);
+        response
     }
 
-    async fn converse(&self, address: &str, kind: StreamKind, input: Outbound) -> Result<Inbound, PeerError> {
+    async fn open_stream(
+        &self,
+        address: &str,
+        kind: StreamKind,
+        input: Outbound,
+    ) -> Result<Inbound, PeerError> {
         let Some(socket) = self.open(address, Purpose::Stream(kind)).await? else {
             return self.fallback.stream(address, kind, input).await;
         };
@@ -166,9 +171,9 @@ impl Shared {
             counters: self.counters(address, kind),
             on_partial_message: Box::new(|| {}),
         };
-        let (mut answers, sender) = split(socket, options);
+        let (mut responses, sender) = split(socket, options);
         // An empty first response accepts the stream.
-        answers.next().await.ok_or_else(closed)??;
+        responses.next().await.ok_or_else(closed)??;
         let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
         let mut is_sending = true;
         // The task that polls for responses also sends, because a separate task would cost a task switch per
@@ -180,14 +185,14 @@ impl Shared {
                     return Poll::Ready(Some(Err(unreachable(&error))));
                 }
             }
-            answers.poll_next_unpin(context)
+            responses.poll_next_unpin(context)
         })))
     }
 
     /// Opens a connection. Returns `None` if the peer does not support frames for this purpose.
     async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
-        let known = self.known().get(address).and_then(|known| known.knows_none_since);
-        if known.is_some_and(|since| since.elapsed() < ASK_AGAIN) {
+        let pools = self.pools().get(address).and_then(|pools| pools.fallback_since);
+        if pools.is_some_and(|since| since.elapsed() < FALLBACK_DURATION) {
             return Ok(None);
         }
         let dialed = timeout(CONNECT_TIMEOUT, self.connector.connect(address)).await;
@@ -196,17 +201,17 @@ impl Shared {
             Ok(Err(error)) => return Err(unreachable(&error)),
             Err(_) => return Err(PeerError::Timeout(CONNECT_TIMEOUT)),
         };
-        let greeting = async {
+        let exchange = async {
             socket.write_all(&purpose.opening()).await?;
-            let mut answer = [0; OPENING_BYTES];
-            socket.read_exact(&mut answer).await?;
-            std::io::Result::Ok(answer)
+            let mut response = [0; OPENING_BYTES];
+            socket.read_exact(&mut response).await?;
+            std::io::Result::Ok(response)
         };
-        match timeout(CONNECT_TIMEOUT, greeting).await {
-            Ok(Ok(answer)) if answer == purpose.opening() => Ok(Some(socket)),
+        match timeout(CONNECT_TIMEOUT, exchange).await {
+            Ok(Ok(response)) if response == purpose.opening() => Ok(Some(socket)),
             // An HTTP/2 server sends its settings before it reads anything.
             Ok(Ok(_)) => {
-                self.known().entry(address.to_owned()).or_default().knows_none_since = Some(Instant::now());
+                self.pools().entry(address.to_owned()).or_default().fallback_since = Some(Instant::now());
                 Ok(None)
             }
             Ok(Err(error)) => Err(unreachable(&error)),
@@ -216,8 +221,8 @@ impl Shared {
 
     /// Takes an idle connection that is still open from the pool.
     fn idle(&self, address: &str) -> Option<Connection> {
-        let mut known = self.known();
-        let idle = &mut known.get_mut(address)?.idle;
+        let mut pools = self.pools();
+        let idle = &mut pools.get_mut(address)?.idle;
         while let Some((since, mut connection)) = idle.pop() {
             // The peer sends nothing unsolicited, so a readable connection has been closed.
             if since.elapsed() < IDLE_MAX && connection.next().now_or_never().is_none() {
@@ -227,18 +232,18 @@ impl Shared {
         None
     }
 
-    fn keep(&self, address: &str, connection: Connection) {
-        let mut known = self.known();
-        for known in known.values_mut() {
-            known.idle.retain(|(since, _)| since.elapsed() < IDLE_MAX);
+    fn return_to_pool(&self, address: &str, connection: Connection) {
+        let mut pools = self.pools();
+        for pools in pools.values_mut() {
+            pools.idle.retain(|(since, _)| since.elapsed() < IDLE_MAX);
         }
-        known.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
+        pools.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
     }
 
     /// Drops a peer's pool after a failure: its other connections are probably broken too, and it may restart
     /// with another release.
     fn forget(&self, address: &str) {
-        self.known().remove(address);
+        self.pools().remove(address);
     }
 
     fn counters(&self, address: &str, kind: StreamKind) -> Arc<Counters> {
@@ -246,7 +251,7 @@ impl Shared {
         counters.entry((address.to_owned(), kind)).or_default().clone()
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pools(&self) -> MutexGuard<'_, BTreeMap<String, Pool>> {
+        self.pools.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -25,9 +25,9 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
 /// The magic bytes that open every connection. One byte for the [`Purpose`] follows.
-const GREETING: &[u8; 7] = b"quorate";
+const MAGIC: &[u8; 7] = b"quorate";
 /// The length of the magic bytes plus the purpose byte.
-const OPENING_BYTES: usize = GREETING.len() + 1;
+const OPENING_BYTES: usize = MAGIC.len() + 1;
 /// The kinds of [`Frame`] on the wire.
 const MESSAGE: u8 = 0;
 const END: u8 = 1;
@@ -68,7 +68,7 @@ impl Purpose {
             Purpose::StreamWithoutKeepalives(kind) => letter(kind),
         };
         let mut opening = [purpose; OPENING_BYTES];
-        opening[..GREETING.len()].copy_from_slice(GREETING);
+        opening[..MAGIC.len()].copy_from_slice(MAGIC);
         opening
     }
 
@@ -92,8 +92,8 @@ enum Frame {
 }
 
 impl From<Result<Bytes, PeerError>> for Frame {
-    fn from(answer: Result<Bytes, PeerError>) -> Frame {
-        answer.map_or_else(Frame::Failed, Frame::Message)
+    fn from(response: Result<Bytes, PeerError>) -> Frame {
+        response.map_or_else(Frame::Failed, Frame::Message)
     }
 }
 
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_frames_are_refused_and_take_no_memory() {
+    fn malformed_frames_are_rejected_without_allocating() {
         for broken in [&b"\0\0\0\0"[..], b"\0\0\0\x01\x09", b"\0\0\0\x02\x02\xff", b"\xff\xff\xff\xff\0"] {
             let mut arrived = BytesMut::from(broken);
             Codec::new().decode(&mut arrived).expect_err("a broken frame");

@@ -18,16 +18,16 @@ use tokio_rustls::TlsAcceptor;
 
 use super::TlsMode;
 use super::certificates::Certificates;
-use super::metrics::{Refusal, Refusals};
+use super::metrics::{Refusals, RejectionReason};
 use super::socket::Socket;
 
 /// The timeout for a client's first byte, and again for its TLS handshake.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// At most one rejected connection is logged per this interval. The metric counts all of them.
-const TOLD_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The TCP keepalive interval on peer connections, which detects a peer whose machine has disappeared.
-const PROBE_EVERY: Duration = Duration::from_secs(5);
-const PROBES_MAX: u32 = 3;
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEPALIVE_PROBES: u32 = 3;
 const TLS_HANDSHAKE: u8 = 22;
 /// The response to a TLS client on a plaintext port. The client cannot parse it, but it shows up in debugging
 /// tools.
@@ -62,11 +62,11 @@ impl Port {
 }
 
 /// Enables TCP keepalive on a connection.
-fn probe(stream: &TcpStream) -> io::Result<()> {
+fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, PROBE_EVERY)?;
-    sockopt::set_tcp_keepintvl(stream, PROBE_EVERY)?;
-    sockopt::set_tcp_keepcnt(stream, PROBES_MAX)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
     Ok(())
 }
 
@@ -76,15 +76,15 @@ pub struct Gate {
     port: Port,
     mode: TlsMode,
     certificates: Option<Certificates>,
-    refusals: Refusals,
-    told: Arc<Mutex<Option<Instant>>>,
+    rejections: Refusals,
+    logged_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Gate {
     /// Creates the acceptor for a port. Without certificates it accepts only plaintext.
-    pub fn new(port: Port, mode: TlsMode, certificates: Option<Certificates>, refusals: Refusals) -> Gate {
+    pub fn new(port: Port, mode: TlsMode, certificates: Option<Certificates>, rejections: Refusals) -> Gate {
         let mode = if certificates.is_some() { mode } else { TlsMode::Off };
-        Gate { port, mode, certificates, refusals, told: Arc::default() }
+        Gate { port, mode, certificates, rejections, logged_at: Arc::default() }
     }
 
     /// Performs the TLS handshake if needed. Returns `None` if the connection is rejected or closed.
@@ -93,12 +93,12 @@ impl Gate {
             tracing::debug!(%error, "failed to set TCP_NODELAY; small messages may be delayed");
         }
         if self.port == Port::Members
-            && let Err(error) = probe(&stream)
+            && let Err(error) = enable_keepalive(&stream)
         {
             tracing::debug!(%error, "failed to enable TCP keepalive on a peer connection");
         }
         let mut first = [0];
-        match timeout(PATIENCE, stream.peek(&mut first)).await {
+        match timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
             Ok(Ok(1..)) => {}
             // A TCP health probe, or a client that has disconnected.
             _ => return None,
@@ -107,12 +107,12 @@ impl Gate {
         match (self.mode, speaks_tls.then(|| self.configuration()).flatten()) {
             (TlsMode::Off | TlsMode::Both, None) if !speaks_tls => Some(Socket::plain(stream, Some(address))),
             (TlsMode::Both | TlsMode::Required, Some(configuration)) => {
-                self.shake_hands(stream, address, configuration).await
+                self.handshake(stream, address, configuration).await
             }
             (TlsMode::Required, _) => {
-                self.refuse(
+                self.reject(
                     address,
-                    Refusal::PlainText,
+                    RejectionReason::PlainText,
                     "the client uses plaintext, but this port requires TLS",
                 );
                 let mut socket = Socket::plain(stream, Some(address));
@@ -120,10 +120,10 @@ impl Gate {
                 Some(socket)
             }
             _ => {
-                self.refuse(address, Refusal::NoTls, "the client uses TLS, but this port does not");
+                self.reject(address, RejectionReason::NoTls, "the client uses TLS, but this port does not");
                 let mut stream = stream;
                 // The connection is rejected anyway, so a write error does not matter.
-                let _ = timeout(PATIENCE, stream.write_all(NO_TLS_HERE)).await;
+                let _ = timeout(HANDSHAKE_TIMEOUT, stream.write_all(NO_TLS_HERE)).await;
                 None
             }
         }
@@ -140,26 +140,26 @@ impl Gate {
         }
     }
 
-    async fn shake_hands(
+    async fn handshake(
         &self,
         stream: TcpStream,
         address: SocketAddr,
         configuration: Arc<ServerConfig>,
     ) -> Option<Socket> {
-        let why = match timeout(PATIENCE, TlsAcceptor::from(configuration).accept(stream)).await {
+        let why = match timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(configuration).accept(stream)).await {
             Ok(Ok(stream)) => return Some(Socket::tls(stream.into(), Some(address))),
             Ok(Err(error)) => error.to_string(),
             Err(_) => "the TLS handshake timed out".to_owned(),
         };
-        self.refuse(address, Refusal::Handshake, &why);
+        self.reject(address, RejectionReason::Handshake, &why);
         None
     }
 
-    fn refuse(&self, address: SocketAddr, refusal: Refusal, why: &str) {
-        self.refusals.count(self.port.name(), refusal);
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.is_none_or(|at| at.elapsed() >= TOLD_EVERY) {
-            *told = Some(Instant::now());
+    fn reject(&self, address: SocketAddr, reason: RejectionReason, why: &str) {
+        self.rejections.count(self.port.name(), reason);
+        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            *logged_at = Some(Instant::now());
             tracing::warn!(port = self.port.name(), %address, "rejected a connection: {why}");
         }
     }

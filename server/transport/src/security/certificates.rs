@@ -21,15 +21,15 @@ use tokio::time::sleep;
 
 use super::ClientAuth;
 use super::files::{Contents, Material, TlsError, TlsFiles};
-use super::member_names::{MemberNames, OnlyMembers, ToMembers};
+use super::member_names::{MemberClientVerifier, MemberNames, MemberServerVerifier};
 use super::metrics::CertificateMeters;
 use super::names::Names;
 use quorate_runtime::environment::Environment;
 
 /// How often the files are checked for changes.
-const LOOK: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Renewal is overdue this many seconds before expiry.
-const LATE: i64 = 7 * 24 * 3600;
+const EXPIRY_WARNING_SECONDS: i64 = 7 * 24 * 3600;
 
 /// The kinds of connection that use TLS.
 #[derive(Clone, Debug)]
@@ -50,16 +50,16 @@ pub struct Certificates {
 struct Shared {
     files: TlsFiles,
     uses: Uses,
-    in_force: RwLock<Arc<InForce>>,
+    in_force: RwLock<Arc<ActiveConfig>>,
     /// The error of the last reload, if it failed.
-    fault: Mutex<Option<String>>,
-    meters: CertificateMeters,
+    reload_error: Mutex<Option<String>>,
+    metrics: CertificateMeters,
     environment: Environment,
 }
 
 /// The TLS configurations built from one version of the files.
 #[derive(Debug)]
-pub struct InForce {
+pub struct ActiveConfig {
     contents: Contents,
     /// The server configuration for gRPC clients.
     pub grpc: Arc<ServerConfig>,
@@ -80,7 +80,7 @@ pub struct InForce {
     /// When this member's certificate expires, in seconds since the Unix epoch.
     pub ends: i64,
     /// The next expiry of a CA certificate, or the latest one if all have expired.
-    authority_ends: Option<i64>,
+    ca_expiry: Option<i64>,
     /// The names and validity period of this member's certificate.
     names: Names,
 }
@@ -93,56 +93,57 @@ impl Certificates {
     pub fn load(
         files: TlsFiles,
         uses: Uses,
-        meters: CertificateMeters,
+        metrics: CertificateMeters,
         environment: Environment,
     ) -> Result<Certificates, TlsError> {
         let in_force = build(&files, &uses, files.read()?, environment.wall_clock())?;
-        meters.show(in_force.ends, in_force.authority_ends);
+        metrics.set_expiry(in_force.ends, in_force.ca_expiry);
         let shared = Shared {
             files,
             uses,
             in_force: RwLock::new(Arc::new(in_force)),
-            fault: Mutex::default(),
-            meters,
+            reload_error: Mutex::default(),
+            metrics,
             environment,
         };
         Ok(Certificates { shared: Arc::new(shared) })
     }
 
     /// Returns the active configuration, for new connections.
-    pub fn in_force(&self) -> Arc<InForce> {
+    pub fn in_force(&self) -> Arc<ActiveConfig> {
         self.shared.in_force.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the problems that need an operator's attention: a failed reload, or a certificate at or near
     /// expiry.
     pub fn problems(&self) -> Vec<String> {
-        let fault = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let reload_error = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (in_force, now) = (self.in_force(), self.shared.environment.wall_clock().0 / 1000);
-        let ends = [("its certificate", Some(in_force.ends)), ("a CA certificate", in_force.authority_ends)];
+        let ends = [("its certificate", Some(in_force.ends)), ("a CA certificate", in_force.ca_expiry)];
         let end = ends.into_iter().filter_map(|(what, end)| match end? - now {
             ..0 => Some(format!("{what} has expired")),
-            left @ 0..LATE => Some(format!("{what} expires in {} hours", left / 3600)),
+            left @ 0..EXPIRY_WARNING_SECONDS => Some(format!("{what} expires in {} hours", left / 3600)),
             _ => None,
         });
-        let fault = fault.map(|fault| format!("{fault}; the previous certificate remains in use"));
-        fault.into_iter().chain(end).collect()
+        let reload_error = reload_error
+            .map(|reload_error| format!("{reload_error}; the previous certificate remains in use"));
+        reload_error.into_iter().chain(end).collect()
     }
 
     /// Reloads the files periodically until shutdown.
     pub async fn run_renewal(self) {
         loop {
-            sleep(LOOK).await;
-            let looking = self.clone();
+            sleep(RELOAD_INTERVAL).await;
+            let reloading = self.clone();
             // Use a blocking thread, so that a hung file system does not stall the member.
-            let Ok(looked) = spawn_blocking(move || looking.look()).await else { return };
-            self.shared.meters.is_refused.set(looked.is_err().into());
-            let fault = looked.err().map(|error| error.to_string());
-            let mut known = self.shared.fault.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(fault) = fault.as_ref().filter(|_| fault != *known) {
-                tracing::error!("{fault}; the previous certificate remains in use");
+            let Ok(reloaded) = spawn_blocking(move || reloading.look()).await else { return };
+            self.shared.metrics.reload_failed.set(reloaded.is_err().into());
+            let reload_error = reloaded.err().map(|error| error.to_string());
+            let mut known = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner);
+            if let Some(reload_error) = reload_error.as_ref().filter(|_| reload_error != *known) {
+                tracing::error!("{reload_error}; the previous certificate remains in use");
             }
-            *known = fault;
+            *known = reload_error;
         }
     }
 
@@ -162,18 +163,23 @@ impl Certificates {
             files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
         }
         let next = build(files, &self.shared.uses, contents, now)?;
-        self.shared.meters.show(next.ends, next.authority_ends);
+        self.shared.metrics.set_expiry(next.ends, next.ca_expiry);
         tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
         *self.shared.in_force.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         Ok(())
     }
 }
 
-fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> Result<InForce, TlsError> {
+fn build(
+    files: &TlsFiles,
+    uses: &Uses,
+    contents: Contents,
+    now: Timestamp,
+) -> Result<ActiveConfig, TlsError> {
     let provider = Arc::new(ring::default_provider());
     let material = files.parse(&contents, &provider)?;
-    for complaint in files.complaints(&material.names, now) {
-        tracing::warn!("{complaint}");
+    for warning in files.warnings(&material.names, now) {
+        tracing::warn!("{warning}");
     }
     let of_clients = match (files.client_auth, &material.authorities) {
         (ClientAuth::None, _) => None,
@@ -198,11 +204,11 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         }
         (Some(names), Some(authorities)) => {
             let chain = verifier(authorities, &provider, false)?;
-            let accepting = OnlyMembers { names: names.clone(), chain };
+            let accepting = MemberClientVerifier { names: names.clone(), chain };
             if files.check_time(&material.names, now).is_ok() {
-                warn_if_refused(&accepting, &material.own, files, now);
+                warn_if_rejected(&accepting, &material.own, files, now);
             }
-            let calling = ToMembers {
+            let calling = MemberServerVerifier {
                 names: names.clone(),
                 authorities: authorities.clone(),
                 provider: provider.clone(),
@@ -217,9 +223,9 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         }
     };
     // CA bundles often contain certificates that expired long ago, so skip those.
-    let ends = || material.authorities_end.iter().copied();
-    let authority_ends = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
-    Ok(InForce {
+    let ends = || material.ca_expiries.iter().copied();
+    let ca_expiry = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
+    Ok(ActiveConfig {
         grpc: server(&material, &provider, of_clients.clone(), &[b"h2"])?,
         zookeeper: server(&material, &provider, of_clients.clone(), &[])?,
         console: server(&material, &provider, of_clients, &[b"http/1.1"])?,
@@ -228,14 +234,14 @@ fn build(files: &TlsFiles, uses: &Uses, contents: Contents, now: Timestamp) -> R
         own: material.own.clone(),
         authorities: material.authorities.clone(),
         ends: material.names.valid.1,
-        authority_ends,
+        ca_expiry,
         names: material.names,
         contents,
     })
 }
 
 /// Verifies this member's certificate as a peer with the same settings would, and warns if that fails.
-fn warn_if_refused(accepting: &OnlyMembers, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
+fn warn_if_rejected(accepting: &MemberClientVerifier, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
     if let Err(error) = accepting.verify_client_cert(&own.cert[0], &own.cert[1..], now) {
         tracing::warn!(
@@ -252,7 +258,7 @@ fn verifier(
 ) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
     let verifier = if may_lack { verifier.allow_unauthenticated() } else { verifier };
-    verifier.build().map_err(|error| TlsError::Refused(error.to_string()))
+    verifier.build().map_err(|error| TlsError::Rustls(error.to_string()))
 }
 
 fn server(
@@ -278,5 +284,5 @@ fn own(material: &Material) -> SingleCertAndKey {
 fn versions<Side: ConfigSide>(
     builder: ConfigBuilder<Side, WantsVersions>,
 ) -> Result<ConfigBuilder<Side, WantsVerifier>, TlsError> {
-    builder.with_safe_default_protocol_versions().map_err(|error| TlsError::Refused(error.to_string()))
+    builder.with_safe_default_protocol_versions().map_err(|error| TlsError::Rustls(error.to_string()))
 }

@@ -24,7 +24,7 @@ pub enum DevelopmentError {
 /// A directory of development certificates.
 #[derive(Clone, Debug)]
 pub struct Development {
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl Development {
@@ -32,16 +32,16 @@ impl Development {
     ///
     /// # Errors
     /// See [`DevelopmentError`].
-    pub fn prepare(folder: &Path, cluster: &str, members: u64) -> Result<Development, DevelopmentError> {
-        let made = Development { folder: folder.to_owned() };
-        std::fs::create_dir_all(folder)?;
+    pub fn prepare(directory: &Path, cluster: &str, members: u64) -> Result<Development, DevelopmentError> {
+        let made = Development { directory: directory.to_owned() };
+        std::fs::create_dir_all(directory)?;
         let authority = if made.authority().exists() {
             let certificate = std::fs::read_to_string(made.authority())?;
-            let key = std::fs::read_to_string(folder.join("ca-key.pem"))?;
+            let key = std::fs::read_to_string(directory.join("ca-key.pem"))?;
             Authority::load(&Pair { certificate, key })?
         } else {
             let (authority, own) = Authority::create("Quorate development", DAYS)?;
-            own.write(&made.authority(), &folder.join("ca-key.pem"))?;
+            own.write(&made.authority(), &directory.join("ca-key.pem"))?;
             authority
         };
         let hosts = || vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
@@ -57,7 +57,7 @@ impl Development {
 
     /// Returns the path of the CA certificate.
     pub fn authority(&self) -> PathBuf {
-        self.folder.join("ca.pem")
+        self.directory.join("ca.pem")
     }
 
     /// Returns the paths of a member's certificate and key.
@@ -76,6 +76,6 @@ impl Development {
     }
 
     fn pair(&self, name: &str) -> (PathBuf, PathBuf) {
-        (self.folder.join(format!("{name}.pem")), self.folder.join(format!("{name}-key.pem")))
+        (self.directory.join(format!("{name}.pem")), self.directory.join(format!("{name}-key.pem")))
     }
 }

@@ -41,7 +41,7 @@ impl Dialer {
         let port = address.port_u16().ok_or_else(invalid)?;
         if self.mode != TlsMode::Off {
             let stream = connect(&host, port).await?;
-            match (self.shake_hands(stream, &host).await, self.mode) {
+            match (self.handshake(stream, &host).await, self.mode) {
                 (Err(error), TlsMode::Both) => {
                     tracing::debug!(%address, %error, "TLS handshake failed; falling back to plaintext")
                 }
@@ -54,7 +54,7 @@ impl Dialer {
         Ok(Socket::plain(connect(&host, port).await?, None))
     }
 
-    async fn shake_hands(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
+    async fn handshake(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
         let in_force = self.certificates.as_ref().map(Certificates::in_force);
         let members = in_force.as_ref().and_then(|in_force| in_force.members.as_ref());
         let (_, configuration) = members.ok_or_else(|| io::Error::other("peer TLS is not configured"))?;

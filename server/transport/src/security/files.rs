@@ -60,7 +60,7 @@ pub enum TlsError {
     NoAuthority(&'static str),
     /// rustls rejected the configuration.
     #[error("TLS: {0}")]
-    Refused(String),
+    Rustls(String),
 }
 
 /// The raw contents of the TLS files.
@@ -81,7 +81,7 @@ pub struct Material {
     /// The trusted CAs.
     pub authorities: Option<Arc<RootCertStore>>,
     /// The expiry times of the CA and intermediate certificates, in seconds since the Unix epoch.
-    pub authorities_end: Vec<i64>,
+    pub ca_expiries: Vec<i64>,
 }
 
 impl TlsFiles {
@@ -123,19 +123,19 @@ impl TlsFiles {
             return Err(TlsError::Mismatch { certificate, key, remedy });
         }
         let end = |certificate: &CertificateDer<'_>| Names::of(certificate).map(|names| names.valid.1);
-        let mut authorities_end: Vec<i64> = own.cert[1..].iter().filter_map(end).collect();
+        let mut ca_expiries: Vec<i64> = own.cert[1..].iter().filter_map(end).collect();
         let authorities = match (&self.authorities, &contents.authorities) {
             (Some(path), Some(pem)) => {
                 let mut roots = RootCertStore::empty();
                 for certificate in certificates(path, pem)? {
-                    authorities_end.extend(end(&certificate));
+                    ca_expiries.extend(end(&certificate));
                     roots.add(certificate).map_err(|error| at(path, error.to_string()))?;
                 }
                 Some(Arc::new(roots))
             }
             _ => None,
         };
-        Ok(Material { own: Arc::new(own), names, authorities, authorities_end })
+        Ok(Material { own: Arc::new(own), names, authorities, ca_expiries })
     }
 
     /// Checks that the certificate is within its validity period.
@@ -153,7 +153,7 @@ impl TlsFiles {
 
     /// Returns warnings that do not prevent startup: a certificate outside its validity period, or a
     /// world-readable key.
-    pub fn complaints(&self, names: &Names, now: Timestamp) -> Vec<String> {
+    pub fn warnings(&self, names: &Names, now: Timestamp) -> Vec<String> {
         let mut found: Vec<String> =
             self.check_time(names, now).err().iter().map(ToString::to_string).collect();
         let mode = std::fs::metadata(&self.key).map_or(0, |metadata| metadata.permissions().mode());
@@ -177,17 +177,17 @@ fn is_mismatch(own: &CertifiedKey) -> bool {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
-    let told = |error: std::io::Error| {
+    let read_error = |error: std::io::Error| {
         at(path, format!("{error}: specify a PEM file that this member's user can read"))
     };
-    let bytes = std::fs::metadata(path).map_err(told)?.len();
+    let bytes = std::fs::metadata(path).map_err(read_error)?.len();
     if bytes > FILE_BYTES_MAX {
         return Err(at(
             path,
             format!("has {bytes} bytes, but the limit is {FILE_BYTES_MAX}; is it the right file?"),
         ));
     }
-    let contents = std::fs::read(path).map_err(told)?;
+    let contents = std::fs::read(path).map_err(read_error)?;
     // Binary contents are passed on unchanged. The PEM parser's error then identifies the format.
     Ok(decode(&contents).map_or(contents, String::into_bytes))
 }
@@ -197,8 +197,8 @@ fn certificates(path: &Path, contents: &[u8]) -> Result<Vec<CertificateDer<'stat
     found.ok().filter(|found| !found.is_empty()).ok_or_else(|| no_pem(path, contents, CERTIFICATE))
 }
 
-fn no_pem(path: &Path, contents: &[u8], wanted: &str) -> TlsError {
-    at(path, why_not(&path.display().to_string(), contents, wanted))
+fn no_pem(path: &Path, contents: &[u8], expected: &str) -> TlsError {
+    at(path, why_not(&path.display().to_string(), contents, expected))
 }
 
 fn at(path: &Path, reason: impl Into<String>) -> TlsError {
@@ -211,11 +211,11 @@ mod tests {
 
     use super::*;
 
-    struct Folder(TempDir);
+    struct TestDir(TempDir);
 
-    impl Folder {
-        fn new() -> Folder {
-            Folder(tempfile::tempdir().expect("a temporary directory"))
+    impl TestDir {
+        fn new() -> TestDir {
+            TestDir(tempfile::tempdir().expect("a temporary directory"))
         }
 
         fn write(&self, name: &str, contents: impl AsRef<[u8]>) -> PathBuf {
@@ -236,29 +236,29 @@ mod tests {
     }
 
     #[test]
-    fn files_are_taken_as_people_save_them() {
-        let folder = Folder::new();
+    fn byte_order_mark_and_crlf_are_accepted() {
+        let directory = TestDir::new();
         let own = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
         let windows = |text: String| format!("\u{feff}Bag Attributes\r\n{}", text.replace('\n', "\r\n"));
-        let certificate = folder.write("own.pem", windows(own.cert.pem()));
-        let key = folder.write("key.pem", windows(own.signing_key.serialize_pem()));
+        let certificate = directory.write("own.pem", windows(own.cert.pem()));
+        let key = directory.write("key.pem", windows(own.signing_key.serialize_pem()));
         parse(&certificate, &key).expect("a byte-order mark and CRLF are accepted");
     }
 
     #[test]
-    fn each_fault_names_its_file_and_the_remedy() {
-        let folder = Folder::new();
+    fn each_error_names_its_file_and_the_remedy() {
+        let directory = TestDir::new();
         let own = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
         let other = rcgen::generate_simple_self_signed(["b".to_owned()]).expect("a certificate");
-        let certificate = folder.write("own.pem", own.cert.pem());
-        let key = folder.write("own-key.pem", own.signing_key.serialize_pem());
-        let der = folder.write("own.der", own.cert.der());
-        let foreign = folder.write("foreign-key.pem", other.signing_key.serialize_pem());
-        let reversed = folder.write("reversed.pem", other.cert.pem() + &own.cert.pem());
-        let keystore = folder.write("keystore.jks", [0xfe, 0xed, 0xfe, 0xed]);
+        let certificate = directory.write("own.pem", own.cert.pem());
+        let key = directory.write("own-key.pem", own.signing_key.serialize_pem());
+        let der = directory.write("own.der", own.cert.der());
+        let foreign = directory.write("foreign-key.pem", other.signing_key.serialize_pem());
+        let reversed = directory.write("reversed.pem", other.cert.pem() + &own.cert.pem());
+        let keystore = directory.write("keystore.jks", [0xfe, 0xed, 0xfe, 0xed]);
         let locked = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMIIB\n-----END ENCRYPTED PRIVATE KEY-----\n";
-        let locked = folder.write("locked.pem", locked);
-        let missing = folder.0.path().join("missing.pem");
+        let locked = directory.write("locked.pem", locked);
+        let missing = directory.0.path().join("missing.pem");
         for (certificate, key, named, remedy) in [
             (&certificate, &foreign, "foreign-key.pem", "made together"),
             (&reversed, &key, "reversed.pem", "put the member's own first"),
@@ -276,16 +276,16 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_out_of_its_time_is_a_complaint() {
-        let folder = Folder::new();
-        let key = folder.write("key.pem", "");
+    fn certificate_outside_its_validity_period_is_a_warning() {
+        let directory = TestDir::new();
+        let key = directory.write("key.pem", "");
         let files =
             TlsFiles { certificate: "own.pem".into(), key, authorities: None, client_auth: ClientAuth::None };
-        let complaints = |begin, end| {
-            files.complaints(&Names { valid: (begin, end), ..Names::default() }, Timestamp(2_000)).concat()
+        let warnings = |begin, end| {
+            files.warnings(&Names { valid: (begin, end), ..Names::default() }, Timestamp(2_000)).concat()
         };
-        assert!(complaints(0, 1).contains("own.pem: the certificate has expired"));
-        assert!(complaints(3, 4).contains("own.pem: the certificate is not valid yet"));
-        assert!(complaints(0, 3).contains("chmod o-r"), "the key is world-readable");
+        assert!(warnings(0, 1).contains("own.pem: the certificate has expired"));
+        assert!(warnings(3, 4).contains("own.pem: the certificate is not valid yet"));
+        assert!(warnings(0, 3).contains("chmod o-r"), "the key is world-readable");
     }
 }

@@ -35,20 +35,20 @@ impl LinkDialer {
     pub fn way(
         &self,
         address: &Uri,
-        believed: Option<RootCertStore>,
+        trusted: Option<RootCertStore>,
         server_name: &str,
-    ) -> Result<Way, String> {
+    ) -> Result<LinkTarget, String> {
         let is_encrypted = address.scheme_str() == Some("https");
-        let configuration = is_encrypted.then(|| self.configuration(believed)).transpose()?;
+        let configuration = is_encrypted.then(|| self.configuration(trusted)).transpose()?;
         let host = address.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let port = address.port_u16().unwrap_or_default();
         let name = if server_name.is_empty() { host.clone() } else { server_name.to_owned() };
-        Ok(Way { host, port, name, configuration })
+        Ok(LinkTarget { host, port, name, configuration })
     }
 
-    fn configuration(&self, believed: Option<RootCertStore>) -> Result<Arc<ClientConfig>, String> {
+    fn configuration(&self, trusted: Option<RootCertStore>) -> Result<Arc<ClientConfig>, String> {
         let in_force = self.certificates.as_ref().map(Certificates::in_force);
-        let believed: Arc<RootCertStore> = believed
+        let trusted: Arc<RootCertStore> = trusted
             .map(Arc::new)
             .or_else(|| in_force.as_ref().and_then(|in_force| in_force.authorities.clone()))
             .ok_or(
@@ -56,7 +56,7 @@ impl LinkDialer {
             )?;
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(believed);
+        let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(trusted);
         let mut configuration = match in_force {
             Some(in_force) => {
                 let own = SingleCertAndKey::from((*in_force.own).clone());
@@ -71,7 +71,7 @@ impl LinkDialer {
 
 /// The address and TLS settings of a member of a linked cluster. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Way {
+pub struct LinkTarget {
     host: String,
     port: u16,
     /// The name that the server's certificate must contain.
@@ -80,7 +80,7 @@ pub struct Way {
     configuration: Option<Arc<ClientConfig>>,
 }
 
-impl Way {
+impl LinkTarget {
     /// Connects, resolving the host name again on each call.
     ///
     /// # Errors

@@ -80,13 +80,13 @@ fn part_matches(pattern: &str, part: &str) -> bool {
 
 /// A client certificate verifier that accepts only members.
 #[derive(Debug)]
-pub(super) struct OnlyMembers {
+pub(super) struct MemberClientVerifier {
     pub names: MemberNames,
     /// Verifies the certificate chain.
     pub chain: Arc<dyn ClientCertVerifier>,
 }
 
-impl ClientCertVerifier for OnlyMembers {
+impl ClientCertVerifier for MemberClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.chain.root_hint_subjects()
     }
@@ -128,13 +128,13 @@ impl ClientCertVerifier for OnlyMembers {
 /// A server certificate verifier that accepts only members. It checks the member name instead of the address,
 /// because addresses change.
 #[derive(Debug)]
-pub(super) struct ToMembers {
+pub(super) struct MemberServerVerifier {
     pub names: MemberNames,
     pub authorities: Arc<RootCertStore>,
     pub provider: Arc<CryptoProvider>,
 }
 
-impl ServerCertVerifier for ToMembers {
+impl ServerCertVerifier for MemberServerVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -180,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_stands_for_a_part_of_a_name() {
+    fn wildcard_matches_within_one_segment() {
         let own = MemberNames::of_cluster("prod").0.remove(0);
         for (pattern, name, between, expected) in [
             (own.as_str(), "spiffe://example.org/quorate/prod/member/1", '/', true),
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_for_everybody_is_refused() {
+    fn pattern_that_matches_everything_is_rejected() {
         for text in ["*", "", "a,*", "*.*"] {
             MemberNames::parse(text).expect_err(text);
         }

@@ -6,7 +6,7 @@ use quorate_runtime::metrics::Metrics;
 
 /// The reason why a connection was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectionReason {
     /// The client used plaintext on a port that requires TLS.
     PlainText,
     /// The client used TLS on a plaintext port.
@@ -15,12 +15,12 @@ pub enum Refusal {
     Handshake,
 }
 
-impl Refusal {
+impl RejectionReason {
     fn label(self) -> &'static str {
         match self {
-            Refusal::PlainText => "plain_text",
-            Refusal::NoTls => "tls_at_plain_port",
-            Refusal::Handshake => "handshake",
+            RejectionReason::PlainText => "plain_text",
+            RejectionReason::NoTls => "tls_at_plain_port",
+            RejectionReason::Handshake => "handshake",
         }
     }
 }
@@ -32,15 +32,15 @@ pub struct Refusals(IntCounterVec);
 impl Refusals {
     /// Registers the counter.
     pub fn new(metrics: &Metrics) -> Refusals {
-        let told = Opts::new(
+        let options = Opts::new(
             "quorate_connections_refused_total",
             "Connections rejected for a failed TLS handshake or the wrong TLS mode.",
         );
-        Refusals(metrics.add(IntCounterVec::new(told, &["port", "reason"])))
+        Refusals(metrics.add(IntCounterVec::new(options, &["port", "reason"])))
     }
 
     /// Counts one rejected connection.
-    pub fn count(&self, port: &str, why: Refusal) {
+    pub fn count(&self, port: &str, why: RejectionReason) {
         self.0.with_label_values(&[port, why.label()]).inc();
     }
 }
@@ -52,9 +52,9 @@ pub struct CertificateMeters {
     /// When the member's certificate expires, in seconds since the Unix epoch.
     ends: IntGauge,
     /// When the next CA certificate expires, in seconds since the Unix epoch.
-    authority_ends: IntGauge,
+    ca_expiry: IntGauge,
     /// 1 while the certificate files cannot be reloaded.
-    pub is_refused: IntGauge,
+    pub reload_failed: IntGauge,
 }
 
 impl CertificateMeters {
@@ -65,11 +65,11 @@ impl CertificateMeters {
                 "quorate_certificate_end_timestamp_seconds",
                 "Expiry time of this member's certificate.",
             )),
-            authority_ends: metrics.add(IntGauge::new(
+            ca_expiry: metrics.add(IntGauge::new(
                 "quorate_authority_end_timestamp_seconds",
                 "Expiry time of the next CA certificate to expire, or of the member's certificate if there is no CA.",
             )),
-            is_refused: metrics.add(IntGauge::new(
+            reload_failed: metrics.add(IntGauge::new(
                 "quorate_certificate_files_refused",
                 "1 while the certificate files cannot be reloaded and the previous certificate remains in use.",
             )),
@@ -77,8 +77,8 @@ impl CertificateMeters {
     }
 
     /// Sets the expiry times of the active certificates.
-    pub fn show(&self, ends: i64, authority_ends: Option<i64>) {
+    pub fn set_expiry(&self, ends: i64, ca_expiry: Option<i64>) {
         self.ends.set(ends);
-        self.authority_ends.set(authority_ends.unwrap_or(ends));
+        self.ca_expiry.set(ca_expiry.unwrap_or(ends));
     }
 }

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn letters_are_escaped_where_java_escapes_them() {
+    fn characters_are_escaped_as_in_java() {
         for (value, expected) in [
             ("a=b#c", "a\\=b\\#c"),
             ("\"<a>\";\\+", "\\\"\\<a\\>\\\"\\;\\\\\\+"),
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_read_by_its_type_and_what_is_none_of_it_has_no_subject() {
+    fn text_is_decoded_by_type_and_invalid_text_has_no_subject() {
         use rcgen::DnValue;
         use rcgen::string::{BmpString, TeletexString, UniversalString};
         let named = |value: DnValue| certificate(vec![(rcgen::DnType::CommonName, value)]);
@@ -230,7 +230,7 @@ mod tests {
             subject_of_der(&named(DnValue::UniversalString(quad))).as_deref(),
             Some("CN=#1c040000005a")
         );
-        let bent = |mut der: Vec<u8>, from: &[u8], to: &[u8]| {
+        let corrupted = |mut der: Vec<u8>, from: &[u8], to: &[u8]| {
             let places: Vec<usize> = (0..der.len()).filter(|at| der[*at..].starts_with(from)).collect();
             assert_eq!(places.len(), 2, "issuer and subject");
             for at in places {
@@ -238,23 +238,23 @@ mod tests {
             }
             subject_of_der(&der)
         };
-        let half = bent(of_bmp, &[0, b'Z', 0, b'o', 0, 0xeb], &[0xd8, 0, 0, b'o', 0, 0xeb]);
+        let half = corrupted(of_bmp, &[0, b'Z', 0, b'o', 0, 0xeb], &[0xd8, 0, 0, b'o', 0, 0xeb]);
         assert_eq!(half, None, "an unpaired surrogate");
         let latin = named(DnValue::TeletexString(TeletexString::try_from("Zoe~").expect("ASCII")));
-        assert_eq!(bent(latin, b"Zoe~", b"Zo\xeb~").as_deref(), Some("CN=Zo\u{eb}~"));
+        assert_eq!(corrupted(latin, b"Zoe~", b"Zo\xeb~").as_deref(), Some("CN=Zo\u{eb}~"));
         let of_utf8 = named("Zoe~".into());
-        assert_eq!(bent(of_utf8, b"Zoe~", b"Zo\xeb~"), None, "not UTF-8");
+        assert_eq!(corrupted(of_utf8, b"Zoe~", b"Zo\xeb~"), None, "not UTF-8");
     }
 
     #[test]
-    fn what_is_no_certificate_has_no_subject() {
+    fn malformed_certificate_has_no_subject() {
         let certificate = rcgen::generate_simple_self_signed(["a".to_owned()]).expect("a certificate");
         let der: &[u8] = certificate.cert.der();
         for length in 0..der.len().min(120) {
             subject_of_der(&der[..length]);
-            let mut bent = der.to_vec();
-            bent[length] ^= 0x83;
-            subject_of_der(&bent);
+            let mut corrupted = der.to_vec();
+            corrupted[length] ^= 0x83;
+            subject_of_der(&corrupted);
         }
         assert_eq!(subject_of_der(&[]), None);
         assert_eq!(subject_of_der(&[0x30, 0x84, 0xff, 0xff, 0xff, 0xff]), None);

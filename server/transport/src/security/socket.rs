@@ -35,7 +35,7 @@ pub struct Socket {
     /// error.
     pub lacks_tls: bool,
     /// The client's permit from the connection limit, released on drop.
-    pub place: Option<OwnedSemaphorePermit>,
+    pub permit: Option<OwnedSemaphorePermit>,
     /// Fails reads once the remote end's certificate has expired.
     end: Option<Pin<Box<Sleep>>>,
     /// Bytes that were already read and are returned again by the next read.
@@ -57,7 +57,7 @@ impl Socket {
             stream: Stream::Plain(stream),
             caller,
             lacks_tls: false,
-            place: None,
+            permit: None,
             end: None,
             put_back: Bytes::new(),
         }
@@ -73,7 +73,7 @@ impl Socket {
             stream: Stream::Tls(Box::new(stream)),
             caller: Caller { address, proved },
             lacks_tls: false,
-            place: None,
+            permit: None,
             end: left.map(|left| Box::pin(sleep(left))),
             put_back: Bytes::new(),
         }
@@ -87,7 +87,7 @@ impl Socket {
             stream: Stream::Local(stream),
             caller,
             lacks_tls: false,
-            place: None,
+            permit: None,
             end: None,
             put_back: Bytes::new(),
         }
