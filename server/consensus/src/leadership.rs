@@ -5,7 +5,6 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use tokio::sync::watch;
 
-use crate::leadership::follow_leadership;
 use crate::membership::IfHealthy;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{QuorateRaft, Replica, STATUS_TIMEOUT, membership};
