@@ -94,7 +94,7 @@ function populate() {
     const names = Array.from({ length: 10_000 }, (_, index) => String(first + index).padStart(6, "0"));
     quorate(["txn", "-"], names.map((name) => `create /many/${name}`).join("\n"));
   }
-  const service = (service, id, ...more) => quorate(["service", "register", service, id, "--lasting", ...more]);
+  const service = (service, id, ...more) => quorate(["service", "register", service, id, "--persistent", ...more]);
   service("billing", "billing-1", "--port", "8081", "--zone", "eu-1a", "--weight", "2", "--meta", `owner=${XSS_PAYLOAD}`);
   service("billing", "billing-2", "--port", "8082", "--zone", "eu-1b");
   service("search", "search-1", "--port", "8083", "--zone", "eu-1a");
@@ -138,7 +138,7 @@ async function checkPages(browser) {
     await page.setViewportSize({ width: 1280, height: 860 });
   };
 
-  await open("cluster", "3 of 3 members answer");
+  await open("cluster", "3 of 3 members are reachable");
   await screenshot("cluster");
 
   await open("tree/", "config", XSS_PAYLOAD);
@@ -164,7 +164,7 @@ async function checkPages(browser) {
   assert.ok(took < 3000, `${CHILDREN} children took ${took} ms`);
   await page.getByRole("button", { name: "Show more" }).click();
   await page.getByRole("link", { name: "000399" }).waitFor();
-  await page.getByLabel("Names from").fill("012345");
+  await page.getByLabel("Start at name").fill("012345");
   await page.keyboard.press("Enter");
   await page.getByRole("link", { name: "012544" }).waitFor();
   assert.equal(await page.locator("tbody a").first().textContent(), "012345");
@@ -181,7 +181,7 @@ async function checkPages(browser) {
   await open("locks", "ann at worker-7", XSS_PAYLOAD, "scheduler-2");
   await screenshot("locks");
   // The list must include sessions on other members, even if this member is not the leader.
-  await open("sessions", "3 in all");
+  await open("sessions", "3 total");
   const rows = page.locator("tbody tr");
   await page.getByText(/ ago$/).nth(2).waitFor();
   for (const row of await rows.allInnerTexts()) assert.match(row, /127\.0\.0\.1.* ago/s);
@@ -193,12 +193,12 @@ async function checkPages(browser) {
   await change(page, open, screenshot);
   assert.deepEqual(errors.filter((error) => !/40[39]/.test(error)), errors.filter((error) => error.includes("404")));
 
-  await open("cluster", "3 of 3 members answer");
+  await open("cluster", "3 of 3 members are reachable");
   members[2].kill("SIGKILL");
   await page.getByText("member 3 does not answer").waitFor({ timeout: 15_000 });
   await screenshot("cluster-trouble");
   members[0].kill("SIGKILL");
-  await page.getByText("This member does not answer.").waitFor({ timeout: 15_000 });
+  await page.getByText("This member is unreachable.").waitFor({ timeout: 15_000 });
   await context.close();
 }
 
@@ -217,8 +217,8 @@ async function upgrade(browser) {
   await page.reload();
   const dialog = page.getByRole("dialog");
   const finish = async () => {
-    await page.getByRole("button", { name: "Finish the upgrade" }).click();
-    await dialog.getByRole("button", { name: "Raise the rules" }).click();
+    await page.getByRole("button", { name: "Upgrade cluster version" }).click();
+    await dialog.getByRole("button", { name: "Upgrade" }).click();
   };
   await finish();
   await dialog.locator(".refusal", { hasText: "this needs the role admin" }).waitFor();
@@ -226,7 +226,7 @@ async function upgrade(browser) {
   grant("admin");
   await finish();
   await dialog.waitFor({ state: "detached", timeout: 10_000 });
-  await page.getByRole("button", { name: "Finish the upgrade" }).waitFor({ state: "detached", timeout: 10_000 });
+  await page.getByRole("button", { name: "Upgrade cluster version" }).waitFor({ state: "detached", timeout: 10_000 });
   await page.close();
 }
 
@@ -239,18 +239,18 @@ async function change(page, open, screenshot) {
 
   // A concurrent write makes the first save fail. The second attempt starts from the new value.
   await open("tree/config/plain", "one");
-  await press("Change value");
+  await press("Edit value");
   quorate(["set", "/config/plain", "two"]);
   await dialog.getByLabel("New value").fill("three");
   await dialog.locator(".come", { hasText: "three" }).waitFor();
   await press("Save");
-  await dialog.getByText("somebody else has changed it").waitFor();
+  await dialog.getByText("conflict with a concurrent change").waitFor();
   await screenshot("change");
   await page.keyboard.press("Escape");
   await done();
   await page.reload();
   await page.locator("pre", { hasText: "two" }).first().waitFor();
-  await press("Change value");
+  await press("Edit value");
   await dialog.getByLabel("New value").fill("three");
   await press("Save");
   await done();
@@ -258,8 +258,8 @@ async function change(page, open, screenshot) {
   await page.locator("summary", { hasText: "History" }).click();
   await page.locator(".history .gone", { hasText: "two" }).waitFor();
   await screenshot("history");
-  await page.getByRole("button", { name: /^Set the value of/ }).last().click();
-  await press("Set it again");
+  await page.getByRole("button", { name: /^Restore the value from/ }).last().click();
+  await press("Restore");
   await done();
   assert.equal(value("/config/plain"), "one");
 
@@ -270,7 +270,7 @@ async function change(page, open, screenshot) {
   await press("Create");
   await done();
   assert.equal(value("/config/new"), XSS_PAYLOAD);
-  await page.getByLabel("Find below here").fill("ONERROR");
+  await page.getByLabel("Search subtree").fill("ONERROR");
   await page.keyboard.press("Enter");
   await page.getByText(/^1 found in \d+ nodes\.$/).waitFor();
   await screenshot("search");
@@ -286,7 +286,7 @@ async function change(page, open, screenshot) {
   quorate(["delete", "/config/plain"]);
   await press("Import");
   await dialog.getByLabel("File").setInputFiles(await saved.path());
-  await dialog.getByText("Creates 1, changes 0, and leaves").waitFor();
+  await dialog.getByText("1 to create, 0 to update").waitFor();
   await dialog.getByRole("button", { name: "Import" }).click();
   await done();
   assert.equal(value("/config/plain"), "one");
@@ -301,17 +301,17 @@ async function change(page, open, screenshot) {
   await open("config/orders.timeout", "Revision 2");
   await page.locator(".come", { hasText: "2s" }).waitFor();
   await screenshot("setting");
-  await press("Set revision 1 again");
-  await press("Set it again");
+  await press("Roll back to revision 1");
+  await press("Roll back");
   await done();
   await page.getByText("Revision 3").first().waitFor();
   assert.equal(quorate(["config", "get", "orders.timeout"]).trim(), "1s");
 
   await open("services/default/billing", "billing-2");
-  await page.getByLabel("Who owns the key").fill("user-1");
+  await page.getByLabel("Find owner of key").fill("user-1");
   await page.keyboard.press("Enter");
-  await page.getByText("would stand in").waitFor();
-  await page.locator("summary", { hasText: "Picture of the ring" }).click();
+  await page.getByText("fallback:").waitFor();
+  await page.locator("summary", { hasText: "Ring diagram" }).click();
   await page.waitForFunction(() => document.querySelector("details img")?.naturalWidth > 0);
   await press("Drain billing-2");
   await dialog.getByText("of all keys move: billing-1 gets").waitFor();
@@ -321,25 +321,25 @@ async function change(page, open, screenshot) {
   await page.getByText("draining").first().waitFor();
   await press("Weight billing-1");
   await dialog.getByLabel("Weight").fill("5");
-  await dialog.getByText("No key moves").waitFor();
+  await dialog.getByText("No keys move").waitFor();
   await press("Save");
   await done();
   await page.locator("td[data-column=Weight]", { hasText: "5" }).waitFor();
-  await press("Put aside billing-1");
-  await dialog.getByRole("button", { name: "Put aside" }).click();
+  await press("Maintenance billing-1");
+  await dialog.getByRole("button", { name: "Start maintenance" }).click();
   await done();
-  await press("Serve again billing-1");
-  await page.getByText("maintenance").waitFor({ state: "detached" });
-  await press("Change policy");
+  await press("Resume billing-1");
+  await page.getByText("maintenance", { exact: true }).waitFor({ state: "detached" });
+  await press("Edit policy");
   await dialog.locator("select").selectOption("ring-hash");
   await press("Save");
   await done();
   await page.locator("dd", { hasText: "ring-hash" }).waitFor();
 
-  await open("sessions", "in all");
+  await open("sessions", "total");
   await page.locator("tbody a").first().click();
-  await press("End it");
-  await dialog.getByRole("button", { name: "End it" }).click();
+  await press("Close session");
+  await dialog.getByRole("button", { name: "Close session" }).click();
   await done();
 
   await open("you", "ip:127.0.0.1");
@@ -351,13 +351,13 @@ async function change(page, open, screenshot) {
   await press("Log out");
   await page.getByText("digest:ann:").waitFor({ state: "detached" });
 
-  await open("cluster", "3 of 3 members answer", "Transactions");
-  const next = page.getByRole("button", { name: /^Let member \d lead$/ }).first();
+  await open("cluster", "3 of 3 members are reachable", "Transactions");
+  const next = page.getByRole("button", { name: /^Transfer leadership to member \d$/ }).first();
   const name = await next.getAttribute("aria-label");
   await next.click();
-  await press("Let it lead");
+  await press("Transfer leadership");
   await done();
-  await page.getByText(`member ${/\d/.exec(name)[0]} leads`).waitFor({ timeout: 10_000 });
+  await page.getByText(`member ${/\d/.exec(name)[0]} is the leader`).waitFor({ timeout: 10_000 });
 }
 
 const members = MEMBERS.map(startMember);

@@ -1,4 +1,4 @@
-//! Who asks the console, for what, and how it says no.
+//! Request handling shared by the console's routes: the caller's identity, query parsing and error responses.
 
 use std::future::Future;
 
@@ -25,18 +25,18 @@ use quorate_coordination::Coordinator;
 use quorate_coordination::auth::gather;
 use quorate_discovery::Discovery;
 
-/// Somebody who looks: what they may see is theirs by these identities.
+/// The authenticated caller of a request. Its identities determine what it may read and write.
 #[derive(Debug)]
 pub struct Visitor {
     inside: Inside,
-    /// What address, certificate and login prove.
+    /// The identities derived from the caller's address, client certificate and login.
     pub identities: Vec<Identity>,
-    /// Whether nobody else hears what is said.
+    /// Whether the connection is encrypted or comes from a loopback address.
     pub is_private: bool,
 }
 
 impl Visitor {
-    /// Serves the reads.
+    /// Returns the coordinator, which serves reads and writes.
     pub fn coordinator(&self) -> &Coordinator {
         &self.inside.backend.coordinator
     }
@@ -46,10 +46,10 @@ impl Visitor {
         &self.inside.backend.discovery
     }
 
-    /// The member, as far as this visitor has the role to look after it.
+    /// Checks that the caller has `role` for the named operation, and returns the member's components.
     ///
     /// # Errors
-    /// `NoAuth` names the role, and the visitor as a grant has to name it.
+    /// `NoAuth`, naming the required role and the caller's identities as `quorate role grant` expects them.
     pub async fn with_role(&self, what: &'static str, role: Role) -> Result<&Inside, Error> {
         let Inside { backend, administration, .. } = &self.inside;
         let admitted = administration.admit(&backend.coordinator, what, &self.identities, role).await;
@@ -63,18 +63,18 @@ impl Visitor {
         Ok(&self.inside)
     }
 
-    /// Reads this member's copy of the state: a page can be looked at without a quorum, too.
+    /// Reads this member's local state, so that pages also load without a quorum.
     ///
     /// # Errors
-    /// What the rules refuse.
+    /// The error that the state machine returns for the request, such as `NoNode` or `NoAuth`.
     pub async fn read(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
         self.coordinator().look(&self.identities, request).await
     }
 
-    /// A node's value and what is known of it.
+    /// Reads a node's data and `Stat`.
     ///
     /// # Errors
-    /// As [`Visitor::read`].
+    /// The same as [`Visitor::read`].
     pub async fn get(&self, path: &str) -> Result<(Option<Bytes>, Stat), Error> {
         match self.read(&ReadRequest::Get { path: path.into(), watch: None }).await? {
             ReadResult::Data { data, stat } => Ok((data, stat)),
@@ -82,10 +82,11 @@ impl Visitor {
         }
     }
 
-    /// Children of a node behind the name `after`, and whether others follow. A `limit` of 0 asks for all.
+    /// Lists a node's children after the name `after`, and returns whether more follow. A `limit` of 0 lists
+    /// all.
     ///
     /// # Errors
-    /// As [`Visitor::read`].
+    /// The same as [`Visitor::read`].
     pub async fn list(
         &self,
         path: &str,
@@ -101,50 +102,50 @@ impl Visitor {
         }
     }
 
-    /// Changes something, as this visitor.
+    /// Submits a write with the caller's identities, and returns its zxid.
     ///
     /// # Errors
-    /// As any write's.
+    /// Fails if the write cannot be committed or the state machine rejects it.
     pub async fn write(&self, operation: Operation) -> Answer<DoneJson> {
         let reply = self.coordinator().write(self.identities.clone(), operation, None).await?;
         reply.result?;
         Ok(Json(DoneJson { zxid: reply.zxid.0 }))
     }
 
-    /// The identities as a grant has to name them.
+    /// Returns the caller's identities as `scheme:id`, the form that `quorate role grant` expects.
     pub fn names(&self) -> Vec<String> {
         self.identities.iter().map(|identity| format!("{}:{}", identity.scheme, identity.id)).collect()
     }
 
-    /// What a name and a password prove.
+    /// Authenticates a `name:password` credential with the `digest` scheme, and returns its identities.
     ///
     /// # Errors
-    /// `AuthFailed` says what is wrong with them.
+    /// `AuthFailed` if the credential is invalid.
     pub fn prove(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         self.inside.authenticator.prove("digest", credential)
     }
 }
 
-/// A page that asks for nothing in particular.
+/// The query of a route that takes no parameters.
 #[derive(Debug, Deserialize)]
 pub struct Nothing {}
 
-/// A request that has passed the guard.
+/// An HTTP request that the guard middleware has accepted.
 #[derive(Debug)]
 pub struct Call {
-    /// Who serves it.
+    /// The frontend that serves the request.
     pub door: Door,
-    /// What it asks for.
+    /// The request's method, URI and headers.
     pub head: Parts,
-    /// What it brings.
+    /// The request body.
     pub body: Bytes,
 }
 
-/// An answer under way. Each handler becomes one early, so that little is compiled anew for it.
+/// A boxed response future. Boxing each handler early limits the code that is monomorphized per handler.
 pub type Answering = BoxFuture<'static, Response>;
 
 impl Call {
-    /// Answers by a handler that reads.
+    /// Runs a handler that takes the caller and the parsed query string.
     pub fn look<T, F, A>(self, handler: impl FnOnce(Visitor, T) -> F + Send + 'static) -> Answering
     where
         T: DeserializeOwned,
@@ -154,7 +155,7 @@ impl Call {
         self.change(move |visitor, asked, _| handler(visitor, asked))
     }
 
-    /// Answers by a handler that takes what the request brings.
+    /// Runs a handler that takes the caller, the parsed query string and the request body.
     pub fn change<T, F, A>(self, handler: impl FnOnce(Visitor, T, Bytes) -> F + Send + 'static) -> Answering
     where
         T: DeserializeOwned,
@@ -168,7 +169,7 @@ impl Call {
             (Ok(visitor), Ok(Query(asked))) => handler(visitor, asked, self.body),
             (Err(error), _) | (_, Err(error)) => return Box::pin(async { Refusal(error).into_response() }),
         };
-        // The handler's arguments are its own: nothing of the request is borrowed.
+        // The handler owns its arguments, so the future borrows nothing from the request.
         Box::pin(async { answering.await.into_response() })
     }
 
@@ -186,7 +187,7 @@ impl Call {
     }
 }
 
-/// An error as the page gets it.
+/// An error that is sent to the browser as an HTTP status with a JSON body.
 #[derive(Debug)]
 pub struct Refusal(Error);
 
@@ -198,9 +199,9 @@ impl From<Error> for Refusal {
 
 #[derive(Debug, Serialize)]
 struct RefusalJson {
-    /// gRPC's code.
+    /// The name of the corresponding gRPC status code.
     code: &'static str,
-    /// For people.
+    /// A human-readable description.
     message: String,
 }
 
@@ -220,41 +221,45 @@ impl IntoResponse for Refusal {
         };
         let message = match (error.kind, error.detail) {
             (kind, detail) if detail.is_empty() => format!("{kind:?}"),
-            // The state's refusals name the node alone.
-            (ErrorKind::NoNode, path) if path.starts_with('/') => format!("there is no node {path}"),
+            // The state machine's errors carry only the node's path, so add a description.
+            (ErrorKind::NoNode, path) if path.starts_with('/') => format!("node {path} does not exist"),
             (ErrorKind::NoAuth, path) if path.starts_with('/') => {
-                format!("you have no right to do this at {path}")
+                format!("permission denied for node {path}")
             }
-            (ErrorKind::BadVersion, detail) => format!("somebody else has changed it meanwhile: {detail}"),
+            (ErrorKind::BadVersion, detail) => {
+                format!("conflict with a concurrent change; reload and retry: {detail}")
+            }
             (ErrorKind::NodeExists, path) if path.starts_with('/') => {
-                format!("there is a node {path} already")
+                format!("node {path} already exists")
             }
-            (ErrorKind::NotEmpty, path) if path.starts_with('/') => format!("{path} has children"),
+            (ErrorKind::NotEmpty, path) if path.starts_with('/') => {
+                format!("cannot delete {path}: the node has children")
+            }
             (_, detail) => detail,
         };
         (status, Json(RefusalJson { code: name_of(code(error.kind)), message })).into_response()
     }
 }
 
-/// A change took effect.
+/// The response to a successful write.
 #[derive(Debug, Serialize)]
 pub struct DoneJson {
-    /// By this transaction.
+    /// The zxid of the write's transaction.
     pub zxid: u64,
 }
 
-/// What a page's handler answers.
+/// The result of a handler that responds with JSON.
 pub type Answer<T> = Result<Json<T>, Refusal>;
 
-/// An answer of the state that does not belong to the question.
+/// Returns the internal error for a read result whose type does not match the request.
 pub fn unexpected(result: &ReadResult) -> Error {
-    Error::new(ErrorKind::Internal, format!("unexpected result {result:?}"))
+    Error::new(ErrorKind::Internal, format!("unexpected read result {result:?}"))
 }
 
-/// `None` if what was read has gone, or is not for the visitor.
+/// Converts `NoNode` and `NoAuth` errors to `None`, so that deleted and unreadable nodes can be skipped.
 ///
 /// # Errors
-/// Any other refusal.
+/// Passes on every other error.
 pub fn if_there<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Ok(found) => Ok(Some(found)),

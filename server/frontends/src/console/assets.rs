@@ -1,5 +1,5 @@
-//! The page's files. They are part of the program, as they are in `assets/`: nothing builds them, and nothing is loaded
-//! from elsewhere.
+//! The console's static files, embedded in the binary from `assets/`. They have no build step and load
+//! nothing from other hosts.
 
 use axum::http::{StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -8,7 +8,7 @@ const HTML: &str = "text/html; charset=utf-8";
 const CSS: &str = "text/css; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
-/// Path, kind and content of each file.
+/// The URL path, content type and content of each file.
 const ASSETS: [(&str, &str, &str); 20] = [
     ("/", HTML, include_str!("assets/index.html")),
     ("/console.css", CSS, include_str!("assets/console.css")),
@@ -32,7 +32,7 @@ const ASSETS: [(&str, &str, &str); 20] = [
     ("/configuration.js", SCRIPT, include_str!("assets/configuration.js")),
 ];
 
-/// One of the files.
+/// Serves the static file at `uri`, or responds with 404.
 pub fn asset(uri: &Uri) -> Response {
     match ASSETS.iter().find(|(path, ..)| *path == uri.path()) {
         Some((_, kind, content)) => ([(header::CONTENT_TYPE, *kind)], *content).into_response(),
@@ -49,7 +49,7 @@ mod tests {
         let bytes: usize = ASSETS.iter().map(|(.., content)| content.len()).sum();
         assert!(bytes < 150_000, "{bytes}");
         for (path, _, content) in ASSETS {
-            // A name, from which nothing is loaded.
+            // This URL is the SVG namespace; the browser does not fetch it.
             let content = content.replace("http://www.w3.org/2000/svg", "");
             assert!(!content.contains("http://") && !content.contains("https://"), "{path}");
             assert!(!content.contains("innerHTML") && !content.contains("insertAdjacentHTML"), "{path}");

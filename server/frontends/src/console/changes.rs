@@ -1,4 +1,5 @@
-//! Changes to a node, by hand. Each names the version that the person has seen, so nobody's change is lost in silence.
+//! Creates, updates and deletes nodes. Updates and deletes are conditional on the version that the user saw,
+//! so they cannot overwrite a concurrent change.
 
 use axum::body::Bytes;
 use quorate_core::acl::AclEntry;
@@ -8,44 +9,44 @@ use serde::Deserialize;
 
 use super::asking::{Answer, DoneJson, Visitor};
 
-/// Nodes that go at once: `quorate delete -r` removes more, in parts.
+/// The maximum number of nodes in a recursive delete. `quorate delete -r` deletes larger subtrees in batches.
 const GONE_MAX: u32 = 10_000;
 
-/// Where to create a node.
+/// The query of `POST /api/node`.
 #[derive(Debug, Deserialize)]
 pub struct New {
     path: String,
 }
 
-/// A node as somebody has seen it.
+/// The query of `PUT /api/value`: a node and its expected version.
 #[derive(Debug, Deserialize)]
 pub struct Seen {
     path: String,
     version: i32,
 }
 
-/// What is to go.
+/// The query of `DELETE /api/node`: a node and its expected version.
 #[derive(Debug, Deserialize)]
 pub struct Old {
     path: String,
     version: i32,
-    /// With everything below it.
+    /// Whether to delete the node's descendants too.
     #[serde(default)]
     whole: bool,
 }
 
-/// Creates a node with this value, which everybody may read and change, as `quorate create` does.
+/// Creates a persistent node with an open ACL, as `quorate create` does.
 pub async fn create(visitor: Visitor, New { path }: New, data: Bytes) -> Answer<DoneJson> {
     let create = Create { path, data: Some(data), acl: AclEntry::open(), mode: CreateMode::Persistent };
     visitor.write(Operation::Create(create)).await
 }
 
-/// Gives a node another value.
+/// Sets a node's data if the node has the expected version.
 pub async fn set(visitor: Visitor, Seen { path, version }: Seen, data: Bytes) -> Answer<DoneJson> {
     visitor.write(Operation::SetData { path, data: Some(data), version }).await
 }
 
-/// Removes a node.
+/// Deletes a node if it has the expected version.
 pub async fn delete(visitor: Visitor, Old { path, version, whole }: Old) -> Answer<DoneJson> {
     let delete = match whole {
         true => Operation::DeleteRecursive { path, version, limit: GONE_MAX },

@@ -1,7 +1,7 @@
-//! The page of the cluster: its members as this one last saw them, and what is wrong.
+//! The API of the Cluster page: member status, health findings, leadership transfer and upgrade.
 //!
-//! Every open page requests it every second or two, so it sends no request to other members. It shows the monitor's
-//! last poll ([`quorate_admin::health`]).
+//! Every open page polls the status every second or two, so the handler sends no requests to other members.
+//! It returns the monitor's last poll ([`quorate_admin::health`]).
 
 use axum::Json;
 use quorate_core::health::{Evaluation, Finding, MemberState};
@@ -14,42 +14,42 @@ use super::asking::{Answer, Nothing, Visitor};
 use crate::Backend;
 use quorate_discovery::links::record::Standing;
 
-/// The cluster at a moment.
+/// The response of `GET /api/cluster`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct ClusterJson {
     /// The cluster's id.
     pub id: String,
-    /// The member that says all this.
+    /// The id of the member that serves this response.
     pub told_by: u64,
     /// The leader, if one has a quorum.
     pub leader: Option<u64>,
-    /// In which term.
+    /// The highest Raft term that a member reports.
     pub term: u64,
     /// Whether a leader has a quorum.
     pub has_quorum: bool,
-    /// The last transaction here.
+    /// The zxid of the last transaction that this member applied.
     pub zxid: u64,
-    /// The cluster's time.
+    /// The cluster time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// The rules in force, and the newest that this member knows.
+    /// The current cluster version, and the highest version that this member supports.
     pub rules: [u32; 2],
-    /// Whether every client may change the members.
+    /// Whether any client may administer the cluster without a role.
     pub is_open: bool,
-    /// How many nodes, bytes of their values, sessions and ephemeral nodes there are.
+    /// The size of the replicated state.
     pub counts: CountsJson,
-    /// Free bytes on the disk of the member that says this, and how many are to stay free.
+    /// This member's free disk space and its configured reserve, in bytes.
     pub disk: [u64; 2],
     /// All members, in id order.
     pub members: Vec<MemberJson>,
-    /// How far backups reach.
+    /// The latest restorable point of each backup.
     pub backups: Vec<BackupJson>,
     /// Links to other clusters.
     pub links: Vec<LinkJson>,
-    /// What is wrong, the worst first.
+    /// The health findings, most severe first.
     pub findings: Vec<Finding>,
 }
 
-/// Sizes of the state.
+/// The numbers of nodes, data bytes, sessions and ephemeral nodes.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct CountsJson {
     znodes: u64,
@@ -58,100 +58,100 @@ pub struct CountsJson {
     ephemerals: u64,
 }
 
-/// A backup.
+/// The status of a backup.
 #[derive(Clone, Debug, Serialize)]
 pub struct BackupJson {
-    /// Its name.
+    /// The backup's name.
     pub name: String,
-    /// Everything until then is in it.
+    /// The latest restorable time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// Where it is.
+    /// The backup's storage location.
     pub place: String,
 }
 
 /// A link to another cluster.
 #[derive(Clone, Debug, Serialize)]
 pub struct LinkJson {
-    /// What the other one is called here.
+    /// The local name of the linked cluster.
     pub name: String,
-    /// How it does.
+    /// The link's connection status.
     #[serde(flatten)]
     pub standing: Standing,
-    /// Services that came by it, their instances, and of how many services these are stale.
+    /// The numbers of imported services, imported instances and stale services.
     pub counts: [usize; 3],
-    /// How old the newest is that is known of it.
+    /// The age of the latest update from the linked cluster.
     pub lag_ms: Option<u64>,
 }
 
-/// One member.
+/// The status of one member.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct MemberJson {
-    /// Its number.
+    /// The member id.
     pub id: u64,
-    /// Whether it votes.
+    /// Whether the member is a voter.
     pub is_voter: bool,
-    /// Whether it answers; `None` before anybody has asked.
+    /// Whether the member responded to the last poll; `None` before the first poll.
     pub is_up: Option<bool>,
-    /// Its state in the evaluation; `None` before the first poll.
+    /// The member's health state; `None` before the first poll.
     pub state: Option<MemberState>,
-    /// Where clients connect.
+    /// The address that clients connect to.
     pub client_address: String,
-    /// Where members do.
+    /// The address that other members connect to.
     pub peer_address: String,
-    /// How far its clock is ahead of the cluster's time.
+    /// How far the member's clock is ahead of the cluster time.
     pub clock_ahead_ms: Option<i64>,
-    /// How long it took to answer, in microseconds.
+    /// The round-trip time of the last poll, in microseconds.
     pub answered_us: Option<u64>,
-    /// What it says of itself.
+    /// The status that the member reported, if it responded.
     pub own: Option<OwnJson>,
 }
 
-/// What a member says of itself.
+/// The status that a member reports about itself.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct OwnJson {
-    /// Its release.
+    /// The member's software version.
     pub version: String,
-    /// The last log entry that it has applied,
+    /// The index of the last log entry that the member has applied.
     pub applied_index: u64,
-    /// and how many it is behind the furthest member.
+    /// The number of entries by which the member trails the highest applied index.
     pub lag: u64,
-    /// Sessions attached to it.
+    /// The number of sessions attached to the member.
     pub sessions: u64,
-    /// Bytes of its log on disk.
+    /// The size of the member's log on disk, in bytes.
     pub log_bytes: u64,
 }
 
-/// Who is to lead.
+/// The query of `POST /api/leader`.
 #[derive(Debug, Deserialize)]
 pub struct Transfer {
-    /// A member.
+    /// The id of the member that should become leader.
     to: u64,
 }
 
-/// What an upgrade would do, or has done.
+/// The result of an upgrade or of its dry run.
 #[derive(Debug, Serialize)]
 pub struct UpgradeJson {
-    /// The rules in force.
+    /// The current cluster version.
     now: u32,
-    /// The newest that a member knows.
+    /// The highest cluster version that any member supports.
     newest: u32,
-    /// Why they cannot be raised to these, member by member.
+    /// The reasons why individual members block an upgrade to `newest`.
     problems: Vec<String>,
 }
 
-/// Makes a member lead.
+/// Transfers leadership to a member, and returns the new leader's id.
 pub async fn transfer(visitor: Visitor, Transfer { to }: Transfer) -> Answer<u64> {
     let inside = visitor.with_role("transfer_leader", Role::Admin).await?;
     let (leader, _) = inside.backend.admin.transfer(Some(to)).await?;
     Ok(Json(leader))
 }
 
-/// Whether the cluster can follow newer rules.
+/// Checks whether the cluster version can be upgraded, without changing it.
 pub async fn look_at_upgrade(visitor: Visitor, _: Nothing) -> Answer<UpgradeJson> {
     change_rules(&visitor, true).await
 }
 
-/// Lets the cluster follow the newest rules that all members know. There is no way back.
+/// Upgrades the cluster version to the highest one that all members support. This cannot be undone.
 pub async fn upgrade(visitor: Visitor, _: Nothing) -> Answer<UpgradeJson> {
     change_rules(&visitor, false).await
 }
@@ -163,7 +163,7 @@ async fn change_rules(visitor: &Visitor, is_dry_run: bool) -> Answer<UpgradeJson
     Ok(Json(UpgradeJson { now: upgrade.now.0, newest: upgrade.newest.0, problems }))
 }
 
-/// The cluster, for those who may see it.
+/// Returns the cluster's status. Requires the reader role.
 pub async fn cluster(visitor: Visitor, _: Nothing) -> Answer<ClusterJson> {
     let inside = visitor.with_role("status", Role::Reader).await?;
     let (health, evaluation) = inside.backend.monitor.last_health();

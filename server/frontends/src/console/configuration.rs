@@ -1,4 +1,4 @@
-//! Configuration values with their revisions, as `quorate config` keeps them.
+//! The API of the Configuration page: the versioned values that `quorate config` also manages.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::asking::{Answer, DoneJson, Visitor};
 
-/// Values in one answer.
+/// The maximum number of values in one response.
 const PAGE: u32 = 500;
 
-/// Behind which value to begin.
+/// The query of `GET /api/settings`.
 #[derive(Debug, Deserialize)]
 pub struct WantedSettings {
     after: Option<String>,
 }
 
-/// Some values, by name.
+/// One page of configuration values, ordered by name.
 #[derive(Debug, Serialize)]
 pub struct SettingsJson {
     settings: Vec<SettingJson>,
@@ -34,13 +34,13 @@ struct SettingJson {
     changed_ms: i64,
 }
 
-/// Which value.
+/// The query of `GET /api/setting`.
 #[derive(Debug, Deserialize)]
 pub struct WantedSetting {
     name: String,
 }
 
-/// The revisions of a value, the latest first.
+/// The revisions of a value, newest first.
 #[derive(Debug, Serialize)]
 pub struct RevisionsJson {
     revisions: Vec<RevisionJson>,
@@ -52,18 +52,18 @@ struct RevisionJson {
     zxid: u64,
     time_ms: i64,
     bytes: usize,
-    /// Absent if the value is no text.
+    /// The revision's content, or `None` if it is not valid UTF-8.
     text: Option<String>,
 }
 
-/// Which value to change, and the revision that the person has seen: 0 if there was none.
+/// The query of `PUT /api/setting`: a value's name and its expected revision, which is 0 for a new value.
 #[derive(Debug, Deserialize)]
 pub struct Seen {
     name: String,
     revision: u32,
 }
 
-/// Which value to set back, and to what.
+/// The query of `POST /api/rollback`: a value's name, its expected revision, and the revision to restore.
 #[derive(Debug, Deserialize)]
 pub struct Back {
     name: String,
@@ -71,7 +71,7 @@ pub struct Back {
     to: u32,
 }
 
-/// A page of the values.
+/// Returns one page of configuration values.
 pub async fn settings(visitor: Visitor, wanted: WantedSettings) -> Answer<SettingsJson> {
     let (children, more) = kept(&visitor, ROOT, wanted.after, PAGE, false).await?;
     let settings = children.into_iter().filter_map(|child| {
@@ -81,11 +81,11 @@ pub async fn settings(visitor: Visitor, wanted: WantedSettings) -> Answer<Settin
     Ok(Json(SettingsJson { settings: settings.collect(), more }))
 }
 
-/// What a value was.
+/// Returns the retained revisions of a value.
 pub async fn setting(visitor: Visitor, WantedSetting { name }: WantedSetting) -> Answer<RevisionsJson> {
     let (revisions, _) = kept(&visitor, &configuration::path(&name)?, None, 0, true).await?;
     if revisions.is_empty() {
-        return Err(Error::new(ErrorKind::NoNode, format!("no value is named {name}")).into());
+        return Err(Error::new(ErrorKind::NoNode, format!("no such configuration value: {name}")).into());
     }
     let revisions = revisions.into_iter().rev().filter_map(|child| {
         let (stat, data) = (child.stat?, child.data.unwrap_or_default());
@@ -100,12 +100,12 @@ pub async fn setting(visitor: Visitor, WantedSetting { name }: WantedSetting) ->
     Ok(Json(RevisionsJson { revisions: revisions.collect() }))
 }
 
-/// Sets a value, if it is still at the revision that the person has seen.
+/// Sets a value if it is still at the expected revision.
 pub async fn put(visitor: Visitor, Seen { name, revision }: Seen, value: Bytes) -> Answer<DoneJson> {
     change(&visitor, &name, revision, value).await
 }
 
-/// Sets an earlier revision again, as a new one.
+/// Rolls a value back by writing an earlier revision's content as a new revision.
 pub async fn roll_back(visitor: Visitor, Back { name, revision, to }: Back) -> Answer<DoneJson> {
     let path = configuration::revision_path(&name, to)?;
     let (data, _) = visitor.get(&path).await?;
@@ -123,7 +123,7 @@ async fn change(visitor: &Visitor, name: &str, seen: u32, value: Bytes) -> Answe
         _ => kept(visitor, &path, None, 0, false).await?.0,
     };
     let revisions: Vec<u32> = revisions.iter().filter_map(|child| child.name.parse().ok()).collect();
-    // A node's first version is 0, a value's first revision 1.
+    // Node versions start at 0, and revisions at 1.
     let version = seen.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX));
     let (_, operations) = configuration::put(name, value, version, &revisions)?;
     visitor.write(Operation::Multi(operations)).await
@@ -133,7 +133,7 @@ fn revision(version: i32) -> u32 {
     version.unsigned_abs() + 1
 }
 
-/// As [`Visitor::list`]; nothing of a node that is not there.
+/// Lists children like [`Visitor::list`], but treats a missing node as having no children.
 async fn kept(
     visitor: &Visitor,
     path: &str,

@@ -1,4 +1,4 @@
-//! A subtree as a JSON file, and back. What is imported comes in one transaction: all of it or nothing.
+//! Exports a subtree as a JSON file and imports such files. An import is one atomic transaction.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -16,48 +16,48 @@ use super::BODY_BYTES_MAX;
 use super::asking::{Answer, Refusal, Visitor, if_there};
 use super::walk::Walk;
 
-/// Nodes of a file: no more fit one transaction.
+/// The maximum number of nodes in a file, which is the limit of one transaction.
 const NODES_MAX: usize = 10_000;
 
-/// The top of a subtree.
+/// The query of `GET /api/subtree` and `POST /api/subtree`.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
     path: String,
-    /// Only say what an import would change.
+    /// Whether the import is a dry run, which only counts the changes.
     #[serde(default)]
     look: bool,
 }
 
-/// The file.
+/// The format of an exported file.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Subtree {
-    /// Each after its parent.
+    /// The nodes, each listed after its parent.
     nodes: Vec<NodeJson>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeJson {
-    /// From the top of the subtree: empty, or `/a/b`.
+    /// The path relative to the subtree's root, such as `/a/b`. Empty for the root itself.
     path: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     value: Option<String>,
-    /// A value that is no text.
+    /// The node's data in base64, if it is not valid UTF-8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     base64: Option<String>,
 }
 
-/// What an import changes.
+/// The numbers of nodes that an import creates, updates and leaves unchanged.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ImportJson {
     created: usize,
     changed: usize,
-    /// Nodes that are like that already.
+    /// The number of nodes that already have the file's value.
     same: usize,
 }
 
-/// A node and what is below it, without ephemeral nodes and without ACLs.
+/// Exports a node and its descendants, without ephemeral nodes and ACLs.
 pub async fn export(
     visitor: Visitor,
     Wanted { path, .. }: Wanted,
@@ -75,7 +75,7 @@ pub async fn export(
         bytes += at.len() + data.len();
         if nodes.len() == NODES_MAX || bytes > BODY_BYTES_MAX / 2 {
             let detail = format!(
-                "{path} has more than {NODES_MAX} nodes or {} MiB: take quorate snapshot save",
+                "cannot export {path}: it exceeds {NODES_MAX} nodes or {} MiB; use `quorate snapshot save`",
                 BODY_BYTES_MAX >> 21
             );
             return Err(Error::new(ErrorKind::TooLarge, detail).into());
@@ -91,14 +91,14 @@ pub async fn export(
     Ok((headers, file.into()))
 }
 
-/// Creates the file's nodes below a path, and gives those that are there its values.
+/// Imports a file under `path`: creates missing nodes and updates the data of existing ones.
 pub async fn import(visitor: Visitor, Wanted { path, look }: Wanted, file: Bytes) -> Answer<ImportJson> {
-    // Editors on Windows begin a file with a byte-order mark.
+    // Some Windows editors add a byte-order mark.
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&file);
     let Subtree { nodes } =
-        serde_json::from_slice(file).map_err(|error| bad(format!("the file: {error}")))?;
+        serde_json::from_slice(file).map_err(|error| bad(format!("cannot parse the file: {error}")))?;
     if nodes.is_empty() || nodes.len() > NODES_MAX {
-        return Err(bad(format!("nodes of the file: {}, must be 1 to {NODES_MAX}", nodes.len())).into());
+        return Err(bad(format!("the file has {} nodes; it must have 1 to {NODES_MAX}", nodes.len())).into());
     }
     let top = path.trim_end_matches('/');
     let (mut import, mut operations) = (ImportJson::default(), Vec::new());
@@ -149,7 +149,7 @@ impl NodeJson {
     fn data(&self) -> Result<Bytes, Error> {
         if !self.path.is_empty() && !self.path.starts_with('/') {
             return Err(bad(format!(
-                "path of the file: {:?} must be empty or start with a slash",
+                "invalid path {:?} in the file: it must be empty or start with a slash",
                 self.path
             )));
         }
@@ -157,11 +157,12 @@ impl NodeJson {
             (Some(text), None) => Ok(text.clone().into()),
             (None, Some(coded)) => {
                 let data = BASE64_STANDARD.decode(coded);
-                data.map(Into::into).map_err(|error| bad(format!("base64 of {:?}: {error}", self.path)))
+                data.map(Into::into)
+                    .map_err(|error| bad(format!("invalid base64 in node {:?}: {error}", self.path)))
             }
             (None, None) => Ok(Bytes::new()),
             (Some(_), Some(_)) => {
-                Err(bad(format!("{:?} has a value and base64: give one of them", self.path)))
+                Err(bad(format!("node {:?} has both `value` and `base64`: specify only one", self.path)))
             }
         }
     }

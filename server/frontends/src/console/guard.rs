@@ -1,11 +1,10 @@
-//! What holds for every request to the console, whatever it asks for.
+//! Middleware that applies the console's security checks to every request.
 //!
-//! - It asks by a name that no foreign web page can have ([`Hosts`]).
-//! - It only reads, unless the configuration lets people change things here. This is the one place that says so.
-//! - What changes something comes from the console's own page. A browser says where a page comes from, but over HTTPS or on
-//!   the member's own machine only.
-//! - A browser loads scripts, styles and data for the page from this port alone, and takes no answer for another kind of
-//!   file than it is.
+//! - The `Host` header must be an allowed name ([`Hosts`]), which prevents DNS rebinding.
+//! - Writes are rejected unless `console_writes` is set. This is the only place that enforces the setting.
+//! - Writes must come from the console's own page, which prevents cross-site request forgery. Browsers send
+//!   the required `Sec-Fetch-Site` header only over HTTPS or to a loopback address.
+//! - Response headers restrict scripts, styles and data to this origin, and disable content type sniffing.
 
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
@@ -18,7 +17,7 @@ use crate::hosts::Hosts;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
                       form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
 
-/// On every answer, refusals too.
+/// Security headers set on every response, including errors.
 const HEADERS: [(HeaderName, &str); 5] = [
     (header::CONTENT_SECURITY_POLICY, POLICY),
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -27,16 +26,16 @@ const HEADERS: [(HeaderName, &str); 5] = [
     (header::CACHE_CONTROL, "no-store"),
 ];
 
-/// What the configuration allows.
+/// The settings that the middleware enforces.
 #[derive(Clone, Debug)]
 pub struct Guard {
-    /// Names that the console answers to.
+    /// The allowed values of the `Host` header.
     pub hosts: Hosts,
-    /// Whether people may change things here, as far as they have the right.
+    /// Whether `console_writes` is set. ACLs and roles still apply to each write.
     pub may_write: bool,
 }
 
-/// Lets a request pass, or refuses it.
+/// Forwards or rejects a request, and adds the security headers to the response.
 pub async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> Response {
     let mut response = match guard.refusal(&request) {
         Some(refusal) => refusal.into_response(),
@@ -51,30 +50,30 @@ pub async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> 
 impl Guard {
     fn refusal(&self, request: &Request) -> Option<(StatusCode, String)> {
         if let Some(host) = self.hosts.refused(request) {
-            let why = format!("the console does not answer to the name {host:?}: add it to console_hosts\n");
+            let why = format!("host name {host:?} is not allowed: add it to console_hosts\n");
             return Some((StatusCode::MISDIRECTED_REQUEST, why));
         }
         if !request.headers().contains_key(header::HOST) {
-            let why = "the header Host is missing: it must be an IP address or a name in console_hosts\n";
+            let why = "the Host header is missing: it must be an IP address or a name in console_hosts\n";
             return Some((StatusCode::MISDIRECTED_REQUEST, why.into()));
         }
         if matches!(*request.method(), Method::GET | Method::HEAD) {
             return None;
         }
         if !self.may_write && request.uri().path() != logins::PLACE {
-            let why = "this console only reads: console_writes = true in the member's configuration lets people change things\n";
+            let why = "this console is read-only: set console_writes = true in the member's configuration to allow writes\n";
             return Some((StatusCode::METHOD_NOT_ALLOWED, why.into()));
         }
         if !is_from_own_page(request.headers()) {
-            let why =
-                "only the console's own page changes things, opened over HTTPS or on the member's machine\n";
+            let why = "writes must come from the console's own page, opened over HTTPS or on localhost\n";
             return Some((StatusCode::FORBIDDEN, why.into()));
         }
         None
     }
 }
 
-/// Both are out of a foreign page's reach: the browser writes the first, and asks us before it lets a page write the second.
+/// Returns whether the request is same-origin. Another site can forge neither header: the browser sets
+/// `Sec-Fetch-Site` itself, and a custom header requires a CORS preflight.
 fn is_from_own_page(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin")
         && headers.contains_key("x-quorate-console")

@@ -1,4 +1,5 @@
-//! What was changed at a node and below it, as far back as the cluster remembers changes: a part at a time, the latest first.
+//! Lists the recent changes to a node and its descendants from the change log, newest first, one page at a
+//! time.
 
 use std::time::Duration;
 
@@ -13,28 +14,28 @@ use tokio::time::Instant;
 
 use super::asking::{Answer, Visitor};
 
-/// An answer takes so long, and has so many changes, at most; a few more if they belong together.
+/// A page ends after this time, or once it has [`SHOWN`] changes. The last batch is always returned whole.
 const TIME: Duration = Duration::from_millis(50);
 const SHOWN: usize = 50;
-/// Parts that are looked through before others have the state.
+/// The number of change log batches scanned before yielding to other tasks.
 const AT_ONCE: usize = 8;
 
-/// Of which node.
+/// The query of `GET /api/history`.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
     path: String,
-    /// Not of the nodes below it.
+    /// Whether to exclude changes to the node's descendants.
     #[serde(default)]
     alone: bool,
-    /// Before this place, as the answer before said it.
+    /// The cursor from the previous response. Only earlier changes are listed.
     before: Option<String>,
 }
 
-/// Changes, the latest first.
+/// One page of changes, newest first.
 #[derive(Debug, Serialize)]
 pub struct HistoryJson {
     changes: Vec<ChangeJson>,
-    /// Where to go on; absent at the end.
+    /// The cursor for the next page, or `None` on the last page.
     before: Option<String>,
 }
 
@@ -46,7 +47,7 @@ struct ChangeJson {
     time_ms: i64,
     version: i32,
     bytes: i32,
-    /// The value after the change, where it is remembered and text.
+    /// The node's data after the change, if the change log retains it and it is valid UTF-8.
     text: Option<String>,
 }
 
@@ -74,7 +75,7 @@ impl From<Change> for ChangeJson {
     }
 }
 
-/// The latest changes that the caller may read of.
+/// Returns one page of the changes that the caller may read.
 pub async fn history(visitor: Visitor, wanted: Wanted) -> Answer<HistoryJson> {
     quorate_core::path::validate(&wanted.path)?;
     let below = format!("{}/", wanted.path.trim_end_matches('/'));
@@ -112,6 +113,9 @@ fn parse(place: &str) -> Result<Position, Error> {
         place.split_once('.').and_then(|(zxid, ordinal)| Some((zxid.parse().ok()?, ordinal.parse().ok()?)));
     let position = numbers.map(|(zxid, ordinal)| Position { zxid: Zxid(zxid), ordinal });
     position.ok_or_else(|| {
-        Error::new(ErrorKind::BadArguments, format!("before: {place:?} is no place that an answer named"))
+        Error::new(
+            ErrorKind::BadArguments,
+            format!("before: invalid cursor {place:?}; use the one from the previous response"),
+        )
     })
 }

@@ -1,4 +1,5 @@
-//! Answers that follow what they tell of: a browser's `EventSource` gets each answer anew whenever it differs.
+//! Live updates. For a browser's `EventSource`, this middleware polls the requested route and sends each
+//! changed response as a server-sent event.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,24 +14,26 @@ use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use tokio::time::{Instant, sleep};
 
-/// The least time between two looks.
+/// The minimum interval between two polls.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A look that takes long is rare: all of them together take this part of the time at most.
+/// The pause after a poll is at least this multiple of the poll's duration, which bounds the cost of slow
+/// routes.
 const SHARE: u32 = 200;
-/// No page's answer is larger.
+/// The maximum size of a polled response body.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
-/// Somebody who follows an answer.
+/// The state of one client's event stream.
 struct Following {
     next: Next,
     asked: Parts,
-    /// What the last look found, until it is told.
+    /// The body from the last poll, until it is compared with the last body sent.
     found: Option<Bytes>,
     told: Bytes,
     took: Duration,
 }
 
-/// Passes a request on: once, or again and again for those who follow. A refusal ends that.
+/// Forwards an ordinary request once, and polls an event stream request repeatedly. An error response ends
+/// the stream.
 pub async fn live(request: Request, next: Next) -> Response {
     if request.headers().get(header::ACCEPT).is_none_or(|accept| accept != "text/event-stream") {
         return next.run(request).await;
@@ -62,7 +65,7 @@ impl Following {
     async fn tell(mut self) -> Option<(Result<Event, Infallible>, Following)> {
         loop {
             if let Some(found) = self.found.take().filter(|found| *found != self.told) {
-                // JSON that is written without line breaks.
+                // The body is compact JSON, so it fits on one `data:` line.
                 let event = Event::default().data(String::from_utf8_lossy(&found));
                 self.told = found;
                 return Some((Ok(event), self));

@@ -1,4 +1,4 @@
-//! The page of locks and elections: who holds each, and who waits.
+//! The API of the Locks page: the holder and the waiters of each lock and election.
 
 use axum::Json;
 use serde::{Deserialize, Serialize};
@@ -7,59 +7,60 @@ use super::asking::{Answer, Visitor};
 use super::tree::owner;
 use quorate_coordination::locks::{Contender, Lock};
 
-/// Locks in one answer.
+/// The maximum number of locks in one response.
 const PAGE: usize = 50;
-/// Bytes of what a contender says of itself.
+/// A contender's data is truncated to this many bytes.
 const TOLD: usize = 200;
 
-/// Behind which lock to begin.
+/// The query of `GET /api/locks`.
 #[derive(Debug, Default, Deserialize)]
 pub struct WantedLocks {
-    /// A path; all of them if it is empty.
+    /// Lists the locks after this path. If empty, the list starts at the first lock.
     #[serde(default)]
     after: String,
 }
 
-/// Which lock.
+/// The query of `GET /api/lock`.
 #[derive(Debug, Deserialize)]
 pub struct WantedLock {
     path: String,
 }
 
-/// Some locks, by path.
+/// One page of locks, ordered by path.
 #[derive(Debug, Serialize)]
 pub struct LocksJson {
     locks: Vec<LockJson>,
     more: bool,
 }
 
-/// One lock.
+/// A lock and its queue of contenders.
 #[derive(Debug, Serialize)]
 pub struct LockJson {
     path: String,
-    /// The holder first. There may be more than these.
+    /// The first contenders in queue order, starting with the holder. The list may be truncated.
     queue: Vec<ContenderJson>,
-    /// All that wait behind the holder, if there are not too many to look through.
+    /// The total number of waiters, or `None` if the lock's node has too many children to scan.
     waiting: Option<usize>,
 }
 
 #[derive(Debug, Serialize)]
 struct ContenderJson {
     name: String,
-    /// What follows is absent if the caller may not read the contender's node.
+    /// The fencing token. This and the following fields are `None` if the caller may not read the contender's
+    /// node.
     token: Option<u64>,
     since_ms: Option<i64>,
     session: Option<String>,
     told: Option<String>,
 }
 
-/// A page of the locks that the caller may see.
+/// Returns one page of the locks that the caller may read.
 pub async fn locks(visitor: Visitor, wanted: WantedLocks) -> Answer<LocksJson> {
     let (locks, more) = visitor.coordinator().locks(&visitor.identities, &wanted.after, PAGE).await?;
     Ok(Json(LocksJson { locks: locks.into_iter().map(Into::into).collect(), more }))
 }
 
-/// One lock.
+/// Returns the lock at the given path.
 pub async fn lock(visitor: Visitor, wanted: WantedLock) -> Answer<LockJson> {
     Ok(Json(visitor.coordinator().lock(&visitor.identities, &wanted.path).await?.into()))
 }

@@ -1,7 +1,7 @@
-//! Who has said a name and a password. Whoever has a certificate needs neither.
+//! Password logins. A user with a client certificate does not need to log in.
 //!
-//! A login is this member's, in memory: it ends when it is not used for long, and with the member. The browser has its key
-//! in a cookie that no script can read.
+//! Logins are stored in this member's memory, and end after an idle timeout or when the member stops. The
+//! browser keeps the login's key in an `HttpOnly` cookie.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -19,15 +19,15 @@ use super::Door;
 use super::asking::{Answer, Refusal, Visitor};
 use quorate_runtime::environment::Environment;
 
-/// Where people log in and out.
+/// The route for logging in (`POST`) and out (`DELETE`).
 pub const PLACE: &str = "/api/login";
 const COOKIE: &str = "quorate-console";
-/// Logins at once. A further one takes the place of the one that was not used for longest.
+/// The maximum number of logins. A further login evicts the least recently used one.
 const LOGINS_MAX: usize = 1000;
-/// One that is not used for so long ends.
+/// A login expires after being unused for this long.
 const UNUSED: Duration = Duration::from_secs(12 * 3600);
 
-/// All logins at this member.
+/// The active logins on this member, by cookie key.
 #[derive(Clone, Debug)]
 pub struct Logins {
     environment: Environment,
@@ -41,12 +41,12 @@ struct Login {
 }
 
 impl Logins {
-    /// None yet.
+    /// Creates an empty login table.
     pub fn new(environment: Environment) -> Logins {
         Logins { environment, known: Arc::default() }
     }
 
-    /// What the login proves that a request belongs to.
+    /// Returns the identities of the login in the request's cookie, if any, and resets its idle timeout.
     pub fn of(&self, headers: &HeaderMap) -> Vec<Identity> {
         let now = Instant::now();
         let mut known = self.lock();
@@ -90,37 +90,37 @@ fn key_in(headers: &HeaderMap) -> Option<&str> {
         .find_map(|cookie| cookie.strip_prefix(COOKIE)?.strip_prefix('='))
 }
 
-/// Who somebody is to the console, and what it lets them do.
+/// The response of `GET /api/me`: the caller's identities and the features available to it.
 #[derive(Debug, Serialize)]
 pub struct MeJson {
-    /// As a grant has to name them: `scheme:id`.
+    /// The caller's identities as `scheme:id`.
     names: Vec<String>,
-    /// Whether things can be changed here at all.
+    /// Whether this console allows writes.
     may_write: bool,
-    /// Whether a password may come over this connection.
+    /// Whether this connection is secure enough to send a password.
     may_log_in: bool,
 }
 
-/// Who asks.
+/// Returns the caller's identities and whether it may write and log in.
 pub async fn me(visitor: Visitor, door: Door) -> Answer<MeJson> {
     Ok(Json(MeJson { names: visitor.names(), may_write: door.may_write, may_log_in: visitor.is_private }))
 }
 
-/// Sets a cookie, and has nothing else to say.
+/// An empty response that sets a cookie.
 type Greeting = (StatusCode, [(HeaderName, String); 1]);
 
-/// Takes `name:password`. As with ZooKeeper's `digest`, there is no list of accounts: a wrong password proves another
-/// identity, which has no rights.
+/// Logs in with a `name:password` body. As in ZooKeeper's `digest` scheme, there is no account list: a wrong
+/// password yields a different identity, which has no permissions.
 pub async fn enter(visitor: Visitor, door: Door, credential: Bytes) -> Result<Greeting, Refusal> {
     if !visitor.is_private {
-        let why = "a password needs HTTPS, or a browser on the member's machine: docs/console.md";
+        let why = "password login requires HTTPS or a connection from localhost; see docs/console.md";
         return Err(Error::new(ErrorKind::AuthFailed, why).into());
     }
     let key = door.logins.add(visitor.prove(&credential)?);
     Ok(greeting(&format!("{COOKIE}={key}")))
 }
 
-/// Ends a login.
+/// Ends the request's login and clears its cookie.
 pub fn leave(door: &Door, headers: &HeaderMap) -> Greeting {
     door.logins.remove(headers);
     greeting(&format!("{COOKIE}=; Max-Age=0"))
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     fn with(cookie: &str) -> HeaderMap {
-        [(header::COOKIE, cookie.parse().expect("a header"))].into_iter().collect()
+        [(header::COOKIE, cookie.parse().expect("the cookie is a valid header value"))].into_iter().collect()
     }
 
     #[tokio::test(start_paused = true)]
@@ -147,7 +147,7 @@ mod tests {
         assert_eq!(logins.of(&cookies), [ann]);
         assert_eq!(logins.of(&with(&format!("{COOKIE}={}", "0".repeat(32)))), []);
         tokio::time::advance(UNUSED - Duration::from_secs(1)).await;
-        assert_eq!(logins.of(&cookies).len(), 1, "it was used");
+        assert_eq!(logins.of(&cookies).len(), 1, "the login is valid until the idle timeout");
         for _ in 1..LOGINS_MAX {
             logins.add(Vec::new());
         }
@@ -156,7 +156,7 @@ mod tests {
         logins.of(&cookies);
         logins.add(Vec::new());
         assert_eq!(logins.lock().len(), LOGINS_MAX);
-        assert_eq!(logins.of(&cookies).len(), 1, "another one goes");
+        assert_eq!(logins.of(&cookies).len(), 1, "a recently used login is not evicted");
         tokio::time::advance(UNUSED).await;
         assert_eq!(logins.of(&cookies), []);
     }

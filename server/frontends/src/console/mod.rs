@@ -1,17 +1,17 @@
-//! The web console: pages for people, and the JSON that these ask for.
+//! The web console: a single-page application and the JSON API that it calls.
 //!
-//! - [`guard`]: what holds for every request: by which name it asks, whether it may change anything, and what a browser may
-//!   do with the answer;
-//! - [`live`]: answers that follow what they tell of;
-//! - [`assets`]: page, styles and scripts, which are part of the program;
-//! - [`asking`]: who asks, for what, and how a refusal looks; [`logins`]: by name and password;
-//! - [`cluster`], with [`samples`]: the members;
-//! - [`tree`]: a node; [`changes`]: its changes; [`history`]: its earlier values; [`walk`]: what is below it, for [`search`] and
-//!   [`copies`];
-//! - [`services`], with [`rings`]; [`locks`]; [`sessions`]; [`configuration`]: a page each.
+//! - [`guard`]: host, write and cross-site checks for every request, and security headers;
+//! - [`live`]: streams a route's response as server-sent events;
+//! - [`assets`]: the embedded HTML, CSS and JavaScript;
+//! - [`asking`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
+//! - [`cluster`] and [`samples`]: the Cluster page and its charts;
+//! - [`tree`], [`changes`] and [`history`]: a node's contents, writes and recent changes;
+//! - [`walk`]: subtree traversal, used by [`search`] and by the export in [`copies`];
+//! - [`services`] with [`rings`], [`locks`], [`sessions`] and [`configuration`]: the other pages.
 //!
-//! A caller is who its address, certificate and login prove, as at the gRPC door, and ACLs and roles judge each read and each
-//! change. All values leave as JSON or plain text, and the page puts them in as text.
+//! As in the gRPC frontend, a caller is identified by its address, certificate and login, and ACLs and roles
+//! authorize every read and write. Values are sent as JSON or plain text, and the page inserts them as text,
+//! never as HTML.
 
 pub mod asking;
 pub mod assets;
@@ -54,40 +54,40 @@ use quorate_transport::listener::Arrivals;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::Caller;
 
-/// Bytes that a change may bring: the page sends a subtree in one piece.
+/// The maximum size of a request body. It must fit a subtree import, which is a single request.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
-/// What the console shows.
+/// The state shared by all console requests.
 #[derive(Clone, Debug)]
 pub struct Door {
-    /// Empty until the member is part of its cluster.
+    /// The member's components. Unset until the member has joined its cluster.
     pub inside: Arc<OnceLock<Inside>>,
-    /// Says for whom the member waits until then.
+    /// Reports what the member is waiting for before it has joined its cluster.
     pub switch: PeerSwitch,
-    /// Who has said name and password.
+    /// The active password logins.
     pub logins: Logins,
-    /// Whether people may change things here.
+    /// Whether `console_writes` is set.
     pub may_write: bool,
-    /// How busy the cluster was.
+    /// Recent throughput and latency samples for the charts.
     pub samples: Samples,
 }
 
-/// A member that is part of its cluster.
+/// The components that become available once the member has joined its cluster.
 #[derive(Clone, Debug)]
 pub struct Inside {
-    /// Serves the reads.
+    /// Serves reads, writes and administrative requests.
     pub backend: Backend,
-    /// Says who a caller is.
+    /// Derives a caller's identities from its connection and credentials.
     pub authenticator: Authenticator,
-    /// Says who may see the members and the sessions.
+    /// Checks roles for administrative requests, such as listing members or sessions.
     pub administration: Administration,
 }
 
-/// Who is at the other end of a connection.
+/// The client's address and TLS details for one connection.
 #[derive(Clone, Debug, Default)]
 pub struct Arrival {
     caller: Caller,
-    /// Whether it is encrypted, or does not leave this machine.
+    /// Whether the connection is encrypted or comes from a loopback address.
     is_private: bool,
 }
 
@@ -99,7 +99,7 @@ impl Connected<IncomingStream<'_, Arrivals>> for Arrival {
     }
 }
 
-/// Serves until the future is dropped.
+/// Serves the console until the future is dropped.
 pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
     let guard = Guard { hosts, may_write: door.may_write };
     let sampling = door.samples.clone().run(door.inside.clone());
@@ -112,7 +112,7 @@ pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
     tokio::select! {
         served = axum::serve(arrivals, service) => {
             if let Err(error) = served {
-                tracing::error!(%error, "the console's port has closed");
+                tracing::error!(%error, "console listener failed");
             }
         }
         () = sampling => {}
@@ -122,7 +122,7 @@ pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
 async fn answer(State(door): State<Door>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
-        let why = format!("more than {} MiB: take the command line\n", BODY_BYTES_MAX >> 20);
+        let why = format!("request body exceeds {} MiB: use the quorate CLI instead\n", BODY_BYTES_MAX >> 20);
         return (StatusCode::PAYLOAD_TOO_LARGE, why).into_response();
     };
     let call = Call { door, head, body };

@@ -1,4 +1,5 @@
-//! Who owns which keys of a service, and what a change would move. Who may not see all of its instances sees none of this.
+//! The API for a service's hash ring: its picture, key ownership, and the keys that a change would move. The
+//! caller must be allowed to read all instances of the service.
 
 use std::sync::Arc;
 
@@ -14,20 +15,20 @@ use serde::{Deserialize, Serialize};
 
 use super::asking::{Answer, Refusal, Visitor};
 
-/// A change is tried at so many places, evenly around the ring: keys drawn by chance would miss the shares that its picture
-/// tells.
+/// The number of evenly spaced hashes used to estimate key movement. Random keys would give results that
+/// differ from the shares in the ring's picture.
 const PLACES: u64 = 10_000;
-/// Instances that would stand in for an owner.
+/// The number of fallback instances listed after a key's owner.
 const STAND_INS: usize = 2;
 
-/// Which service.
+/// The query of `GET /api/ring`.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
     namespace: String,
     service: String,
 }
 
-/// Which key of which service.
+/// The query of `GET /api/owner`.
 #[derive(Debug, Deserialize)]
 pub struct WantedOwner {
     namespace: String,
@@ -35,35 +36,35 @@ pub struct WantedOwner {
     key: String,
 }
 
-/// Which change of which service.
+/// The query of `GET /api/moves`: a weight change to simulate.
 #[derive(Debug, Deserialize)]
 pub struct WantedMoves {
     namespace: String,
     service: String,
     instance: String,
-    /// Its weight then; 0 is without it.
+    /// The instance's new weight. 0 removes the instance from the ring.
     weight: u32,
 }
 
-/// Where a key lives.
+/// The instances responsible for a key.
 #[derive(Debug, Serialize)]
 pub struct OwnerJson {
-    /// The first owns it, the others stand in for it.
+    /// The key's owner, followed by its fallbacks in order.
     owners: Vec<String>,
-    /// An instance that drains and must let go of the key first.
+    /// A draining instance that must hand over the key before the new owner may use it.
     handing_over: Option<String>,
 }
 
-/// What a change moves.
+/// The estimated key movement of a weight change.
 #[derive(Debug, Serialize)]
 pub struct MovesJson {
-    /// Of a thousand keys.
+    /// The share of keys that change owner, in thousandths.
     moved: u64,
-    /// Who gets them, and how many of a thousand.
+    /// Each instance that receives keys, with its share of all keys in thousandths.
     to: Vec<(Arc<str>, u64)>,
 }
 
-/// The ring as a picture.
+/// Renders the ring as an SVG image.
 pub async fn picture(
     visitor: Visitor,
     wanted: Wanted,
@@ -73,7 +74,7 @@ pub async fn picture(
     Ok(([(header::CONTENT_TYPE, "image/svg+xml")], picture))
 }
 
-/// Who owns a key.
+/// Returns a key's owner and fallbacks.
 pub async fn owner(visitor: Visitor, wanted: WantedOwner) -> Answer<OwnerJson> {
     let service = whole(&visitor, &wanted.namespace, &wanted.service).await?;
     let ring = service.ring();
@@ -85,7 +86,7 @@ pub async fn owner(visitor: Visitor, wanted: WantedOwner) -> Answer<OwnerJson> {
     }))
 }
 
-/// What moves if an instance gets another weight, or goes.
+/// Estimates which keys move if an instance's weight changes or the instance is removed.
 pub async fn moves(visitor: Visitor, wanted: WantedMoves) -> Answer<MovesJson> {
     let service = whole(&visitor, &wanted.namespace, &wanted.service).await?;
     let now = service.ring().ring.clone();
@@ -116,7 +117,7 @@ async fn whole(visitor: &Visitor, namespace: &str, service: &str) -> Result<Arc<
     let service = discovery.service(&name);
     let entries = service.entries();
     if discovery.visible(&name, entries, &visitor.identities).len() < entries.len() {
-        let detail = format!("the ring shows all instances of {name}, and you may not see them all");
+        let detail = format!("viewing the ring of {name} requires read permission on all its instances");
         return Err(Error::new(ErrorKind::NoAuth, detail));
     }
     Ok(service)

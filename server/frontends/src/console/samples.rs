@@ -1,4 +1,4 @@
-//! How busy the cluster was in the last minutes, for the charts of the page Cluster.
+//! Samples throughput and latency over the last ten minutes, for the charts on the Cluster page.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -14,31 +14,31 @@ use tokio::time::{Instant, sleep};
 use super::Inside;
 use super::asking::{Answer, Visitor};
 
-/// From one sample to the next.
+/// The interval between samples.
 const STEP: Duration = Duration::from_secs(5);
-/// Samples that are kept: ten minutes.
+/// The number of samples retained, which covers ten minutes.
 const KEPT: usize = 120;
 
-/// The samples, oldest first.
+/// The retained samples, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Samples(Arc<Mutex<VecDeque<Sample>>>);
 
-/// What happened in one step.
+/// The average rates and latencies during one sampling interval.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Sample {
-    /// At its end, by the cluster's time.
+    /// The cluster time at the end of the interval.
     time_ms: i64,
-    /// Transactions of the cluster, a second.
+    /// Transactions per second in the whole cluster.
     writes: f64,
-    /// Requests that this member answered, a second.
+    /// Requests per second served by this member.
     requests: f64,
-    /// How long a write without a session took here, in milliseconds; absent if there was none.
+    /// The mean latency of sessionless writes on this member, in milliseconds; `None` if there were none.
     write_ms: Option<f64>,
-    /// How long the disk took to keep a part of the log, in milliseconds.
+    /// The mean latency of a log fsync, in milliseconds; `None` if there were none.
     disk_ms: Option<f64>,
 }
 
-/// Meters that only grow.
+/// A reading of the cumulative metrics. A sample is the difference between two readings.
 #[derive(Clone, Copy)]
 struct Totals {
     at: Instant,
@@ -81,7 +81,7 @@ impl Totals {
 }
 
 impl Samples {
-    /// Takes samples for as long as the console is open.
+    /// Records one sample per interval until the future is dropped.
     pub async fn run(self, inside: Arc<OnceLock<Inside>>) {
         let mut before = None;
         loop {
@@ -103,7 +103,7 @@ impl Samples {
     }
 }
 
-/// The last minutes.
+/// Returns the retained samples. Requires the reader role.
 pub async fn samples(visitor: Visitor, samples: Samples) -> Answer<Vec<Sample>> {
     visitor.with_role("status", Role::Reader).await?;
     let kept = samples.lock().iter().copied().collect();

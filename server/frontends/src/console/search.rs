@@ -1,4 +1,5 @@
-//! Looks for words in paths and values below a node, a part of the tree at a time: the page asks for the next part.
+//! Searches node names and values in a subtree. Each request scans one part and returns a cursor for the
+//! next.
 
 use std::time::Duration;
 
@@ -13,49 +14,49 @@ use tokio::time::Instant;
 use super::asking::{Answer, Visitor, if_there};
 use super::walk::Walk;
 
-/// An answer takes so long, and has so many nodes, at most.
+/// A request stops scanning after this time, or once it has [`FOUND_MAX`] matches.
 const TIME: Duration = Duration::from_millis(50);
 const FOUND_MAX: usize = 100;
-/// Nodes looked at before others have their turn.
+/// The number of nodes scanned before yielding to other tasks.
 const AT_ONCE: u64 = 100;
-/// Bytes of what is looked for.
+/// The maximum length of the search text, in bytes.
 const TEXT_BYTES_MAX: usize = 1000;
 
-/// What to look for, and where.
+/// The query of `GET /api/search`.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
     path: String,
-    /// In paths and values, whatever the case of its letters.
+    /// The text to find in node names and values, ignoring case.
     text: String,
-    /// Go on behind this node.
+    /// Resumes the search after the node with this path.
     after: Option<String>,
 }
 
-/// What a part of the tree has.
+/// The matches in one part of the subtree.
 #[derive(Debug, Serialize)]
 pub struct FoundJson {
     found: Vec<HitJson>,
-    /// Nodes looked at.
+    /// The number of nodes scanned.
     seen: u64,
-    /// Where to go on; absent at the end.
+    /// The cursor for the next request, or `None` when the search is complete.
     after: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
 struct HitJson {
     path: String,
-    /// The words around it, if it is in the value.
+    /// An excerpt around the match, if the node's value matched.
     value: Option<String>,
 }
 
-/// Looks through the next part.
+/// Scans the next part of the subtree and returns its matches.
 pub async fn search(visitor: Visitor, wanted: Wanted) -> Answer<FoundJson> {
     let text = wanted.text.to_lowercase();
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
-        let detail = format!("text: {} bytes, must be 1 to {TEXT_BYTES_MAX}", text.len());
+        let detail = format!("search text has {} bytes; it must have 1 to {TEXT_BYTES_MAX}", text.len());
         return Err(Error::new(ErrorKind::BadArguments, detail).into());
     }
-    // Says why, if the top is not there or not for this visitor.
+    // Report an error if the subtree's root is missing or unreadable; the traversal would skip it silently.
     visitor.read(&ReadRequest::Exists { path: wanted.path.clone(), watch: None }).await?;
     let began = Instant::now();
     let mut walk = Walk::new(&wanted.path, wanted.after.as_deref());
@@ -77,7 +78,7 @@ pub async fn search(visitor: Visitor, wanted: Wanted) -> Answer<FoundJson> {
     Ok(Json(answer))
 }
 
-/// The words around the first place in a value that has the text.
+/// Returns an excerpt around the first occurrence of `text` in the node's value.
 async fn in_value(visitor: &Visitor, path: &str, child: &Child, text: &str) -> Result<Option<String>, Error> {
     if child.stat.is_none_or(|stat| stat.data_length == 0) {
         return Ok(None);
@@ -87,7 +88,7 @@ async fn in_value(visitor: &Visitor, path: &str, child: &Child, text: &str) -> R
     Ok(excerpt(&value.to_lowercase(), text))
 }
 
-/// Letters shown on each side of what was found.
+/// The number of characters of context on each side of a match.
 const AROUND: usize = 40;
 
 fn excerpt(value: &str, text: &str) -> Option<String> {
@@ -105,7 +106,7 @@ mod tests {
     #[test]
     fn an_excerpt_is_short_and_cuts_no_letter() {
         let long = "ü".repeat(100);
-        let found = excerpt(&format!("{long}needle{long}"), "needle").expect("it is there");
+        let found = excerpt(&format!("{long}needle{long}"), "needle").expect("the text contains the needle");
         assert_eq!(found.chars().count(), 41 + 6 + 40);
         assert_eq!(excerpt("a needle", "needle").as_deref(), Some("a needle"));
         assert_eq!(excerpt("a", "needle"), None);

@@ -1,4 +1,5 @@
-//! The pages of services and their instances, as this member's directory has them.
+//! The API of the Services page: lists services and instances from this member's directory, and changes
+//! modes, weights and policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,20 +16,20 @@ use serde::{Deserialize, Serialize};
 use super::asking::{Answer, DoneJson, Visitor};
 use super::tree::owner;
 
-/// Services in one answer,
+/// The maximum number of services in one response.
 const SERVICES_PAGE: usize = 200;
-/// and instances.
+/// The maximum number of instances in one response.
 const INSTANCES_PAGE: usize = 500;
 
-/// Behind which service to begin.
+/// The query of `GET /api/services`.
 #[derive(Debug, Default, Deserialize)]
 pub struct WantedServices {
-    /// `namespace/service`; all of them if it is empty.
+    /// Lists the services after this `namespace/service`. If empty, the list starts at the first service.
     #[serde(default)]
     after: String,
 }
 
-/// Some services, by name.
+/// One page of services, ordered by name.
 #[derive(Debug, Serialize)]
 pub struct ServicesJson {
     services: Vec<ServiceJson>,
@@ -39,26 +40,26 @@ pub struct ServicesJson {
 struct ServiceJson {
     namespace: String,
     service: String,
-    /// How many instances have each status.
+    /// The number of instances with each status.
     statuses: BTreeMap<&'static str, usize>,
     zones: Vec<String>,
 }
 
-/// Which service.
+/// The query of `GET /api/service`.
 #[derive(Debug, Deserialize)]
 pub struct WantedService {
     namespace: String,
     service: String,
-    /// Instances behind this one.
+    /// Lists the instances after this instance id.
     after: Option<String>,
 }
 
-/// Some instances of a service, by id.
+/// One page of a service's instances, ordered by id.
 #[derive(Debug, Serialize)]
 pub struct InstancesJson {
-    /// What is set, if the caller may read it.
+    /// The service's policy, if it has one and the caller may read it.
     policy: Option<PolicyJson>,
-    /// Ways to pick an instance.
+    /// The names of all load-balancing algorithms.
     balancings: Vec<&'static str>,
     instances: Vec<InstanceJson>,
     more: bool,
@@ -73,23 +74,23 @@ struct InstanceJson {
     status: &'static str,
     reason: String,
     weight: u32,
-    /// In thousandths of what it can take.
+    /// The reported load, in thousandths of the instance's capacity.
     load: Option<u32>,
     version: String,
     metadata: BTreeMap<String, String>,
     owner: Option<String>,
 }
 
-/// The parts of a policy that people change most. `quorate service policy` changes all.
+/// The most commonly changed fields of a service policy. `quorate service policy` can change all fields.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyJson {
-    /// For the change: somebody else's is not lost. Absent: there is no policy.
+    /// The policy's version, used to detect concurrent updates. `None` if the service has no policy.
     version: Option<i32>,
     balancing: String,
-    /// Releases, and their parts of the requests.
+    /// The traffic split, as pairs of instance version and weight.
     split: Vec<(String, u32)>,
-    /// 0 is without an end.
+    /// The request timeout. 0 means no timeout.
     timeout_ms: u32,
     is_zone_aware: bool,
 }
@@ -106,62 +107,66 @@ impl From<&PolicyEntry> for PolicyJson {
     }
 }
 
-/// An instance.
+/// The query of `PUT /api/mode` and `PUT /api/weight`.
 #[derive(Debug, Deserialize)]
 pub struct WantedInstance {
     namespace: String,
     service: String,
     instance: String,
-    /// What its operator wants of it: `serving`, `draining` or `maintenance`.
+    /// The requested mode: `serving`, `draining` or `maintenance`.
     mode: Option<String>,
     weight: Option<u32>,
 }
 
-/// How long an instance may take to finish its work.
+/// The time that a draining instance gets to finish its requests, in milliseconds.
 const DRAIN_MS: u32 = 30_000;
 
-/// Drains an instance, puts it aside, or lets it serve again.
+/// Sets an instance's mode to serving, draining or maintenance.
 pub async fn set_mode(visitor: Visitor, wanted: WantedInstance) -> Answer<DoneJson> {
     let mode = match wanted.mode.as_deref() {
         Some("serving") => Mode::Serving,
         Some("draining") => Mode::Draining { window_ms: DRAIN_MS },
         Some("maintenance") => Mode::Maintenance,
-        other => return Err(bad(format!("mode: {other:?}, must be serving, draining or maintenance")).into()),
+        other => {
+            return Err(
+                bad(format!("invalid mode {other:?}: must be serving, draining or maintenance")).into()
+            );
+        }
     };
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
     let changed = visitor.discovery().set_mode(&name, &wanted.instance, mode, &visitor.identities).await?;
     Ok(Json(DoneJson { zxid: changed.0 }))
 }
 
-/// Gives an instance another share.
+/// Sets an instance's load-balancing weight.
 pub async fn set_weight(visitor: Visitor, wanted: WantedInstance) -> Answer<DoneJson> {
-    let weight = wanted.weight.ok_or_else(|| bad("weight is missing".into()))?;
+    let weight = wanted.weight.ok_or_else(|| bad("the weight parameter is missing".into()))?;
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
     let changed =
         visitor.discovery().set_weight(&name, &wanted.instance, weight, &visitor.identities).await?;
     Ok(Json(DoneJson { zxid: changed.0 }))
 }
 
-/// Which service's policy.
+/// The query of `PUT /api/policy`.
 #[derive(Debug, Deserialize)]
 pub struct WantedPolicy {
     namespace: String,
     service: String,
 }
 
-/// Changes parts of a policy. The others stay.
+/// Updates the policy fields in [`PolicyJson`] and keeps all other fields.
 pub async fn set_policy(visitor: Visitor, wanted: WantedPolicy, changed: Bytes) -> Answer<DoneJson> {
     let changed: PolicyJson =
-        serde_json::from_slice(&changed).map_err(|error| bad(format!("policy: {error}")))?;
+        serde_json::from_slice(&changed).map_err(|error| bad(format!("invalid policy: {error}")))?;
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
     let balancing = Balancing::ALL.into_iter().find(|known| known.name() == changed.balancing);
     let balancing =
-        balancing.ok_or_else(|| bad(format!("balancing: {:?} is not known", changed.balancing)))?;
+        balancing.ok_or_else(|| bad(format!("unknown balancing algorithm {:?}", changed.balancing)))?;
     let discovery = visitor.discovery();
     discovery.wait_directory(Consistency::Linearizable).await?;
     let standing = discovery.service(&name);
     if standing.policy_entry().map(|entry| entry.version) != changed.version {
-        let why = format!("the policy of {name} has another version");
+        let why = format!("the policy of {name} is not at the expected version");
         return Err(Error::new(ErrorKind::BadVersion, why).into());
     }
     let policy = Policy {
@@ -179,7 +184,7 @@ fn bad(detail: String) -> Error {
     Error::new(ErrorKind::BadArguments, detail)
 }
 
-/// A page of the services of which the caller may see an instance.
+/// Returns one page of services, omitting those whose instances are all hidden from the caller.
 pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<ServicesJson> {
     let discovery = visitor.discovery();
     discovery.wait_directory(Consistency::Session).await?;
@@ -211,7 +216,7 @@ pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<Servic
     Ok(Json(ServicesJson { services: found, more: false }))
 }
 
-/// A page of the instances of a service that the caller may see.
+/// Returns one page of the service's instances that the caller may read.
 pub async fn service(visitor: Visitor, wanted: WantedService) -> Answer<InstancesJson> {
     let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
     let discovery = visitor.discovery();

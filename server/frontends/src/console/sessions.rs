@@ -1,4 +1,4 @@
-//! The page of sessions, for operators.
+//! The API of the Sessions page. Listing requires the operator role, and closing a session the admin role.
 
 use axum::Json;
 use quorate_core::acl::Identity;
@@ -13,21 +13,21 @@ use serde::{Deserialize, Serialize};
 use super::asking::{Answer, DoneJson, Visitor, unexpected};
 use quorate_admin::operators::SessionFacts;
 
-/// Sessions in one answer.
+/// The maximum number of sessions in one response.
 const PAGE: usize = 500;
 
-/// Behind which session to begin.
+/// The query of `GET /api/sessions`.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
-    /// An id as the answers have it: `0x…`.
+    /// Lists the sessions after this hexadecimal id (`0x…`).
     after: Option<String>,
 }
 
-/// Some sessions, by id.
+/// One page of sessions, ordered by id.
 #[derive(Debug, Serialize)]
 pub struct SessionsJson {
     sessions: Vec<SessionJson>,
-    /// Of all, not of these.
+    /// The total number of sessions across all pages.
     count: usize,
     more: bool,
 }
@@ -39,35 +39,35 @@ struct SessionJson {
     timeout_ms: u32,
     ephemerals: u32,
     attached: u64,
-    /// Who it is: addresses, names, certificates. Nothing while it is not connected.
+    /// The client's addresses, user names and certificate subjects. Empty while the client is disconnected.
     client: Vec<String>,
-    /// Locks that it holds or waits for; `None` if it has too many nodes to look through.
+    /// The number of locks that the session holds or waits for; `None` if it has too many nodes to scan.
     locks: Option<usize>,
-    /// For how long nothing was heard of it. Nothing while nobody leads.
+    /// The time since the session's last heartbeat; `None` while there is no leader.
     silent_ms: Option<u64>,
 }
 
-/// Which session.
+/// The query of `GET /api/session` and `DELETE /api/session`.
 #[derive(Debug, Deserialize)]
 pub struct WantedSession {
-    /// As the answers have it: `0x…`.
+    /// The session id in hexadecimal (`0x…`).
     id: String,
 }
 
-/// What ends with a session.
+/// The nodes that are deleted when a session ends.
 #[derive(Debug, Serialize)]
 pub struct NodesJson {
-    /// Its ephemeral nodes: locks, instances and whatever else lives with it.
+    /// The paths of the session's ephemeral nodes, including locks and service instances.
     nodes: Vec<String>,
     more: bool,
 }
 
-/// Nodes of a session in one answer.
+/// The maximum number of a session's nodes in one response.
 const NODES: usize = 500;
-/// Nodes of all sessions of a page that are looked through for locks.
+/// The maximum number of ephemeral nodes scanned for locks, summed over one page of sessions.
 const LOOKED_THROUGH: u32 = 10_000;
 
-/// The nodes of a session.
+/// Lists a session's ephemeral nodes.
 pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJson> {
     let inside = visitor.with_role("list_sessions", Role::Operator).await?;
     let session = parse("id", &wanted.id)?;
@@ -84,18 +84,18 @@ pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJso
     }
 }
 
-/// Ends a session, and with it its nodes.
+/// Closes a session, which deletes its ephemeral nodes.
 pub async fn end(visitor: Visitor, wanted: WantedSession) -> Answer<DoneJson> {
     let inside = visitor.with_role("close_session", Role::Admin).await?;
     let ended = inside.backend.admin.end_session(parse("id", &wanted.id)?).await?;
     Ok(Json(DoneJson { zxid: ended.0 }))
 }
 
-/// A page of the sessions.
+/// Returns one page of sessions.
 pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> {
     let inside = visitor.with_role("list_sessions", Role::Operator).await?;
     let after = wanted.after.as_deref().map(|after| parse("after", after)).transpose()?;
-    // Whoever was let in may see them all.
+    // The role check has passed, so the caller may see every session.
     let superuser = [Identity::superuser()];
     let sessions = match inside.backend.coordinator.look(&superuser, &ReadRequest::Sessions).await? {
         ReadResult::Sessions(sessions) => sessions,
@@ -122,7 +122,7 @@ pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> 
     Ok(Json(SessionsJson { sessions: sessions.collect(), count, more: rest.next().is_some() }))
 }
 
-/// How many locks each session holds or waits for.
+/// Counts the locks that each session holds or waits for.
 fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
     let mut left = LOOKED_THROUGH;
     let locks = |info: &SessionInfo| {
@@ -132,7 +132,7 @@ fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
     sessions.iter().map(locks).collect()
 }
 
-/// An identity for people.
+/// Returns an identity's display name.
 fn told(identity: &Identity) -> String {
     if identity.scheme == Identity::SUPER { "superuser".into() } else { identity.user().into() }
 }
@@ -140,6 +140,9 @@ fn told(identity: &Identity) -> String {
 fn parse(field: &str, id: &str) -> Result<SessionId, Error> {
     let digits = id.strip_prefix("0x").and_then(|digits| u64::from_str_radix(digits, 16).ok());
     digits.map(SessionId).ok_or_else(|| {
-        Error::new(ErrorKind::BadArguments, format!("{field}: {id:?} is no session id, such as 0x1f"))
+        Error::new(
+            ErrorKind::BadArguments,
+            format!("{field}: invalid session id {id:?}; expected an id such as 0x1f"),
+        )
     })
 }

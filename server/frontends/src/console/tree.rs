@@ -1,4 +1,4 @@
-//! The page of the tree: a node, some of its children, and its value.
+//! The read API of the Tree page: a node's metadata, children, value and watchers.
 
 use axum::Json;
 use axum::body::Bytes;
@@ -12,37 +12,37 @@ use serde::{Deserialize, Serialize};
 
 use super::asking::{Answer, Refusal, Visitor, unexpected};
 
-/// Children in one answer. The page asks for more when somebody wants to see them.
+/// The maximum number of children in one response. The page loads more on demand.
 const PAGE: u32 = 200;
 
-/// Which node.
+/// The query of the routes that read one node.
 #[derive(Debug, Deserialize)]
 pub struct Wanted {
     path: String,
-    /// Children behind this one.
+    /// Lists the children after this name. Only `GET /api/children` uses it.
     after: Option<String>,
 }
 
-/// Some children of a node, in name order.
+/// One page of a node's children, ordered by name.
 #[derive(Debug, Serialize)]
 pub struct ChildrenJson {
     children: Vec<ChildJson>,
-    /// Whether others follow the last one.
+    /// Whether more children follow this page.
     more: bool,
 }
 
 #[derive(Debug, Serialize)]
 struct ChildJson {
     name: String,
-    /// Absent if the caller may not read the child.
+    /// The child's metadata, or `None` if the caller may not read the child.
     stat: Option<StatJson>,
 }
 
-/// A node without its value.
+/// A node's metadata and ACL, without its data.
 #[derive(Debug, Serialize)]
 pub struct NodeJson {
     stat: StatJson,
-    /// ZooKeeper tells no value from an empty one.
+    /// Whether the data is non-null. ZooKeeper distinguishes null data from empty data.
     has_value: bool,
     acl: Vec<AclJson>,
 }
@@ -63,7 +63,7 @@ struct StatJson {
     version: i32,
     children_version: i32,
     acl_version: i32,
-    /// The session that an ephemeral node goes with.
+    /// The session that owns the node, if the node is ephemeral.
     owner: Option<String>,
     bytes: i32,
     children: i32,
@@ -87,12 +87,13 @@ impl From<Stat> for StatJson {
     }
 }
 
-/// A session as people write it. JavaScript's numbers are too short for one.
+/// Formats an owner's session id as hexadecimal, or returns `None` for 0. JavaScript numbers cannot hold 64
+/// bits.
 pub fn owner(session: SessionId) -> Option<String> {
     (session != SessionId(0)).then(|| session.to_string())
 }
 
-/// A page of a node's children.
+/// Returns one page of a node's children.
 pub async fn children(visitor: Visitor, wanted: Wanted) -> Answer<ChildrenJson> {
     let (children, more) = visitor.list(&wanted.path, wanted.after, PAGE, false).await?;
     let children =
@@ -100,7 +101,7 @@ pub async fn children(visitor: Visitor, wanted: Wanted) -> Answer<ChildrenJson> 
     Ok(Json(ChildrenJson { children: children.collect(), more }))
 }
 
-/// What is known of a node.
+/// Returns a node's metadata and ACL.
 pub async fn node(visitor: Visitor, wanted: Wanted) -> Answer<NodeJson> {
     let (data, stat) = visitor.get(&wanted.path).await?;
     let acl = match visitor.read(&ReadRequest::GetAcl { path: wanted.path }).await? {
@@ -113,7 +114,8 @@ pub async fn node(visitor: Visitor, wanted: Wanted) -> Answer<NodeJson> {
     Ok(Json(NodeJson { stat: stat.into(), has_value: data.is_some(), acl: acl.collect() }))
 }
 
-/// A node's value as it is stored, for the page and for whoever saves it. Whatever it is, a browser shows it as text.
+/// Returns a node's raw data. It is always served as `text/plain`, so that a browser never renders it as
+/// HTML.
 pub async fn value(
     visitor: Visitor,
     wanted: Wanted,
@@ -122,19 +124,19 @@ pub async fn value(
     Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], data.unwrap_or_default()))
 }
 
-/// Who follows a node.
+/// The clients that watch a node.
 #[derive(Debug, Serialize)]
 pub struct WatchersJson {
-    /// Clients of this member that hear of the node's changes.
+    /// The number of this member's clients that watch the node.
     count: usize,
-    /// Those that are sessions, for operators.
+    /// The session ids of the watchers that have a session.
     sessions: Vec<String>,
 }
 
-/// Sessions named in one answer.
+/// The maximum number of session ids in one response.
 const WATCHERS_MAX: usize = 100;
 
-/// Who watches a node at this member.
+/// Returns a node's watchers on this member. Requires the operator role.
 pub async fn watchers(visitor: Visitor, wanted: Wanted) -> Answer<WatchersJson> {
     let coordinator = visitor.with_role("list_watches", Role::Operator).await?.backend.coordinator.clone();
     let watchers = coordinator.watchers_of(&wanted.path);

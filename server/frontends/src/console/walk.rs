@@ -1,5 +1,5 @@
-//! Nodes below one, one after the other, as one caller may see them: each before its children, in the order of names. A walk
-//! can end anywhere, and another one goes on from there.
+//! A resumable pre-order traversal of the part of a subtree that a caller may read. Siblings are visited in
+//! name order.
 
 use std::collections::VecDeque;
 
@@ -8,24 +8,24 @@ use quorate_core::reply::Child;
 
 use super::asking::{Visitor, if_there};
 
-/// Children that are read at once.
+/// The number of children listed per read.
 const PAGE: u32 = 500;
 
-/// See the file's comment.
+/// A cursor over the descendants of a node.
 #[derive(Debug)]
 pub struct Walk {
-    /// From the top down to where the walk is.
+    /// The stack of nodes being listed, from the subtree's root down to the current node.
     levels: Vec<Level>,
 }
 
-/// Children of a node that the walk has not come to.
+/// The unvisited children of one node.
 #[derive(Debug)]
 struct Level {
     path: String,
-    /// The last one that was read.
+    /// The name of the last child listed so far.
     after: Option<String>,
     read: VecDeque<Child>,
-    /// Whether others follow.
+    /// Whether the node has more children to list.
     more: bool,
 }
 
@@ -35,13 +35,13 @@ impl Level {
     }
 }
 
-/// The path of a child.
+/// Joins a parent's path and a child's name.
 pub fn below(path: &str, name: &str) -> String {
     format!("{}/{name}", path.trim_end_matches('/'))
 }
 
 impl Walk {
-    /// Below `top`, behind the node `after`.
+    /// Starts a traversal of the descendants of `top`, resuming after the path `after` if given.
     pub fn new(top: &str, after: Option<&str>) -> Walk {
         let mut levels = Vec::new();
         let mut path = top.to_owned();
@@ -54,10 +54,11 @@ impl Walk {
         Walk { levels }
     }
 
-    /// The next node, with its path. What goes meanwhile, and what the visitor may not list, is left out.
+    /// Returns the next node and its path. Skips the children of nodes that were deleted meanwhile or that
+    /// the caller may not list.
     ///
     /// # Errors
-    /// As any read's.
+    /// Any read error other than `NoNode` and `NoAuth`.
     pub async fn next(&mut self, visitor: &Visitor) -> Result<Option<(String, Child)>, Error> {
         loop {
             let Some(level) = self.levels.last_mut() else { return Ok(None) };

@@ -1,4 +1,4 @@
-// Small charts of the last minutes.
+// Sparkline charts of recent samples.
 
 import { duration, make } from "./parts.js";
 
@@ -10,12 +10,12 @@ const svg = (name, attributes, ...children) => {
   return element;
 };
 
-/** A line of values, where `null` is a gap, with the last and the highest of them. `told` writes a value. */
+/** Renders a line chart with its latest and peak values. `value` returns null for a gap, and `format` formats a value. */
 export function chart(title, samples, value, told) {
   const values = samples.map(value);
   const known = values.filter((one) => one !== null);
   const top = Math.max(...known, 0);
-  const last = known.length === 0 ? "nothing yet" : told(known.at(-1));
+  const last = known.length === 0 ? "no data" : told(known.at(-1));
   const x = (index) => (index * WIDTH) / Math.max(1, values.length - 1);
   const y = (one) => HEIGHT - 2 - (top === 0 ? 0 : (one * (HEIGHT - 6)) / top);
   let isOpen = false;
@@ -24,7 +24,7 @@ export function chart(title, samples, value, told) {
     isOpen = one !== null;
     return step;
   });
-  const range = samples.length < 2 ? "" : `, at most ${told(top)} in ${duration(samples.at(-1).time_ms - samples[0].time_ms)}`;
+  const range = samples.length < 2 ? "" : `, peak ${told(top)} in ${duration(samples.at(-1).time_ms - samples[0].time_ms)}`;
   const line = svg("path", { d: path.join(""), fill: "none", stroke: "currentColor", "stroke-width": "1.5" });
   const picture = svg("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, role: "img", "aria-label": `${title}: ${last}${range}` }, line);
   return make("figure", null, make("figcaption", null, title, " ", make("strong", null, last), make("span", { class: "dim" }, range)), picture);

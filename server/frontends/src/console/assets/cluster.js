@@ -1,13 +1,13 @@
-// The members: who leads, who answers, how far each is, and what is wrong.
+// The Cluster page: the leader, each member's state and lag, and health findings.
 
 import { ask, button, change, chip, confirm, count, duration, facts, follow, make, moment, pause, redraw, section, size, table } from "./parts.js";
 import { chart } from "./charts.js";
 import { me } from "./me.js";
 
-/** From one sample of the charts to the next. */
+/** The interval between chart updates, in milliseconds. */
 const STEP = 5000;
 const KINDS = { critical: "bad", warning: "warn", note: "" };
-const STATES = { up: ["up", "good"], impaired: ["impaired", "warn"], stale: ["stale", "bad"], unreachable: ["no answer", "bad"], removed: ["removed", "bad"] };
+const STATES = { up: ["up", "good"], impaired: ["impaired", "warn"], stale: ["stale", "bad"], unreachable: ["unreachable", "bad"], removed: ["removed", "bad"] };
 
 export async function cluster({ part, title, signal }) {
   let last = null;
@@ -37,34 +37,34 @@ export async function cluster({ part, title, signal }) {
 function charts(samples, member) {
   const rate = (value) => `${value < 10 ? value.toFixed(1) : count(Math.round(value))}/s`;
   const time = (value) => `${value.toFixed(value < 10 ? 1 : 0)} ms`;
-  return section("Last minutes", make("div", { class: "charts" }, [
+  return section("Recent activity", make("div", { class: "charts" }, [
     chart("Transactions", samples, (sample) => sample.writes, rate),
-    chart(`Requests at member ${member}`, samples, (sample) => sample.requests, rate),
-    chart(`A write takes`, samples, (sample) => sample.write_ms, time),
-    chart(`Its disk takes`, samples, (sample) => sample.disk_ms, time),
+    chart(`Requests on member ${member}`, samples, (sample) => sample.requests, rate),
+    chart("Write latency", samples, (sample) => sample.write_ms, time),
+    chart("Disk sync latency", samples, (sample) => sample.disk_ms, time),
   ]));
 }
 
-/** Lets another member lead. */
+/** Transfers leadership to a member after confirmation. */
 async function lead(id) {
-  const why = make("p", null, "Writes pause for a moment. No client loses its session.");
-  await confirm(`Let member ${id} lead`, "Let it lead", () => change("POST", "leader", { to: id }), why);
+  const why = make("p", null, "Writes pause briefly. Client sessions are not affected.");
+  await confirm(`Transfer leadership to member ${id}`, "Transfer leadership", () => change("POST", "leader", { to: id }), why);
 }
 
-/** Raises the rules, after a look at who can follow them. */
+/** Upgrades the cluster version, after a dry run that lists the members that block the upgrade. */
 async function upgrade() {
   const looked = await ask("upgrade").catch((error) => ({ problems: [error.message] }));
   const problems = looked.problems.map((problem) => make("li", { class: "told" }, problem));
-  const what = problems.length > 0 ? make("ul", null, problems) : make("p", null, `All members know rules ${looked.newest}. Older releases cannot take part afterwards, and there is no way back.`);
-  await confirm("Finish the upgrade", "Raise the rules", () => change("POST", "upgrade"), what);
+  const what = problems.length > 0 ? make("ul", null, problems) : make("p", null, `All members support cluster version ${looked.newest}. After the upgrade, older releases cannot join the cluster. This cannot be undone.`);
+  await confirm("Upgrade cluster version", "Upgrade", () => change("POST", "upgrade"), what);
 }
 
 function headline(now) {
   const up = now.members.filter((member) => member.is_up !== false).length;
   const worst = now.findings[0]?.severity;
-  const [kind, word] = worst === "critical" ? ["bad", "in trouble"] : worst === "warning" ? ["warn", "needs a look"] : ["good", "healthy"];
-  const leader = now.leader === null ? "nobody leads" : `member ${now.leader} leads`;
-  return make("p", { id: "health" }, chip(word, kind), ` ${up} of ${now.members.length} members answer, and ${leader}.`);
+  const [kind, word] = worst === "critical" ? ["bad", "critical"] : worst === "warning" ? ["warn", "warning"] : ["good", "healthy"];
+  const leader = now.leader === null ? "there is no leader" : `member ${now.leader} is the leader`;
+  return make("p", { id: "health" }, chip(word, kind), ` ${up} of ${now.members.length} members are reachable, and ${leader}.`);
 }
 
 function findings(title, found) {
@@ -79,34 +79,34 @@ function members(now) {
   const state = (member) => chip(...(STATES[member.state] ?? ["not checked yet"]));
   const role = (member) => (member.id === now.leader ? make("strong", null, "leader") : member.is_voter ? "voter" : "learner");
   const of = (show) => (member) => (member.own === null ? null : show(member.own));
-  const took = ({ id, answered_us: took }) => (id === now.told_by ? "this one" : took === null ? null : `${(took / 1000).toFixed(1)} ms`);
+  const took = ({ id, answered_us: took }) => (id === now.told_by ? "local" : took === null ? null : `${(took / 1000).toFixed(1)} ms`);
   const columns = [
     ["Member", (member) => make("strong", null, String(member.id))],
     ["Role", role],
     ["State", state],
-    ["Clients", (member) => make("span", { class: "mono" }, member.client_address)],
+    ["Client address", (member) => make("span", { class: "mono" }, member.client_address)],
     ["Applied", of((own) => count(own.applied_index)), "number"],
-    ["Behind", of((own) => count(own.lag)), "number"],
+    ["Lag", of((own) => count(own.lag)), "number"],
     ["Sessions", of((own) => count(own.sessions)), "number"],
-    ["Answers in", took, "number"],
-    ["Log", of((own) => size(own.log_bytes)), "number"],
+    ["Round trip", took, "number"],
+    ["Log size", of((own) => size(own.log_bytes)), "number"],
     ["Version", of((own) => own.version)],
   ];
   if (me.may_write) {
     const may = (member) => member.is_voter && member.state === "up" && member.id !== now.leader;
-    columns.push(["", (member) => (may(member) ? button("Let it lead", () => lead(member.id), `Let member ${member.id} lead`) : "")]);
+    columns.push(["", (member) => (may(member) ? button("Transfer leadership", () => lead(member.id), `Transfer leadership to member ${member.id}`) : "")]);
   }
   return section("Members", table(columns, now.members));
 }
 
-/** Other clusters, whose services stand in for this one's. */
+/** Renders the linked clusters, whose services are used for failover. */
 function links(now) {
   if (now.links.length === 0) return null;
   const kinds = { connected: "good", refused: "bad" };
   return section("Linked clusters", table([
     ["Cluster", ({ name }) => make("strong", null, name)],
     ["State", ({ state }) => chip(state, kinds[state] ?? "warn")],
-    ["For", ({ since_ms: since }) => since > 0 && duration(now.time_ms - since)],
+    ["Time in state", ({ since_ms: since }) => since > 0 && duration(now.time_ms - since)],
     ["Lag", ({ lag_ms: lag }) => lag !== null && duration(lag), "number"],
     ["Services", ({ counts: [services] }) => count(services), "number"],
     ["Instances", ({ counts: [, instances] }) => count(instances), "number"],
@@ -118,15 +118,15 @@ function state(now, rate) {
   const [free, reserve] = now.disk;
   const [rules, known] = now.rules;
   const backups = now.backups.map((backup) =>
-    make("div", { class: "told" }, `${backup.name} in ${backup.place} reaches to ${moment(backup.time_ms)}, ${duration(now.time_ms - backup.time_ms)} ago`));
+    make("div", { class: "told" }, `${backup.name} in ${backup.place} is restorable up to ${moment(backup.time_ms)}, ${duration(now.time_ms - backup.time_ms)} ago`));
   return section("State", facts([
-    ["Nodes", `${count(now.counts.znodes)}, with ${size(now.counts.data_bytes)} of values`],
+    ["Nodes", `${count(now.counts.znodes)}, with ${size(now.counts.data_bytes)} of data`],
     ["Sessions", `${count(now.counts.sessions)}, with ${count(now.counts.ephemerals)} ephemeral nodes`],
-    ["Transactions", `${count(now.zxid)}${rate === null ? "" : `, ${rate < 10 ? rate.toFixed(1) : count(Math.round(rate))} a second`}`],
+    ["Transactions", `${count(now.zxid)}${rate === null ? "" : `, ${rate < 10 ? rate.toFixed(1) : count(Math.round(rate))} per second`}`],
     ["Term", count(now.term)],
-    [`Disk of member ${now.told_by}`, `${size(free)} free; below ${size(reserve)} nothing may grow`],
-    ["Rules", known > rules ? make("span", null, `${rules}; member ${now.told_by} knows ${known} `, me.may_write && button("Finish the upgrade", upgrade)) : String(rules)],
-    ["Backups", backups.length === 0 ? "none known" : make("div", null, backups)],
-    ["Cluster", make("span", { class: "mono" }, now.id)],
+    [`Disk of member ${now.told_by}`, `${size(free)} free; writes that add data are rejected below ${size(reserve)}`],
+    ["Cluster version", known > rules ? make("span", null, `${rules}; member ${now.told_by} supports ${known} `, me.may_write && button("Upgrade cluster version", upgrade)) : String(rules)],
+    ["Backups", backups.length === 0 ? "none reported" : make("div", null, backups)],
+    ["Cluster ID", make("span", { class: "mono" }, now.id)],
   ]));
 }

@@ -1,4 +1,4 @@
-// Configuration values with their revisions: `#/config/NAME` is the value NAME.
+// The Configuration page. `#/config/NAME` shows the value NAME and its revisions.
 
 import { ago, ask, button, change, confirm, count, make, moment, pagedTable, section, size, table, told } from "./parts.js";
 import { difference } from "./difference.js";
@@ -13,11 +13,11 @@ export async function config({ part, title, words, signal, again }) {
     return;
   }
   const first = await ask("settings", {}, signal);
-  const columns = [["Name", ({ name }) => link(name)], ["Revision", ({ revision }) => count(revision), "number"], ["Changed", ({ changed_ms: time }) => ago(time), "number"]];
+  const columns = [["Name", ({ name }) => link(name)], ["Revision", ({ revision }) => count(revision), "number"], ["Modified", ({ changed_ms: time }) => ago(time), "number"]];
   const rows = pagedTable(columns, first, "settings", (last) => ask("settings", { after: last.name }, signal), "short");
-  const nothing = [make("p", null, "No value has a history yet."), make("p", { class: "dim mono" }, "quorate config put orders.timeout 30s")];
+  const nothing = [make("p", null, "There are no configuration values yet."), make("p", { class: "dim mono" }, "quorate config put orders.timeout 30s")];
   const heads = make("div", { class: "views" }, me.may_write && button("New value", create));
-  part.replaceChildren(title("Configuration"), heads, section(null, first.settings.length === 0 ? nothing : rows), section("Other nodes", make("p", null, "Each node in the ", make("a", { href: "#/tree/" }, "tree"), " has its latest changes under “History”.")));
+  part.replaceChildren(title("Configuration"), heads, section(null, first.settings.length === 0 ? nothing : rows), section("Other nodes", make("p", null, "For any other node in the ", make("a", { href: "#/tree/" }, "tree"), ", see its recent changes under “History”.")));
 }
 
 function create() {
@@ -37,13 +37,13 @@ async function one(part, title, name, signal, again) {
   const compare = (revision) => {
     const before = revisions.find((other) => other.revision < revision.revision);
     const isText = revision.text !== null && before?.text !== null;
-    const what = isText ? difference(before?.text ?? "", revision.text, [before ? `Revision ${before.revision}` : "Nothing", `Revision ${revision.revision}`]) : make("p", null, "These bytes are no text.");
+    const what = isText ? difference(before?.text ?? "", revision.text, [before ? `Revision ${before.revision}` : "No previous revision", `Revision ${revision.revision}`]) : make("p", null, "Binary data cannot be displayed.");
     compared.replaceChildren(section(`Revision ${revision.revision}, ${moment(revision.time_ms)}`, what));
   };
   const back = (to) => async () => {
     const roll = () => change("POST", "rollback", { name, revision: now.revision, to: to.revision });
-    const shown = now.text === null || to.text === null ? make("p", null, "These bytes are no text.") : difference(now.text, to.text, ["Now", `Revision ${to.revision}`]);
-    if (await confirm(`Set revision ${to.revision} again`, "Set it again", roll, shown)) await again();
+    const shown = now.text === null || to.text === null ? make("p", null, "Binary data cannot be displayed.") : difference(now.text, to.text, ["Current", `Revision ${to.revision}`]);
+    if (await confirm(`Roll back to revision ${to.revision}`, "Roll back", roll, shown)) await again();
   };
   const rewrite = async () => {
     const save = (text) => change("PUT", "setting", { name, revision: now.revision }, text);
@@ -51,11 +51,11 @@ async function one(part, title, name, signal, again) {
   };
   const columns = [
     ["Revision", (revision) => button(String(revision.revision), () => compare(revision), `Show revision ${revision.revision}`)],
-    ["Set", ({ time_ms: time }) => ago(time)],
+    ["Created", ({ time_ms: time }) => ago(time)],
     ["Size", ({ bytes }) => size(bytes), "number"],
-    ["", (revision) => (me.may_write && revision !== now ? button("Set again", back(revision), `Set revision ${revision.revision} again`) : "")],
+    ["", (revision) => (me.may_write && revision !== now ? button("Roll back", back(revision), `Roll back to revision ${revision.revision}`) : "")],
   ];
-  const heads = [make("a", { href: "#/config" }, "All values"), me.may_write && now.text !== null && button("Change", rewrite)];
-  part.replaceChildren(title(name), make("div", { class: "views" }, heads), section("Value", now.text === null ? make("p", null, "These bytes are no text.") : make("pre", { tabindex: "0" }, told(now.text))), compared, section("Revisions", table(columns, revisions, "plain")));
+  const heads = [make("a", { href: "#/config" }, "All values"), me.may_write && now.text !== null && button("Edit", rewrite)];
+  part.replaceChildren(title(name), make("div", { class: "views" }, heads), section("Value", now.text === null ? make("p", null, "Binary data cannot be displayed.") : make("pre", { tabindex: "0" }, told(now.text))), compared, section("Revisions", table(columns, revisions, "plain")));
   compare(now);
 }

@@ -1,5 +1,5 @@
-// Finds the page that the address names: `#/tree/a/b` is the node /a/b. Each page has a file, and draws itself into the part that
-// it gets. `signal` tells it that it is left, and `again` draws it anew.
+// Routes the URL fragment to a page: `#/tree/a/b` shows the node /a/b. Each page is a module that renders into the element it is
+// given. Its `signal` is aborted when the user navigates away, and its `reload` callback renders the page again.
 
 import { make } from "./parts.js";
 import { cluster } from "./cluster.js";
@@ -14,7 +14,7 @@ const pages = { cluster, tree, services, locks, sessions, config, you };
 const main = document.getElementById("main");
 let shown = new AbortController();
 
-/** The page's name and the words behind it. */
+/** Returns the page name and the remaining path segments of the URL fragment. */
 function place() {
   const [, name = "", ...words] = location.hash.replace(/^#/, "").split("/");
   const decode = (word) => {
@@ -49,7 +49,7 @@ async function show() {
   const draw = async () => {
     try {
       const page = Object.hasOwn(pages, name) ? pages[name] : null;
-      if (page === null) throw new Error(`There is no page ${name}.`);
+      if (page === null) throw new Error(`Page not found: ${name}`);
       await page({ part, title, words, signal, again: draw });
     } catch (error) {
       if (signal.aborted) return;
@@ -73,6 +73,6 @@ addEventListener("keydown", (event) => {
   field.focus();
   field.select();
 });
-// A member that waits for its cluster does not know yet: the page says why.
+// This fails while the member has not joined its cluster. The page's own request then shows the reason.
 await meet().catch(() => {});
 show();

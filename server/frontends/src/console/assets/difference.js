@@ -1,18 +1,18 @@
-// Two texts side by side: lines that went and lines that came.
+// A side-by-side line diff of two texts.
 
 import { make } from "./parts.js";
 
-/** Pairs of lines that are compared at most. Larger texts are shown as gone and come as a whole. */
+/** The maximum number of line pairs compared. Beyond it, the whole changed range is shown as removed and added. */
 const PAIRS_MAX = 4_000_000;
-/** Equal lines that are shown around a change. */
+/** The number of unchanged context lines around a change. */
 const AROUND = 3;
 
 export function difference(before, after, [left, right] = ["Before", "After"]) {
-  if (before === after) return make("p", { class: "dim" }, "There is no difference.");
+  if (before === after) return make("p", { class: "dim" }, "No changes.");
   const rows = folded(pairs(before.split("\n"), after.split("\n")));
   const cell = (line, kind) => make("td", { class: line === null ? "" : kind }, line);
   const lines = rows.map(([old, now]) => {
-    if (old === SKIPPED) return make("tr", null, make("td", { colspan: "2", class: "dim" }, `${now} equal lines`));
+    if (old === SKIPPED) return make("tr", null, make("td", { colspan: "2", class: "dim" }, `${now} unchanged lines`));
     return make("tr", null, cell(old, old === now ? "" : "gone"), cell(now, old === now ? "" : "come"));
   });
   const head = make("tr", null, make("th", { scope: "col" }, left), make("th", { scope: "col" }, right));
@@ -21,7 +21,7 @@ export function difference(before, after, [left, right] = ["Before", "After"]) {
 
 const SKIPPED = Symbol("skipped");
 
-/** Lines beside each other: equal ones, or one that went and one that came; `null` where there is none. */
+/** Aligns the lines as `[old, new]` rows. One side is `null` where a line was only added or only removed. */
 function pairs(old, now) {
   let head = 0;
   while (head < old.length && head < now.length && old[head] === now[head]) head += 1;
@@ -44,7 +44,7 @@ function changed(old, now) {
     flush();
     return rows;
   }
-  // How many lines the rests from here on have in common.
+  // `common[i * width + j]` is the length of the longest common subsequence of `old[i..]` and `now[j..]`.
   const width = now.length + 1;
   const common = new Uint32Array((old.length + 1) * width);
   for (let i = old.length - 1; i >= 0; i -= 1) {
@@ -71,7 +71,7 @@ function changed(old, now) {
   return rows;
 }
 
-/** The same without most of the equal lines. */
+/** Collapses the unchanged lines that are not context for a change. */
 function folded(rows) {
   const isNear = rows.map(() => false);
   rows.forEach(([old, now], index) => {

@@ -1,4 +1,4 @@
-// Changes a text: somebody sees what differs before it is saved.
+// A text editor dialog that shows a diff before saving.
 
 import { confirm, make } from "./parts.js";
 import { difference } from "./difference.js";
@@ -11,12 +11,12 @@ const isJson = (text) => {
   }
 };
 
-/** Resolves to whether `save` has taken a new text. */
+/** Opens the editor, and resolves to whether the new text was saved. */
 export function edit(title, before, save) {
   const field = make("textarea", { "aria-label": "New value", spellcheck: "false", rows: "12" });
   field.value = before;
   const changes = make("div");
-  const warning = make("p", { class: "refusal", hidden: "" }, "It was JSON, and is none any more.");
+  const warning = make("p", { class: "refusal", hidden: "" }, "The current value is valid JSON, but the new value is not.");
   const show = () => {
     changes.replaceChildren(difference(before, field.value));
     warning.hidden = !isJson(before) || isJson(field.value);

@@ -1,13 +1,13 @@
-// The latest changes of a node and of those below it, as far back as the cluster remembers.
+// The recent changes to a node and its descendants, as far back as the change log is retained.
 
 import { ago, ask, button, change, chip, confirm, make, moment, moreButton, nodeLink, section, told } from "./parts.js";
 import { difference } from "./difference.js";
 import { me } from "./me.js";
 
-/** Changes that are looked for at first. */
+/** The number of changes to load at a time. */
 const FIRST = 20;
 
-/** A section that asks when somebody opens it: the member looks through its changes, a part at a time. */
+/** Renders a collapsed section that loads the history when expanded. The member scans its change log one page per request. */
 export function history(path, node, text, again, signal) {
   const list = make("div", null, make("p", { class: "dim" }, "…"));
   const details = make("details", { "data-key": "history" }, make("summary", null, make("h2", null, "History")), list);
@@ -19,7 +19,7 @@ export function history(path, node, text, again, signal) {
       before = next.before;
     } while (before !== null && changes.length < wanted);
     const shown = changes.map((one, index) => entry(one, earlier(changes, index), path, node, text, again));
-    const none = make("p", { class: "dim" }, "No change is remembered.");
+    const none = make("p", { class: "dim" }, "The change log has no entries for this node.");
     list.replaceChildren(shown.length === 0 ? none : make("ol", { class: "history" }, shown));
     if (before !== null) list.append(moreButton("Earlier changes", async () => { await look(changes.length + FIRST); }));
   };
@@ -45,8 +45,8 @@ function entry(one, before, path, node, text, again) {
   const value = known ? difference(before.text, one.text) : one.text !== null && one.text !== "" && make("pre", null, one.text);
   const set = async () => {
     const back = () => change("PUT", "value", { path, version: node.stat.version }, one.text);
-    if (await confirm(`Set ${path} as it was`, "Set it again", back, difference(text, one.text, ["Now", moment(one.time_ms)]))) await again();
+    if (await confirm(`Restore an earlier value of ${path}`, "Restore", back, difference(text, one.text, ["Current", moment(one.time_ms)]))) await again();
   };
   const may = me.may_write && one.path === path && one.text !== null && text !== null && one.text !== text;
-  return make("li", null, make("div", null, head, may && [" ", button("Set again", set, `Set the value of ${moment(one.time_ms)} again`)]), value);
+  return make("li", null, make("div", null, head, may && [" ", button("Restore", set, `Restore the value from ${moment(one.time_ms)}`)]), value);
 }

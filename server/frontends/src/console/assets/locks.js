@@ -1,4 +1,4 @@
-// Locks and elections: who holds each, who waits, and since when. `#/locks/a/b` is the one at the node /a/b.
+// The Locks page: the holder and waiters of each lock and election. `#/locks/a/b` shows the lock at the node /a/b.
 
 import { button, chip, count, facts, follow, make, nodeLink, redraw, section, since, told } from "./parts.js";
 
@@ -6,7 +6,7 @@ export async function locks({ part, title, words, signal }) {
   if (words.length > 0 && words.join("") !== "") {
     const path = `/${words.join("/")}`;
     await follow(signal, "lock", () => ({ path }), (now) => {
-      redraw(part, title(path), make("p", null, make("a", { href: "#/locks" }, "All locks"), " · ", nodeLink(path, "its node")), lock(now));
+      redraw(part, title(path), make("p", null, make("a", { href: "#/locks" }, "All locks"), " · ", nodeLink(path, "View node")), lock(now));
     });
     return;
   }
@@ -22,18 +22,18 @@ export async function locks({ part, title, words, signal }) {
 }
 
 function draw(now, after, go) {
-  const first = after !== "" && go("From the first", "");
-  const more = now.more && go("Next locks", now.locks.at(-1).path);
+  const first = after !== "" && go("First page", "");
+  const more = now.more && go("Next page", now.locks.at(-1).path);
   const shown = now.locks.map((held) => make("div", null, lock(held, make("a", { href: `#/locks${held.path.split("/").map(encodeURIComponent).join("/")}`, class: "told mono" }, held.path))));
   if (shown.length === 0) {
-    shown.push(section(null, make("p", null, "Nobody holds a lock or leads, or nobody whom you may see."), make("p", { class: "dim mono" }, "quorate lock /locks/example -- sleep 60")));
+    shown.push(section(null, make("p", null, "There are no active locks or elections, or you lack permission to view them."), make("p", { class: "dim mono" }, "quorate lock /locks/example -- sleep 60")));
   }
   return make("div", null, shown, (first || more) && make("div", { class: "views" }, first, more));
 }
 
 function lock(held, name) {
   const [holder, ...waiting] = held.queue;
-  if (holder === undefined) return section(name, make("p", null, held.waiting === null ? "Its node has too many children to look through." : "Nobody holds it."));
+  if (holder === undefined) return section(name, make("p", null, held.waiting === null ? "The lock's node has too many children to scan." : "The lock is not held."));
   const hidden = held.waiting - waiting.length;
   return make(
     "section",
@@ -41,9 +41,9 @@ function lock(held, name) {
     name && make("h2", null, name),
     facts([
       ["Held by", make("span", null, who(holder), " ", holder.since_ms !== null && since(holder.since_ms))],
-      ["Token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
+      ["Fencing token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
       ["Session", holder.session && make("span", { class: "mono" }, holder.session)],
-      ["Waiting", held.waiting === 0 ? "nobody" : make("div", null, make("ol", { class: "queue" }, waiting.map(waits)), hidden > 0 && `and ${count(hidden)} more`)],
+      ["Waiters", held.waiting === 0 ? "none" : make("div", null, make("ol", { class: "queue" }, waiting.map(waits)), hidden > 0 && `and ${count(hidden)} more`)],
     ].filter(([, value]) => value !== false)),
   );
 }
@@ -51,5 +51,5 @@ function lock(held, name) {
 const who = (contender) => (contender.told ? make("strong", null, told(contender.told)) : make("span", { class: "told mono" }, contender.name));
 
 function waits(contender) {
-  return make("li", null, who(contender), " ", contender.since_ms === null ? chip("not for you to see") : since(contender.since_ms));
+  return make("li", null, who(contender), " ", contender.since_ms === null ? chip("no permission") : since(contender.since_ms));
 }

@@ -1,8 +1,8 @@
-// Who looks at the console, and what it lets them do. `#/you` is the page where people log in.
+// The current user's identities and the Account page (`#/you`), which has the login form.
 
 import { ask, button, change, make, section } from "./parts.js";
 
-/** As the member says it. Where nothing may be changed, no page offers it. */
+/** The last response of `/api/me`. Pages hide their write actions unless `may_write` is set. */
 export const me = { names: [], may_write: false, may_log_in: false };
 
 export async function meet() {
@@ -12,8 +12,8 @@ export async function meet() {
 export async function you({ part, title }) {
   await meet();
   const names = me.names.map((name) => make("li", { class: "told mono" }, name));
-  const rights = me.may_write ? "You may change what your rights allow." : "This console only reads: console_writes = true in the member's configuration changes that.";
-  part.replaceChildren(title("You"), section("You are", make("ul", null, names), make("p", { class: "dim" }, rights)), section("Log in", me.may_log_in ? form() : make("p", null, "A password needs HTTPS, or a browser on the member's machine.")));
+  const rights = me.may_write ? "Writes are enabled, subject to your ACL permissions and roles." : "This console is read-only. Set console_writes = true in the member's configuration to allow writes.";
+  part.replaceChildren(title("Account"), section("Your identities", make("ul", null, names), make("p", { class: "dim" }, rights)), section("Log in", me.may_log_in ? form() : make("p", null, "Password login requires HTTPS or a connection from localhost.")));
 }
 
 function form() {
@@ -37,5 +37,5 @@ function form() {
   });
   const leave = button("Log out", () => reload(() => change("DELETE", "login")));
   const isIn = me.names.some((name) => name.startsWith("digest:") || name.startsWith("super:"));
-  return make("div", null, made, refusal, isIn && leave, make("p", { class: "dim" }, "Rights are given to a name with its password: a wrong password is somebody without rights."));
+  return make("div", null, made, refusal, isIn && leave, make("p", { class: "dim" }, "Permissions are granted to a name and password together. A wrong password logs you in as a different identity that has no permissions."));
 }

@@ -1,6 +1,6 @@
-// What all pages are built from. Text that users wrote reaches the page through `textContent` alone.
+// API calls and UI components shared by all pages. User-supplied text is only ever inserted as text nodes, never as HTML.
 
-/** Makes an element. Children are elements or texts; `null` and `false` are left out. */
+/** Creates an element. Children are elements or strings; `null`, `undefined` and `false` are skipped. */
 export function make(name, attributes, ...children) {
   const element = document.createElement(name);
   for (const [key, value] of Object.entries(attributes ?? {})) {
@@ -10,7 +10,7 @@ export function make(name, attributes, ...children) {
   return element;
 }
 
-/** A refusal, with the status that the member gave it. 0 is no answer at all. */
+/** A failed API request with its HTTP status. The status is 0 if the member did not respond. */
 export class Refusal extends Error {
   constructor(status, message) {
     super(message);
@@ -18,31 +18,31 @@ export class Refusal extends Error {
   }
 }
 
-/** The address of something that the member tells. */
+/** Returns the URL of an API route with the given query parameters. */
 export function address(what, wanted = {}) {
   const given = Object.entries(wanted).filter(([, value]) => value !== null && value !== undefined);
   return given.length === 0 ? `/api/${what}` : `/api/${what}?${new URLSearchParams(given)}`;
 }
 
-/** Asks the member. Throws a Refusal. */
+/** Sends a GET request and returns the parsed JSON response. Throws an ApiError on failure. */
 export async function ask(what, wanted, signal) {
   return (await fetchFrom(address(what, wanted), { signal })).json();
 }
 
-/** Changes something. `body` is text, or an object that goes as JSON. Throws a Refusal. */
+/** Sends a write request. `body` is a string, or an object to send as JSON. Throws an ApiError on failure. */
 export async function change(method, what, wanted, body) {
   const isText = body === undefined || typeof body === "string";
   return fetchFrom(address(what, wanted), { method, headers: { "x-quorate-console": "1" }, body: isText ? body : JSON.stringify(body) });
 }
 
-/** Gets an answer that is no refusal. */
+/** Fetches a URL and returns the response. Throws an ApiError unless the status is 2xx. */
 export async function fetchFrom(url, options) {
   let answer;
   try {
     answer = await fetch(url, options);
   } catch (error) {
     if (options?.signal?.aborted) throw error;
-    throw new Refusal(0, "This member does not answer. What you see may be old.");
+    throw new Refusal(0, "This member is unreachable. The data shown may be stale.");
   }
   if (answer.ok) return answer;
   const text = await answer.text();
@@ -50,12 +50,12 @@ export async function fetchFrom(url, options) {
   try {
     message = JSON.parse(text).message;
   } catch {
-    // Plain text says it as it is.
+    // The body is not JSON, so use it as the message.
   }
   throw new Refusal(answer.status, message);
 }
 
-/** Resolves after so many milliseconds, or when the page is left. */
+/** Resolves after the delay, or as soon as `signal` is aborted. */
 export function pause(signal, milliseconds) {
   return new Promise((resolve) => {
     const timer = setTimeout(resolve, milliseconds);
@@ -64,8 +64,8 @@ export function pause(signal, milliseconds) {
 }
 
 /**
- * Draws what the member tells, and again whenever it differs, until the page is left. A page that nobody sees follows nothing, and one
- * that was refused for good does not ask again. `wanted` says anew each time what to ask for.
+ * Renders a route's response, and again on every change, until `signal` is aborted. Pauses while the tab is hidden, and stops
+ * after a permanent error. `query` is called before each request and returns its parameters.
  */
 export async function follow(signal, what, wanted, draw) {
   const trouble = document.getElementById("trouble");
@@ -90,7 +90,7 @@ export async function follow(signal, what, wanted, draw) {
   }
 }
 
-/** Hears of each new answer, until there are none any more, or nobody looks. */
+/** Renders each server-sent event. Resolves when the stream ends or the tab is hidden. */
 function listen(signal, url, draw) {
   return new Promise((resolve) => {
     const source = new EventSource(url);
@@ -107,7 +107,7 @@ function listen(signal, url, draw) {
   });
 }
 
-/** Puts new content into a part of the page. The keyboard stays where it was, and a marked text stays marked. */
+/** Replaces an element's content, preserving focus and open `<details>`. Skips the update while text in it is selected. */
 export function redraw(part, ...children) {
   const selection = getSelection();
   if (!selection.isCollapsed && part.contains(selection.anchorNode)) return;
@@ -123,12 +123,12 @@ export function redraw(part, ...children) {
   }
 }
 
-/** What tells a link, a button or a summary from others of its kind. */
+/** Returns a key that identifies a focusable element across re-renders. */
 const identity = (element) => element.getAttribute("href") ?? element.getAttribute("aria-label") ?? element.parentElement?.dataset.key ?? element.textContent;
 
 /**
- * A table. Columns are `[title, cell]`, or `[title, cell, "number"]`, where `cell` makes a row's cell or text. On a narrow screen
- * each row of a wide one is a card, and a short one loses its fourth column.
+ * Creates a table. Columns are `[title, cell]` or `[title, cell, "number"]`, where `cell` renders a row's cell. On narrow screens
+ * a "wide" table shows each row as a card, and a "short" table hides its fourth column.
  */
 export function table(columns, rows, width = "wide") {
   const head = columns.map(([title, , kind]) => make("th", { scope: "col", class: kind }, title));
@@ -144,7 +144,7 @@ function tableCells(columns, row) {
   return columns.map(([title, cell, kind]) => make("td", { class: kind, "data-column": title }, cell(row) ?? "–"));
 }
 
-/** Pairs of a name and what it is; pairs without a value are left out. */
+/** Creates a definition list from `[name, value]` pairs, omitting pairs without a value. */
 export function facts(pairs) {
   const known = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
   return make("dl", null, known.flatMap(([name, value]) => [make("dt", null, name), make("dd", null, value)]));
@@ -158,12 +158,12 @@ export function chip(text, kind) {
   return make("span", { class: `chip ${kind ?? ""}` }, text);
 }
 
-/** Users' own words. */
+/** Wraps user-supplied text, which may be long or right-to-left. */
 export function told(text) {
   return make("span", { class: "told" }, text);
 }
 
-/** A button that does something. `label` says it in full to those who do not see where it stands. */
+/** Creates a button. `label` is the full description for screen readers. */
 export function button(text, act, label) {
   const made = make("button", { type: "button", "aria-label": label }, text);
   made.addEventListener("click", act);
@@ -171,7 +171,7 @@ export function button(text, act, label) {
 }
 
 /**
- * Asks somebody before `act` does something. A refusal stays on the screen, with what was typed. Resolves to whether it was done.
+ * Shows a confirmation dialog that runs `act`. On an error the dialog stays open with its input. Resolves to whether `act` succeeded.
  */
 export function confirm(title, label, act, ...content) {
   return new Promise((resolve) => {
@@ -204,7 +204,7 @@ export function confirm(title, label, act, ...content) {
   });
 }
 
-/** A button that gets the next rows; it goes when there are no more. */
+/** Creates a button that loads the next page, and removes itself when `next` returns false. */
 export function moreButton(text, next) {
   const button = make("button", { type: "button" }, text);
   button.addEventListener("click", async () => {
@@ -220,7 +220,7 @@ export function moreButton(text, next) {
 }
 
 /**
- * A table of what an answer has under `name`, and a button while there is more. `next` asks for what follows a row.
+ * Creates a table of the rows in `first[name]`, with a "Show more" button. `next` fetches the page after a given row.
  */
 export function pagedTable(columns, first, name, next, width) {
   const rows = table(columns, first[name], width);
@@ -234,10 +234,10 @@ export function pagedTable(columns, first, name, next, width) {
   return [rows, first.more && more];
 }
 
-/** The path of a child. */
+/** Joins a parent's path and a child's name. */
 export const below = (path, name) => (path === "/" ? `/${name}` : `${path}/${name}`);
 
-/** The address of a node in this console. */
+/** Returns the URL fragment of a node's page. */
 export function nodeAddress(path) {
   return `#/tree${path.split("/").map(encodeURIComponent).join("/")}`;
 }
@@ -266,19 +266,19 @@ export function duration(milliseconds) {
   return `${Math.floor(seconds / 86_400)} days`;
 }
 
-/** A moment on this machine's clock: `2026-02-28 14:05:09`. */
+/** Formats a timestamp in the browser's time zone: `2026-02-28 14:05:09`. */
 export function moment(milliseconds) {
   const date = new Date(milliseconds);
   if (Number.isNaN(date.getTime())) return String(milliseconds);
   return `${date.toLocaleDateString("sv")} ${date.toLocaleTimeString("sv")}`;
 }
 
-/** For how long something has been so. */
+/** Renders the time since a timestamp as "for 5 min". */
 export function since(milliseconds) {
   return make("time", { title: moment(milliseconds) }, `for ${duration(Date.now() - milliseconds)}`);
 }
 
-/** How long ago something was. */
+/** Renders a timestamp as "5 min ago". */
 export function ago(milliseconds) {
   return make("time", { title: moment(milliseconds) }, `${duration(Date.now() - milliseconds)} ago`);
 }

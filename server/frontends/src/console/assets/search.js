@@ -1,11 +1,11 @@
-// Looks for words in names and values below a node.
+// Searches the node names and values in a subtree.
 
 import { ask, button, count, make, nodeLink, table, tableBody } from "./parts.js";
 
 export function search(path, signal) {
   const field = make("input", { id: "words", autocomplete: "off", spellcheck: "false", type: "search" });
   const found = make("div", { "aria-live": "polite" });
-  const form = make("form", null, make("label", { for: "words" }, "Find below here"), field, make("button", null, "Find"));
+  const form = make("form", null, make("label", { for: "words" }, "Search subtree"), field, make("button", null, "Search"));
   let running = new AbortController();
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
@@ -17,7 +17,7 @@ export function search(path, signal) {
 }
 
 async function look(path, text, part, signal) {
-  const columns = [["Node", (hit) => nodeLink(hit.path)], ["In its value", (hit) => hit.value && make("span", { class: "told dim" }, hit.value)]];
+  const columns = [["Node", (hit) => nodeLink(hit.path)], ["Match in value", (hit) => hit.value && make("span", { class: "told dim" }, hit.value)]];
   const rows = table(columns, []);
   const told = make("p");
   let [seen, hits, after, isOn] = [0, 0, null, true];

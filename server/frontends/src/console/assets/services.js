@@ -1,4 +1,4 @@
-// Services, and the instances of one by their zone: `#/services/NAMESPACE/SERVICE`.
+// The Services page. `#/services/NAMESPACE/SERVICE` shows one service's instances, grouped by zone.
 
 import { ask, chip, count, facts, follow, make, pagedTable, redraw, section, table, told } from "./parts.js";
 import { instanceActions, policy, ring } from "./balancing.js";
@@ -7,12 +7,12 @@ import { me } from "./me.js";
 const KINDS = { passing: "good", warning: "warn", critical: "bad", draining: "warn", maintenance: "" };
 
 export async function services({ part, title, words, signal }) {
-  // Rows that somebody asked for stay: the page stands still from then on.
+  // Live updates stop once the user loads more rows, because a re-render would discard those rows.
   const rest = { isShown: false };
   const [namespace, service] = words;
   if (service) {
     const wanted = { namespace, service };
-    // What follows stands beside what somebody types.
+    // Keep the ring form outside the live area, so that updates do not clear its input.
     const live = make("div");
     part.replaceChildren(live, ring(wanted, signal));
     await follow(signal, "service", () => wanted, (now) => {
@@ -27,7 +27,7 @@ export async function services({ part, title, words, signal }) {
   });
 }
 
-const nothing = () => section(null, make("p", null, "No service is registered, or none that you may see."), make("p", { class: "dim mono" }, "quorate service register --help"));
+const nothing = () => section(null, make("p", null, "No services are registered, or you lack permission to view them."), make("p", { class: "dim mono" }, "quorate service register --help"));
 
 function all(first, rest, signal) {
   const address = ({ namespace, service }) => `#/services/${encodeURIComponent(namespace)}/${encodeURIComponent(service)}`;
@@ -65,7 +65,7 @@ function instances(now, wanted, rest, signal) {
   if (me.may_write) columns.push(["", (instance) => instanceActions(instance, wanted)]);
   const zones = Map.groupBy(now.instances, ({ region, zone }) => [region, zone].filter(Boolean).join(" / ") || "No zone");
   const sections = [...zones].sort().map(([zone, instances]) => section(zone, table(columns, instances)));
-  if (sections.length === 0) return section(null, make("p", null, "It has no instance, or none that you may see."));
+  if (sections.length === 0) return section(null, make("p", null, "This service has no instances, or you lack permission to view them."));
   const next = (last) => {
     rest.isShown = true;
     return ask("service", { ...wanted, after: (last ?? now.instances.at(-1)).id }, signal);

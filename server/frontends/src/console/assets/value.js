@@ -1,28 +1,28 @@
-// A node's value: as text, as JSON with its lines ordered, or as bytes. Whatever it holds, it stays text.
+// Shows a node's value as text, formatted JSON, YAML or a hex dump. The value is never interpreted as HTML.
 
 import { fetchFrom, make, size } from "./parts.js";
 import { yaml } from "./yaml.js";
 
-/** Letters of text, and bytes, that are shown. The whole value has a link. */
+/** The maximum numbers of characters and bytes displayed. A link opens the full value. */
 const TEXT_MAX = 100_000;
 const HEX_MAX = 4096;
 
-/** The value at an address: its bytes, and its text if it is some. */
+/** Fetches a value and returns its bytes and its text, which is null for binary data. */
 export async function read(url, signal) {
   const bytes = new Uint8Array(await (await fetchFrom(url, { signal })).arrayBuffer());
   return { bytes, text: decode(bytes) };
 }
 
-/** The parts of a section that shows a value. */
+/** Renders a value with buttons that switch between its views. */
 export function value({ bytes, text }, url) {
-  const views = [["Bytes", () => ["hex", hex(bytes.subarray(0, HEX_MAX)), bytes.length > HEX_MAX]]];
+  const views = [["Hex", () => ["hex", hex(bytes.subarray(0, HEX_MAX)), bytes.length > HEX_MAX]]];
   if (text !== null) {
     views.unshift(["Text", () => ["text", text.slice(0, TEXT_MAX), text.length > TEXT_MAX]]);
     const parts = text.length <= TEXT_MAX ? partsOf(text) : null;
     if (parts !== null) views.unshift(["JSON", () => ["text", ordered(parts), false]], ["YAML", () => ["text", yaml(parts), false]]);
   }
   const shown = make("pre", { tabindex: "0", "aria-label": "Value" });
-  const rest = make("p", { class: "dim", hidden: "" }, "Only the beginning is shown.");
+  const rest = make("p", { class: "dim", hidden: "" }, "The value is truncated.");
   const buttons = views.map(([name, view]) => {
     const button = make("button", { type: "button" }, name);
     button.addEventListener("click", () => {
@@ -35,11 +35,11 @@ export function value({ bytes, text }, url) {
     return button;
   });
   buttons[0].click();
-  const whole = make("a", { href: url, target: "_blank", rel: "noopener" }, `All of it (${size(bytes.length)})`);
+  const whole = make("a", { href: url, target: "_blank", rel: "noopener" }, `Full value (${size(bytes.length)})`);
   return [make("div", { class: "views" }, buttons, whole), shown, rest];
 }
 
-/** The text, or null if these bytes are none. */
+/** Decodes bytes as UTF-8. Returns null if they are invalid or contain control characters. */
 function decode(bytes) {
   try {
     const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
@@ -50,7 +50,7 @@ function decode(bytes) {
   }
 }
 
-/** The words of a JSON object or list, or null for what is none. As they stand: a parser would round long numbers, and drop keys that come twice. */
+/** Splits a JSON object or array into tokens, or returns null for other text. Parsing would round large numbers and drop duplicate keys. */
 function partsOf(text) {
   if (!/^\s*[[{]/.test(text)) return null;
   try {
@@ -61,7 +61,7 @@ function partsOf(text) {
   return text.match(/"(?:[^"\\]|\\.)*"|[[\]{},:]|[^\s[\]{},:"]+/g);
 }
 
-/** JSON with a line for each part. */
+/** Pretty-prints JSON tokens. */
 function ordered(parts) {
   let depth = 0;
   const line = () => `\n${"  ".repeat(depth)}`;
@@ -86,7 +86,7 @@ function ordered(parts) {
   }).join("");
 }
 
-/** Lines of sixteen bytes: where, which, and as letters where they are some. */
+/** Formats a hex dump with 16 bytes per line: offset, bytes and printable characters. */
 function hex(bytes) {
   const lines = [];
   for (let start = 0; start < bytes.length; start += 16) {

@@ -1,6 +1,6 @@
-// JSON as YAML, from its words: numbers stay as they are written.
+// Converts JSON tokens to YAML. Numbers keep their original notation.
 
-/** Words that YAML would not take for text, or that would need quotes for another reason, keep theirs. */
+/** A string is written without quotes only if it matches PLAIN and is not a YAML keyword. */
 const PLAIN = /^[A-Za-z][A-Za-z0-9_./-]*(?: [A-Za-z0-9_./-]+)*$/;
 const TAKEN = /^(?:true|false|null|yes|no|on|off|y|n)$/i;
 
@@ -12,7 +12,7 @@ const scalar = (word) => {
 
 export function yaml(words) {
   let at = 0;
-  /** Lines of the value that begins here; the first may stand behind a key or a dash. */
+  /** Consumes one value and returns its lines. If `isShort` is set, the value fits on the line of its key or dash. */
   const value = () => {
     const open = words[at];
     at += 1;
