@@ -196,7 +196,7 @@ async function checkPages(browser) {
   await open("cluster", "3 of 3 members are reachable");
   members[2].kill("SIGKILL");
   await page.getByText("member 3 does not answer").waitFor({ timeout: 15_000 });
-  await screenshot("cluster-trouble");
+  await screenshot("cluster-degraded");
   members[0].kill("SIGKILL");
   await page.getByText("This member is unreachable.").waitFor({ timeout: 15_000 });
   await context.close();
@@ -221,7 +221,7 @@ async function upgrade(browser) {
     await dialog.getByRole("button", { name: "Upgrade" }).click();
   };
   await finish();
-  await dialog.locator(".refusal", { hasText: "this needs the role admin" }).waitFor();
+  await dialog.locator(".error", { hasText: "this needs the role admin" }).waitFor();
   await page.keyboard.press("Escape");
   grant("admin");
   await finish();
@@ -242,7 +242,7 @@ async function change(page, open, screenshot) {
   await press("Edit value");
   quorate(["set", "/config/plain", "two"]);
   await dialog.getByLabel("New value").fill("three");
-  await dialog.locator(".come", { hasText: "three" }).waitFor();
+  await dialog.locator(".added", { hasText: "three" }).waitFor();
   await press("Save");
   await dialog.getByText("conflict with a concurrent change").waitFor();
   await screenshot("change");
@@ -256,7 +256,7 @@ async function change(page, open, screenshot) {
   await done();
   assert.equal(value("/config/plain"), "three");
   await page.locator("summary", { hasText: "History" }).click();
-  await page.locator(".history .gone", { hasText: "two" }).waitFor();
+  await page.locator(".history .removed", { hasText: "two" }).waitFor();
   await screenshot("history");
   await page.getByRole("button", { name: /^Restore the value from/ }).last().click();
   await press("Restore");
@@ -299,7 +299,7 @@ async function change(page, open, screenshot) {
   await page.getByRole("heading", { name: "orders.limit" }).waitFor();
   assert.equal(quorate(["config", "get", "orders.limit"]).trim(), "12");
   await open("config/orders.timeout", "Revision 2");
-  await page.locator(".come", { hasText: "2s" }).waitFor();
+  await page.locator(".added", { hasText: "2s" }).waitFor();
   await screenshot("setting");
   await press("Roll back to revision 1");
   await press("Roll back");

@@ -20,22 +20,22 @@ use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Arrival, Door, Inside};
+use super::{ConnectionInfo, Door, Inside};
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::gather;
 use quorate_discovery::Discovery;
 
-/// The authenticated caller of a request. Its identities determine what it may read and write.
+/// The authenticated caller of a request. Its identities determine operation it may read and write.
 #[derive(Debug)]
-pub struct Visitor {
+pub struct Principal {
     inside: Inside,
     /// The identities derived from the caller's address, client certificate and login.
     pub identities: Vec<Identity>,
     /// Whether the connection is encrypted or comes from a loopback address.
-    pub is_private: bool,
+    pub is_secure: bool,
 }
 
-impl Visitor {
+impl Principal {
     /// Returns the coordinator, which serves reads and writes.
     pub fn coordinator(&self) -> &Coordinator {
         &self.inside.backend.coordinator
@@ -50,9 +50,9 @@ impl Visitor {
     ///
     /// # Errors
     /// `NoAuth`, naming the required role and the caller's identities as `quorate role grant` expects them.
-    pub async fn with_role(&self, what: &'static str, role: Role) -> Result<&Inside, Error> {
+    pub async fn require_role(&self, operation: &'static str, role: Role) -> Result<&Inside, Error> {
         let Inside { backend, administration, .. } = &self.inside;
-        let admitted = administration.admit(&backend.coordinator, what, &self.identities, role).await;
+        let admitted = administration.admit(&backend.coordinator, operation, &self.identities, role).await;
         admitted.map_err(|error| match error.kind {
             ErrorKind::NoAuth => {
                 let names = self.names().join(", ");
@@ -74,7 +74,7 @@ impl Visitor {
     /// Reads a node's data and `Stat`.
     ///
     /// # Errors
-    /// The same as [`Visitor::read`].
+    /// The same as [`Principal::read`].
     pub async fn get(&self, path: &str) -> Result<(Option<Bytes>, Stat), Error> {
         match self.read(&ReadRequest::Get { path: path.into(), watch: None }).await? {
             ReadResult::Data { data, stat } => Ok((data, stat)),
@@ -86,7 +86,7 @@ impl Visitor {
     /// all.
     ///
     /// # Errors
-    /// The same as [`Visitor::read`].
+    /// The same as [`Principal::read`].
     pub async fn list(
         &self,
         path: &str,
@@ -106,10 +106,10 @@ impl Visitor {
     ///
     /// # Errors
     /// Fails if the write cannot be committed or the state machine rejects it.
-    pub async fn write(&self, operation: Operation) -> Answer<DoneJson> {
+    pub async fn write(&self, operation: Operation) -> JsonResult<WriteJson> {
         let reply = self.coordinator().write(self.identities.clone(), operation, None).await?;
         reply.result?;
-        Ok(Json(DoneJson { zxid: reply.zxid.0 }))
+        Ok(Json(WriteJson { zxid: reply.zxid.0 }))
     }
 
     /// Returns the caller's identities as `scheme:id`, the form that `quorate role grant` expects.
@@ -121,20 +121,20 @@ impl Visitor {
     ///
     /// # Errors
     /// `AuthFailed` if the credential is invalid.
-    pub fn prove(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
+    pub fn authenticate(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         self.inside.authenticator.prove("digest", credential)
     }
 }
 
 /// The query of a route that takes no parameters.
 #[derive(Debug, Deserialize)]
-pub struct Nothing {}
+pub struct NoQuery {}
 
 /// An HTTP request that the guard middleware has accepted.
 #[derive(Debug)]
-pub struct Call {
+pub struct ApiRequest {
     /// The frontend that serves the request.
-    pub door: Door,
+    pub frontend: Door,
     /// The request's method, URI and headers.
     pub head: Parts,
     /// The request body.
@@ -142,72 +142,76 @@ pub struct Call {
 }
 
 /// A boxed response future. Boxing each handler early limits the code that is monomorphized per handler.
-pub type Answering = BoxFuture<'static, Response>;
+pub type ResponseFuture = BoxFuture<'static, Response>;
 
-impl Call {
+impl ApiRequest {
     /// Runs a handler that takes the caller and the parsed query string.
-    pub fn look<T, F, A>(self, handler: impl FnOnce(Visitor, T) -> F + Send + 'static) -> Answering
+    pub fn handle<T, F, A>(self, handler: impl FnOnce(Principal, T) -> F + Send + 'static) -> ResponseFuture
     where
         T: DeserializeOwned,
-        F: Future<Output = Result<A, Refusal>> + Send + 'static,
+        F: Future<Output = Result<A, ApiError>> + Send + 'static,
         A: IntoResponse,
     {
-        self.change(move |visitor, asked, _| handler(visitor, asked))
+        self.handle_with_body(move |principal, query, _| handler(principal, query))
     }
 
     /// Runs a handler that takes the caller, the parsed query string and the request body.
-    pub fn change<T, F, A>(self, handler: impl FnOnce(Visitor, T, Bytes) -> F + Send + 'static) -> Answering
+    pub fn handle_with_body<T, F, A>(
+        self,
+        handler: impl FnOnce(Principal, T, Bytes) -> F + Send + 'static,
+    ) -> ResponseFuture
     where
         T: DeserializeOwned,
-        F: Future<Output = Result<A, Refusal>> + Send + 'static,
+        F: Future<Output = Result<A, ApiError>> + Send + 'static,
         A: IntoResponse,
     {
-        let visitor = self.visitor();
-        let asked = Query::try_from_uri(&self.head.uri);
-        let asked = asked.map_err(|error| Error::new(ErrorKind::BadArguments, error.body_text()));
-        let answering = match (visitor, asked) {
-            (Ok(visitor), Ok(Query(asked))) => handler(visitor, asked, self.body),
-            (Err(error), _) | (_, Err(error)) => return Box::pin(async { Refusal(error).into_response() }),
+        let principal = self.principal();
+        let query = Query::try_from_uri(&self.head.uri);
+        let query = query.map_err(|error| Error::new(ErrorKind::BadArguments, error.body_text()));
+        let response = match (principal, query) {
+            (Ok(principal), Ok(Query(query))) => handler(principal, query, self.body),
+            (Err(error), _) | (_, Err(error)) => return Box::pin(async { ApiError(error).into_response() }),
         };
         // The handler owns its arguments, so the future borrows nothing from the request.
-        Box::pin(async { answering.await.into_response() })
+        Box::pin(async { response.await.into_response() })
     }
 
-    fn visitor(&self) -> Result<Visitor, Error> {
-        let Some(inside) = self.door.inside.get().cloned() else {
-            let why = format!("this member is not part of its cluster yet: {}", self.door.switch.waits_for());
-            return Err(Error::new(ErrorKind::Unavailable, why));
+    fn principal(&self) -> Result<Principal, Error> {
+        let Some(inside) = self.frontend.inside.get().cloned() else {
+            let message =
+                format!("this member is not part of its cluster yet: {}", self.frontend.switch.waits_for());
+            return Err(Error::new(ErrorKind::Unavailable, message));
         };
-        let arrival = self.head.extensions.get::<ConnectInfo<Arrival>>();
-        let Arrival { caller, is_private } =
-            arrival.map(|ConnectInfo(arrival)| arrival.clone()).unwrap_or_default();
+        let connection = self.head.extensions.get::<ConnectInfo<ConnectionInfo>>();
+        let ConnectionInfo { caller, is_secure } =
+            connection.map(|ConnectInfo(connection)| connection.clone()).unwrap_or_default();
         let mut identities = inside.authenticator.welcome(&caller);
-        gather(&mut identities, &self.door.logins.of(&self.head.headers))?;
-        Ok(Visitor { inside, identities, is_private })
+        gather(&mut identities, &self.frontend.logins.of(&self.head.headers))?;
+        Ok(Principal { inside, identities, is_secure })
     }
 }
 
 /// An error that is sent to the browser as an HTTP status with a JSON body.
 #[derive(Debug)]
-pub struct Refusal(Error);
+pub struct ApiError(Error);
 
-impl From<Error> for Refusal {
-    fn from(error: Error) -> Refusal {
-        Refusal(error)
+impl From<Error> for ApiError {
+    fn from(error: Error) -> ApiError {
+        ApiError(error)
     }
 }
 
 #[derive(Debug, Serialize)]
-struct RefusalJson {
+struct ErrorJson {
     /// The name of the corresponding gRPC status code.
     code: &'static str,
     /// A human-readable description.
     message: String,
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let Refusal(error) = self;
+        let ApiError(error) = self;
         let status = match error.kind {
             ErrorKind::NoAuth | ErrorKind::AuthFailed => StatusCode::FORBIDDEN,
             ErrorKind::NoNode => StatusCode::NOT_FOUND,
@@ -237,19 +241,19 @@ impl IntoResponse for Refusal {
             }
             (_, detail) => detail,
         };
-        (status, Json(RefusalJson { code: name_of(code(error.kind)), message })).into_response()
+        (status, Json(ErrorJson { code: name_of(code(error.kind)), message })).into_response()
     }
 }
 
 /// The response to a successful write.
 #[derive(Debug, Serialize)]
-pub struct DoneJson {
+pub struct WriteJson {
     /// The zxid of the write's transaction.
     pub zxid: u64,
 }
 
 /// The result of a handler that responds with JSON.
-pub type Answer<T> = Result<Json<T>, Refusal>;
+pub type JsonResult<T> = Result<Json<T>, ApiError>;
 
 /// Returns the internal error for a read result whose type does not match the request.
 pub fn unexpected(result: &ReadResult) -> Error {
@@ -260,7 +264,7 @@ pub fn unexpected(result: &ReadResult) -> Error {
 ///
 /// # Errors
 /// Passes on every other error.
-pub fn if_there<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
+pub fn skip_inaccessible<T>(read: Result<T, Error>) -> Result<Option<T>, Error> {
     match read {
         Ok(found) => Ok(Some(found)),
         Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::NoAuth) => Ok(None),

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_page_is_small_and_names_no_other_host() {
+    fn assets_are_small_and_reference_no_other_host() {
         let bytes: usize = ASSETS.iter().map(|(.., content)| content.len()).sum();
         assert!(bytes < 150_000, "{bytes}");
         for (path, _, content) in ASSETS {

@@ -7,50 +7,61 @@ use quorate_core::command::{Create, Operation};
 use quorate_core::znode::CreateMode;
 use serde::Deserialize;
 
-use super::asking::{Answer, DoneJson, Visitor};
+use super::asking::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of nodes in a recursive delete. `quorate delete -r` deletes larger subtrees in batches.
-const GONE_MAX: u32 = 10_000;
+const DELETED_NODES_MAX: u32 = 10_000;
 
 /// The query of `POST /api/node`.
 #[derive(Debug, Deserialize)]
-pub struct New {
+pub struct CreateQuery {
     path: String,
 }
 
 /// The query of `PUT /api/value`: a node and its expected version.
 #[derive(Debug, Deserialize)]
-pub struct Seen {
+pub struct SetQuery {
     path: String,
     version: i32,
 }
 
 /// The query of `DELETE /api/node`: a node and its expected version.
 #[derive(Debug, Deserialize)]
-pub struct Old {
+pub struct DeleteQuery {
     path: String,
     version: i32,
     /// Whether to delete the node's descendants too.
-    #[serde(default)]
-    whole: bool,
+    #[serde(default, rename = "whole")]
+    recursive: bool,
 }
 
 /// Creates a persistent node with an open ACL, as `quorate create` does.
-pub async fn create(visitor: Visitor, New { path }: New, data: Bytes) -> Answer<DoneJson> {
+pub async fn create(
+    principal: Principal,
+    CreateQuery { path }: CreateQuery,
+    data: Bytes,
+) -> JsonResult<WriteJson> {
     let create = Create { path, data: Some(data), acl: AclEntry::open(), mode: CreateMode::Persistent };
-    visitor.write(Operation::Create(create)).await
+    principal.write(Operation::Create(create)).await
 }
 
 /// Sets a node's data if the node has the expected version.
-pub async fn set(visitor: Visitor, Seen { path, version }: Seen, data: Bytes) -> Answer<DoneJson> {
-    visitor.write(Operation::SetData { path, data: Some(data), version }).await
+pub async fn set(
+    principal: Principal,
+    SetQuery { path, version }: SetQuery,
+    data: Bytes,
+) -> JsonResult<WriteJson> {
+    principal.write(Operation::SetData { path, data: Some(data), version }).await
 }
 
 /// Deletes a node if it has the expected version.
-pub async fn delete(visitor: Visitor, Old { path, version, whole }: Old) -> Answer<DoneJson> {
-    let delete = match whole {
-        true => Operation::DeleteRecursive { path, version, limit: GONE_MAX },
+pub async fn delete(
+    principal: Principal,
+    DeleteQuery { path, version, recursive }: DeleteQuery,
+) -> JsonResult<WriteJson> {
+    let delete = match recursive {
+        true => Operation::DeleteRecursive { path, version, limit: DELETED_NODES_MAX },
         false => Operation::Delete { path, version },
     };
-    visitor.write(delete).await
+    principal.write(delete).await
 }

@@ -10,7 +10,7 @@ use quorate_proto::convert::health::clock_ahead_ms;
 use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, Nothing, Visitor};
+use super::asking::{JsonResult, NoQuery, Principal};
 use crate::Backend;
 use quorate_discovery::links::record::Standing;
 
@@ -20,7 +20,8 @@ pub struct ClusterJson {
     /// The cluster's id.
     pub id: String,
     /// The id of the member that serves this response.
-    pub told_by: u64,
+    #[serde(rename = "told_by")]
+    pub reporter: u64,
     /// The leader, if one has a quorum.
     pub leader: Option<u64>,
     /// The highest Raft term that a member reports.
@@ -32,7 +33,8 @@ pub struct ClusterJson {
     /// The cluster time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
     /// The current cluster version, and the highest version that this member supports.
-    pub rules: [u32; 2],
+    #[serde(rename = "rules")]
+    pub cluster_version: [u32; 2],
     /// Whether any client may administer the cluster without a role.
     pub is_open: bool,
     /// The size of the replicated state.
@@ -66,7 +68,8 @@ pub struct BackupJson {
     /// The latest restorable time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
     /// The backup's storage location.
-    pub place: String,
+    #[serde(rename = "place")]
+    pub location: String,
 }
 
 /// A link to another cluster.
@@ -101,14 +104,15 @@ pub struct MemberJson {
     /// How far the member's clock is ahead of the cluster time.
     pub clock_ahead_ms: Option<i64>,
     /// The round-trip time of the last poll, in microseconds.
-    pub answered_us: Option<u64>,
+    #[serde(rename = "answered_us")]
+    pub round_trip_us: Option<u64>,
     /// The status that the member reported, if it responded.
-    pub own: Option<OwnJson>,
+    pub own: Option<SelfReportJson>,
 }
 
 /// The status that a member reports about itself.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct OwnJson {
+pub struct SelfReportJson {
     /// The member's software version.
     pub version: String,
     /// The index of the last log entry that the member has applied.
@@ -123,7 +127,7 @@ pub struct OwnJson {
 
 /// The query of `POST /api/leader`.
 #[derive(Debug, Deserialize)]
-pub struct Transfer {
+pub struct TransferQuery {
     /// The id of the member that should become leader.
     to: u64,
 }
@@ -135,50 +139,50 @@ pub struct UpgradeJson {
     now: u32,
     /// The highest cluster version that any member supports.
     newest: u32,
-    /// The reasons why individual members block an upgrade to `newest`.
+    /// The reasons message individual members block an upgrade to `newest`.
     problems: Vec<String>,
 }
 
 /// Transfers leadership to a member, and returns the new leader's id.
-pub async fn transfer(visitor: Visitor, Transfer { to }: Transfer) -> Answer<u64> {
-    let inside = visitor.with_role("transfer_leader", Role::Admin).await?;
+pub async fn transfer(principal: Principal, TransferQuery { to }: TransferQuery) -> JsonResult<u64> {
+    let inside = principal.require_role("transfer_leader", Role::Admin).await?;
     let (leader, _) = inside.backend.admin.transfer(Some(to)).await?;
     Ok(Json(leader))
 }
 
 /// Checks whether the cluster version can be upgraded, without changing it.
-pub async fn look_at_upgrade(visitor: Visitor, _: Nothing) -> Answer<UpgradeJson> {
-    change_rules(&visitor, true).await
+pub async fn check_upgrade(principal: Principal, _: NoQuery) -> JsonResult<UpgradeJson> {
+    upgrade_cluster_version(&principal, true).await
 }
 
 /// Upgrades the cluster version to the highest one that all members support. This cannot be undone.
-pub async fn upgrade(visitor: Visitor, _: Nothing) -> Answer<UpgradeJson> {
-    change_rules(&visitor, false).await
+pub async fn upgrade(principal: Principal, _: NoQuery) -> JsonResult<UpgradeJson> {
+    upgrade_cluster_version(&principal, false).await
 }
 
-async fn change_rules(visitor: &Visitor, is_dry_run: bool) -> Answer<UpgradeJson> {
-    let inside = visitor.with_role("upgrade", Role::Admin).await?;
+async fn upgrade_cluster_version(principal: &Principal, is_dry_run: bool) -> JsonResult<UpgradeJson> {
+    let inside = principal.require_role("upgrade", Role::Admin).await?;
     let upgrade = inside.backend.admin.upgrade(is_dry_run).await?;
     let problems = upgrade.members.into_iter().filter_map(|(_, problem)| problem).collect();
     Ok(Json(UpgradeJson { now: upgrade.now.0, newest: upgrade.newest.0, problems }))
 }
 
 /// Returns the cluster's status. Requires the reader role.
-pub async fn cluster(visitor: Visitor, _: Nothing) -> Answer<ClusterJson> {
-    let inside = visitor.with_role("status", Role::Reader).await?;
+pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson> {
+    let inside = principal.require_role("status", Role::Reader).await?;
     let (health, evaluation) = inside.backend.monitor.last_health();
     let status = health.status.clone().unwrap_or_default();
     let (counts, resources) = (status.counts.unwrap_or_default(), status.resources.unwrap_or_default());
     let terms = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.term));
-    let backup = |v1::Backup { name, time_ms, place, .. }| BackupJson { name, time_ms, place };
+    let backup = |v1::Backup { name, time_ms, place, .. }| BackupJson { name, time_ms, location: place };
     Ok(Json(ClusterJson {
-        told_by: status.member_id,
+        reporter: status.member_id,
         leader: health.leader_id,
         term: terms.max().unwrap_or(status.term),
         has_quorum: health.has_quorum,
         zxid: status.zxid,
         time_ms: health.time_ms,
-        rules: [status.rules_version, status.rules_version_known],
+        cluster_version: [status.rules_version, status.rules_version_known],
         is_open: status.administration_is_open,
         counts: CountsJson {
             znodes: counts.znodes,
@@ -214,7 +218,7 @@ fn members(
 ) -> Vec<MemberJson> {
     let applied = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.applied_index));
     let furthest = applied.max().unwrap_or(0);
-    let own = |status: &v1::StatusResponse| OwnJson {
+    let own = |status: &v1::StatusResponse| SelfReportJson {
         version: status.version.clone(),
         applied_index: status.applied_index,
         lag: furthest - status.applied_index,
@@ -229,7 +233,7 @@ fn members(
         client_address: member.client_address,
         peer_address: member.peer_address,
         clock_ahead_ms: clock_ahead_ms(health, member.id),
-        answered_us: polled.round_trip_us,
+        round_trip_us: polled.round_trip_us,
         own: polled.status.as_ref().map(own),
     });
     members.collect()

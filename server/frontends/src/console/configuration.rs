@@ -9,14 +9,14 @@ use quorate_core::reply::Child;
 use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, DoneJson, Visitor};
+use super::asking::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of values in one response.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 
 /// The query of `GET /api/settings`.
 #[derive(Debug, Deserialize)]
-pub struct WantedSettings {
+pub struct SettingsQuery {
     after: Option<String>,
 }
 
@@ -36,7 +36,7 @@ struct SettingJson {
 
 /// The query of `GET /api/setting`.
 #[derive(Debug, Deserialize)]
-pub struct WantedSetting {
+pub struct SettingQuery {
     name: String,
 }
 
@@ -58,22 +58,22 @@ struct RevisionJson {
 
 /// The query of `PUT /api/setting`: a value's name and its expected revision, which is 0 for a new value.
 #[derive(Debug, Deserialize)]
-pub struct Seen {
+pub struct PutQuery {
     name: String,
     revision: u32,
 }
 
 /// The query of `POST /api/rollback`: a value's name, its expected revision, and the revision to restore.
 #[derive(Debug, Deserialize)]
-pub struct Back {
+pub struct RollbackQuery {
     name: String,
     revision: u32,
     to: u32,
 }
 
 /// Returns one page of configuration values.
-pub async fn settings(visitor: Visitor, wanted: WantedSettings) -> Answer<SettingsJson> {
-    let (children, more) = kept(&visitor, ROOT, wanted.after, PAGE, false).await?;
+pub async fn settings(principal: Principal, query: SettingsQuery) -> JsonResult<SettingsJson> {
+    let (children, more) = list_or_empty(&principal, ROOT, query.after, PAGE_SIZE, false).await?;
     let settings = children.into_iter().filter_map(|child| {
         let stat = child.stat?;
         Some(SettingJson { name: child.name, revision: revision(stat.version), changed_ms: stat.mtime.0 })
@@ -82,8 +82,8 @@ pub async fn settings(visitor: Visitor, wanted: WantedSettings) -> Answer<Settin
 }
 
 /// Returns the retained revisions of a value.
-pub async fn setting(visitor: Visitor, WantedSetting { name }: WantedSetting) -> Answer<RevisionsJson> {
-    let (revisions, _) = kept(&visitor, &configuration::path(&name)?, None, 0, true).await?;
+pub async fn setting(principal: Principal, SettingQuery { name }: SettingQuery) -> JsonResult<RevisionsJson> {
+    let (revisions, _) = list_or_empty(&principal, &configuration::path(&name)?, None, 0, true).await?;
     if revisions.is_empty() {
         return Err(Error::new(ErrorKind::NoNode, format!("no such configuration value: {name}")).into());
     }
@@ -101,47 +101,54 @@ pub async fn setting(visitor: Visitor, WantedSetting { name }: WantedSetting) ->
 }
 
 /// Sets a value if it is still at the expected revision.
-pub async fn put(visitor: Visitor, Seen { name, revision }: Seen, value: Bytes) -> Answer<DoneJson> {
-    change(&visitor, &name, revision, value).await
+pub async fn put(
+    principal: Principal,
+    PutQuery { name, revision }: PutQuery,
+    value: Bytes,
+) -> JsonResult<WriteJson> {
+    publish(&principal, &name, revision, value).await
 }
 
 /// Rolls a value back by writing an earlier revision's content as a new revision.
-pub async fn roll_back(visitor: Visitor, Back { name, revision, to }: Back) -> Answer<DoneJson> {
+pub async fn roll_back(
+    principal: Principal,
+    RollbackQuery { name, revision, to }: RollbackQuery,
+) -> JsonResult<WriteJson> {
     let path = configuration::revision_path(&name, to)?;
-    let (data, _) = visitor.get(&path).await?;
-    change(&visitor, &name, revision, data.unwrap_or_default()).await
+    let (data, _) = principal.get(&path).await?;
+    publish(&principal, &name, revision, data.unwrap_or_default()).await
 }
 
-async fn change(visitor: &Visitor, name: &str, seen: u32, value: Bytes) -> Answer<DoneJson> {
+async fn publish(principal: &Principal, name: &str, expected: u32, value: Bytes) -> JsonResult<WriteJson> {
     let path = configuration::path(name)?;
-    let revisions = match seen {
+    let revisions = match expected {
         0 => {
             let parents = ["/quorate", ROOT].map(|path| (path.to_owned(), CreateMode::Persistent));
-            visitor.coordinator().make_nodes(parents, &visitor.identities).await?;
+            principal.coordinator().make_nodes(parents, &principal.identities).await?;
             Vec::new()
         }
-        _ => kept(visitor, &path, None, 0, false).await?.0,
+        _ => list_or_empty(principal, &path, None, 0, false).await?.0,
     };
     let revisions: Vec<u32> = revisions.iter().filter_map(|child| child.name.parse().ok()).collect();
     // Node versions start at 0, and revisions at 1.
-    let version = seen.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX));
+    let version = expected.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX));
     let (_, operations) = configuration::put(name, value, version, &revisions)?;
-    visitor.write(Operation::Multi(operations)).await
+    principal.write(Operation::Multi(operations)).await
 }
 
 fn revision(version: i32) -> u32 {
     version.unsigned_abs() + 1
 }
 
-/// Lists children like [`Visitor::list`], but treats a missing node as having no children.
-async fn kept(
-    visitor: &Visitor,
+/// Lists children like [`Principal::list`], but treats a missing node as having no children.
+async fn list_or_empty(
+    principal: &Principal,
     path: &str,
     after: Option<String>,
     limit: u32,
     with_data: bool,
 ) -> Result<(Vec<Child>, bool), Error> {
-    match visitor.list(path, after, limit, with_data).await {
+    match principal.list(path, after, limit, with_data).await {
         Err(error) if error.kind == ErrorKind::NoNode => Ok((Vec::new(), false)),
         listed => listed,
     }

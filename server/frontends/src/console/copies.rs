@@ -13,7 +13,7 @@ use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
 use super::BODY_BYTES_MAX;
-use super::asking::{Answer, Refusal, Visitor, if_there};
+use super::asking::{ApiError, JsonResult, Principal, skip_inaccessible};
 use super::walk::Walk;
 
 /// The maximum number of nodes in a file, which is the limit of one transaction.
@@ -21,11 +21,11 @@ const NODES_MAX: usize = 10_000;
 
 /// The query of `GET /api/subtree` and `POST /api/subtree`.
 #[derive(Debug, Deserialize)]
-pub struct Wanted {
+pub struct SubtreeQuery {
     path: String,
     /// Whether the import is a dry run, which only counts the changes.
-    #[serde(default)]
-    look: bool,
+    #[serde(default, rename = "look")]
+    dry_run: bool,
 }
 
 /// The format of an exported file.
@@ -59,18 +59,18 @@ pub struct ImportJson {
 
 /// Exports a node and its descendants, without ephemeral nodes and ACLs.
 pub async fn export(
-    visitor: Visitor,
-    Wanted { path, .. }: Wanted,
-) -> Result<([(HeaderName, &'static str); 2], Bytes), Refusal> {
-    let (top, _) = visitor.get(&path).await?;
-    let mut nodes = vec![NodeJson::new("", top.unwrap_or_default())];
+    principal: Principal,
+    SubtreeQuery { path, .. }: SubtreeQuery,
+) -> Result<([(HeaderName, &'static str); 2], Bytes), ApiError> {
+    let (root, _) = principal.get(&path).await?;
+    let mut nodes = vec![NodeJson::new("", root.unwrap_or_default())];
     let mut bytes = 0;
     let mut walk = Walk::new(&path, None);
-    while let Some((at, child)) = walk.next(&visitor).await? {
+    while let Some((at, child)) = walk.next(&principal).await? {
         if child.stat.is_none_or(|stat| stat.ephemeral_owner != SessionId(0)) {
             continue;
         }
-        let Some((data, _)) = if_there(visitor.get(&at).await)? else { continue };
+        let Some((data, _)) = skip_inaccessible(principal.get(&at).await)? else { continue };
         let data = data.unwrap_or_default();
         bytes += at.len() + data.len();
         if nodes.len() == NODES_MAX || bytes > BODY_BYTES_MAX / 2 {
@@ -92,23 +92,31 @@ pub async fn export(
 }
 
 /// Imports a file under `path`: creates missing nodes and updates the data of existing ones.
-pub async fn import(visitor: Visitor, Wanted { path, look }: Wanted, file: Bytes) -> Answer<ImportJson> {
+pub async fn import(
+    principal: Principal,
+    SubtreeQuery { path, dry_run }: SubtreeQuery,
+    file: Bytes,
+) -> JsonResult<ImportJson> {
     // Some Windows editors add a byte-order mark.
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&file);
-    let Subtree { nodes } =
-        serde_json::from_slice(file).map_err(|error| bad(format!("cannot parse the file: {error}")))?;
+    let Subtree { nodes } = serde_json::from_slice(file)
+        .map_err(|error| bad_arguments(format!("cannot parse the file: {error}")))?;
     if nodes.is_empty() || nodes.len() > NODES_MAX {
-        return Err(bad(format!("the file has {} nodes; it must have 1 to {NODES_MAX}", nodes.len())).into());
+        return Err(bad_arguments(format!(
+            "the file has {} nodes; it must have 1 to {NODES_MAX}",
+            nodes.len()
+        ))
+        .into());
     }
-    let top = path.trim_end_matches('/');
+    let root = path.trim_end_matches('/');
     let (mut import, mut operations) = (ImportJson::default(), Vec::new());
     for node in nodes {
         let data = node.data()?;
-        let path = match format!("{top}{}", node.path) {
+        let path = match format!("{root}{}", node.path) {
             path if path.is_empty() => "/".into(),
             path => path,
         };
-        match visitor.get(&path).await {
+        match principal.get(&path).await {
             Ok((old, _)) if old.clone().unwrap_or_default() == data => import.same += 1,
             Ok((_, stat)) => {
                 import.changed += 1;
@@ -127,13 +135,13 @@ pub async fn import(visitor: Visitor, Wanted { path, look }: Wanted, file: Bytes
             Err(error) => return Err(error.into()),
         }
     }
-    if !look && !operations.is_empty() {
-        let Json(_) = visitor.write(Operation::Multi(operations)).await?;
+    if !dry_run && !operations.is_empty() {
+        let Json(_) = principal.write(Operation::Multi(operations)).await?;
     }
     Ok(Json(import))
 }
 
-fn bad(detail: String) -> Error {
+fn bad_arguments(detail: String) -> Error {
     Error::new(ErrorKind::BadArguments, detail)
 }
 
@@ -148,7 +156,7 @@ impl NodeJson {
 
     fn data(&self) -> Result<Bytes, Error> {
         if !self.path.is_empty() && !self.path.starts_with('/') {
-            return Err(bad(format!(
+            return Err(bad_arguments(format!(
                 "invalid path {:?} in the file: it must be empty or start with a slash",
                 self.path
             )));
@@ -157,13 +165,15 @@ impl NodeJson {
             (Some(text), None) => Ok(text.clone().into()),
             (None, Some(coded)) => {
                 let data = BASE64_STANDARD.decode(coded);
-                data.map(Into::into)
-                    .map_err(|error| bad(format!("invalid base64 in node {:?}: {error}", self.path)))
+                data.map(Into::into).map_err(|error| {
+                    bad_arguments(format!("invalid base64 in node {:?}: {error}", self.path))
+                })
             }
             (None, None) => Ok(Bytes::new()),
-            (Some(_), Some(_)) => {
-                Err(bad(format!("node {:?} has both `value` and `base64`: specify only one", self.path)))
-            }
+            (Some(_), Some(_)) => Err(bad_arguments(format!(
+                "node {:?} has both `value` and `base64`: specify only one",
+                self.path
+            ))),
         }
     }
 }

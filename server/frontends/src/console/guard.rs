@@ -37,8 +37,8 @@ pub struct Guard {
 
 /// Forwards or rejects a request, and adds the security headers to the response.
 pub async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> Response {
-    let mut response = match guard.refusal(&request) {
-        Some(refusal) => refusal.into_response(),
+    let mut response = match guard.rejection(&request) {
+        Some(rejection) => rejection.into_response(),
         None => next.run(request).await,
     };
     for (name, value) in HEADERS {
@@ -48,25 +48,25 @@ pub async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> 
 }
 
 impl Guard {
-    fn refusal(&self, request: &Request) -> Option<(StatusCode, String)> {
+    fn rejection(&self, request: &Request) -> Option<(StatusCode, String)> {
         if let Some(host) = self.hosts.refused(request) {
-            let why = format!("host name {host:?} is not allowed: add it to console_hosts\n");
-            return Some((StatusCode::MISDIRECTED_REQUEST, why));
+            let message = format!("host name {host:?} is not allowed: add it to console_hosts\n");
+            return Some((StatusCode::MISDIRECTED_REQUEST, message));
         }
         if !request.headers().contains_key(header::HOST) {
-            let why = "the Host header is missing: it must be an IP address or a name in console_hosts\n";
-            return Some((StatusCode::MISDIRECTED_REQUEST, why.into()));
+            let message = "the Host header is missing: it must be an IP address or a name in console_hosts\n";
+            return Some((StatusCode::MISDIRECTED_REQUEST, message.into()));
         }
         if matches!(*request.method(), Method::GET | Method::HEAD) {
             return None;
         }
-        if !self.may_write && request.uri().path() != logins::PLACE {
-            let why = "this console is read-only: set console_writes = true in the member's configuration to allow writes\n";
-            return Some((StatusCode::METHOD_NOT_ALLOWED, why.into()));
+        if !self.may_write && request.uri().path() != logins::ROUTE {
+            let message = "this console is read-only: set console_writes = true in the member's configuration to allow writes\n";
+            return Some((StatusCode::METHOD_NOT_ALLOWED, message.into()));
         }
-        if !is_from_own_page(request.headers()) {
-            let why = "writes must come from the console's own page, opened over HTTPS or on localhost\n";
-            return Some((StatusCode::FORBIDDEN, why.into()));
+        if !is_same_origin(request.headers()) {
+            let message = "writes must come from the console's own page, opened over HTTPS or on localhost\n";
+            return Some((StatusCode::FORBIDDEN, message.into()));
         }
         None
     }
@@ -74,7 +74,7 @@ impl Guard {
 
 /// Returns whether the request is same-origin. Another site can forge neither header: the browser sets
 /// `Sec-Fetch-Site` itself, and a custom header requires a CORS preflight.
-fn is_from_own_page(headers: &HeaderMap) -> bool {
+fn is_same_origin(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin")
         && headers.contains_key("x-quorate-console")
 }

@@ -12,21 +12,21 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::asking::{Answer, Visitor};
+use super::asking::{JsonResult, Principal};
 
-/// A page ends after this time, or once it has [`SHOWN`] changes. The last batch is always returned whole.
-const TIME: Duration = Duration::from_millis(50);
-const SHOWN: usize = 50;
+/// A page ends after this time, or once it has [`PAGE_SIZE`] changes. The last batch is always returned whole.
+const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
+const PAGE_SIZE: usize = 50;
 /// The number of change log batches scanned before yielding to other tasks.
-const AT_ONCE: usize = 8;
+const YIELD_INTERVAL: usize = 8;
 
 /// The query of `GET /api/history`.
 #[derive(Debug, Deserialize)]
-pub struct Wanted {
+pub struct HistoryQuery {
     path: String,
     /// Whether to exclude changes to the node's descendants.
-    #[serde(default)]
-    alone: bool,
+    #[serde(default, rename = "alone")]
+    exclude_descendants: bool,
     /// The cursor from the previous response. Only earlier changes are listed.
     before: Option<String>,
 }
@@ -76,19 +76,20 @@ impl From<Change> for ChangeJson {
 }
 
 /// Returns one page of the changes that the caller may read.
-pub async fn history(visitor: Visitor, wanted: Wanted) -> Answer<HistoryJson> {
-    quorate_core::path::validate(&wanted.path)?;
-    let below = format!("{}/", wanted.path.trim_end_matches('/'));
-    let is_meant = |path: &str| path == wanted.path || !wanted.alone && path.starts_with(&below);
-    let mut place = wanted.before.as_deref().map_or(Ok(Position::after(Zxid(u64::MAX))), parse)?;
-    let (began, mut found, mut looks) = (Instant::now(), Vec::new(), 0);
+pub async fn history(principal: Principal, query: HistoryQuery) -> JsonResult<HistoryJson> {
+    quorate_core::path::validate(&query.path)?;
+    let below = format!("{}/", query.path.trim_end_matches('/'));
+    let is_selected =
+        |path: &str| path == query.path || !query.exclude_descendants && path.starts_with(&below);
+    let mut position = query.before.as_deref().map_or(Ok(Position::after(Zxid(u64::MAX))), parse)?;
+    let (began, mut found, mut batches) = (Instant::now(), Vec::new(), 0);
     let before = loop {
-        let part = visitor.coordinator().with_state(|state| {
+        let part = principal.coordinator().with_state(|state| {
             let may_read = |change: &Change| {
-                state.roles_show(&change.path, &visitor.identities)
-                    && acl::permits(&change.acl, Permissions::READ, &visitor.identities)
+                state.roles_show(&change.path, &principal.identities)
+                    && acl::permits(&change.acl, Permissions::READ, &principal.identities)
             };
-            let (first, changes) = state.changes_before(place, is_meant)?;
+            let (first, changes) = state.changes_before(position, is_selected)?;
             Some((
                 first,
                 changes.into_iter().rev().filter(may_read).map(ChangeJson::from).collect::<Vec<_>>(),
@@ -96,26 +97,27 @@ pub async fn history(visitor: Visitor, wanted: Wanted) -> Answer<HistoryJson> {
         });
         let Some((first, changes)) = part else { break None };
         found.extend(changes);
-        place = first;
-        looks += 1;
-        if found.len() >= SHOWN || began.elapsed() > TIME {
-            break Some(format!("{}.{}", place.zxid, place.ordinal));
+        position = first;
+        batches += 1;
+        if found.len() >= PAGE_SIZE || began.elapsed() > SCAN_TIME_MAX {
+            break Some(format!("{}.{}", position.zxid, position.ordinal));
         }
-        if looks % AT_ONCE == 0 {
+        if batches % YIELD_INTERVAL == 0 {
             yield_now().await;
         }
     };
     Ok(Json(HistoryJson { changes: found, before }))
 }
 
-fn parse(place: &str) -> Result<Position, Error> {
-    let numbers =
-        place.split_once('.').and_then(|(zxid, ordinal)| Some((zxid.parse().ok()?, ordinal.parse().ok()?)));
+fn parse(position: &str) -> Result<Position, Error> {
+    let numbers = position
+        .split_once('.')
+        .and_then(|(zxid, ordinal)| Some((zxid.parse().ok()?, ordinal.parse().ok()?)));
     let position = numbers.map(|(zxid, ordinal)| Position { zxid: Zxid(zxid), ordinal });
     position.ok_or_else(|| {
         Error::new(
             ErrorKind::BadArguments,
-            format!("before: invalid cursor {place:?}; use the one from the previous response"),
+            format!("before: invalid cursor {position:?}; use the one from the previous response"),
         )
     })
 }

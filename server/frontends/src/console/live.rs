@@ -15,21 +15,21 @@ use futures_util::stream;
 use tokio::time::{Instant, sleep};
 
 /// The minimum interval between two polls.
-const PAUSE: Duration = Duration::from_secs(1);
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// The pause after a poll is at least this multiple of the poll's duration, which bounds the cost of slow
 /// routes.
-const SHARE: u32 = 200;
+const PAUSE_FACTOR: u32 = 200;
 /// The maximum size of a polled response body.
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// The state of one client's event stream.
-struct Following {
+struct Subscription {
     next: Next,
-    asked: Parts,
+    head: Parts,
     /// The body from the last poll, until it is compared with the last body sent.
-    found: Option<Bytes>,
-    told: Bytes,
-    took: Duration,
+    polled: Option<Bytes>,
+    last_sent: Bytes,
+    poll_duration: Duration,
 }
 
 /// Forwards an ordinary request once, and polls an event stream request repeatedly. An error response ends
@@ -38,40 +38,43 @@ pub async fn live(request: Request, next: Next) -> Response {
     if request.headers().get(header::ACCEPT).is_none_or(|accept| accept != "text/event-stream") {
         return next.run(request).await;
     }
-    let (asked, _) = request.into_parts();
-    let mut following = Following { next, asked, found: None, told: Bytes::new(), took: Duration::ZERO };
-    if let Err(refusal) = following.look().await {
-        return refusal;
+    let (head, _) = request.into_parts();
+    let mut subscription =
+        Subscription { next, head, polled: None, last_sent: Bytes::new(), poll_duration: Duration::ZERO };
+    if let Err(response) = subscription.poll().await {
+        return response;
     }
-    Sse::new(stream::unfold(following, Following::tell)).keep_alive(KeepAlive::default()).into_response()
+    Sse::new(stream::unfold(subscription, Subscription::next_event))
+        .keep_alive(KeepAlive::default())
+        .into_response()
 }
 
-impl Following {
-    async fn look(&mut self) -> Result<(), Response> {
+impl Subscription {
+    async fn poll(&mut self) -> Result<(), Response> {
         let began = Instant::now();
-        let request = Request::from_parts(self.asked.clone(), Body::empty());
-        let answer = self.next.clone().run(request).await;
-        if answer.status() != StatusCode::OK {
-            return Err(answer);
+        let request = Request::from_parts(self.head.clone(), Body::empty());
+        let response = self.next.clone().run(request).await;
+        if response.status() != StatusCode::OK {
+            return Err(response);
         }
-        let body = to_bytes(answer.into_body(), ANSWER_BYTES_MAX).await;
-        self.found = Some(
+        let body = to_bytes(response.into_body(), RESPONSE_BYTES_MAX).await;
+        self.polled = Some(
             body.map_err(|error| (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response())?,
         );
-        self.took = began.elapsed();
+        self.poll_duration = began.elapsed();
         Ok(())
     }
 
-    async fn tell(mut self) -> Option<(Result<Event, Infallible>, Following)> {
+    async fn next_event(mut self) -> Option<(Result<Event, Infallible>, Subscription)> {
         loop {
-            if let Some(found) = self.found.take().filter(|found| *found != self.told) {
+            if let Some(polled) = self.polled.take().filter(|polled| *polled != self.last_sent) {
                 // The body is compact JSON, so it fits on one `data:` line.
-                let event = Event::default().data(String::from_utf8_lossy(&found));
-                self.told = found;
+                let event = Event::default().data(String::from_utf8_lossy(&polled));
+                self.last_sent = polled;
                 return Some((Ok(event), self));
             }
-            sleep(PAUSE.max(self.took * SHARE)).await;
-            self.look().await.ok()?;
+            sleep(POLL_INTERVAL_MIN.max(self.poll_duration * PAUSE_FACTOR)).await;
+            self.poll().await.ok()?;
         }
     }
 }

@@ -3,18 +3,18 @@
 use axum::Json;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, Visitor};
+use super::asking::{JsonResult, Principal};
 use super::tree::owner;
 use quorate_coordination::locks::{Contender, Lock};
 
 /// The maximum number of locks in one response.
-const PAGE: usize = 50;
+const PAGE_SIZE: usize = 50;
 /// A contender's data is truncated to this many bytes.
-const TOLD: usize = 200;
+const DATA_BYTES_MAX: usize = 200;
 
 /// The query of `GET /api/locks`.
 #[derive(Debug, Default, Deserialize)]
-pub struct WantedLocks {
+pub struct LocksQuery {
     /// Lists the locks after this path. If empty, the list starts at the first lock.
     #[serde(default)]
     after: String,
@@ -22,7 +22,7 @@ pub struct WantedLocks {
 
 /// The query of `GET /api/lock`.
 #[derive(Debug, Deserialize)]
-pub struct WantedLock {
+pub struct LockQuery {
     path: String,
 }
 
@@ -51,18 +51,19 @@ struct ContenderJson {
     token: Option<u64>,
     since_ms: Option<i64>,
     session: Option<String>,
-    told: Option<String>,
+    #[serde(rename = "told")]
+    data: Option<String>,
 }
 
 /// Returns one page of the locks that the caller may read.
-pub async fn locks(visitor: Visitor, wanted: WantedLocks) -> Answer<LocksJson> {
-    let (locks, more) = visitor.coordinator().locks(&visitor.identities, &wanted.after, PAGE).await?;
+pub async fn locks(principal: Principal, query: LocksQuery) -> JsonResult<LocksJson> {
+    let (locks, more) = principal.coordinator().locks(&principal.identities, &query.after, PAGE_SIZE).await?;
     Ok(Json(LocksJson { locks: locks.into_iter().map(Into::into).collect(), more }))
 }
 
 /// Returns the lock at the given path.
-pub async fn lock(visitor: Visitor, wanted: WantedLock) -> Answer<LockJson> {
-    Ok(Json(visitor.coordinator().lock(&visitor.identities, &wanted.path).await?.into()))
+pub async fn lock(principal: Principal, query: LockQuery) -> JsonResult<LockJson> {
+    Ok(Json(principal.coordinator().lock(&principal.identities, &query.path).await?.into()))
 }
 
 impl From<Lock> for LockJson {
@@ -74,10 +75,11 @@ impl From<Lock> for LockJson {
 
 impl From<Contender> for ContenderJson {
     fn from(Contender { name, known }: Contender) -> ContenderJson {
-        let told = known.as_ref().and_then(|known| known.data.as_ref());
+        let data = known.as_ref().and_then(|known| known.data.as_ref());
         ContenderJson {
             name,
-            told: told.map(|data| String::from_utf8_lossy(&data[..data.len().min(TOLD)]).into_owned()),
+            data: data
+                .map(|data| String::from_utf8_lossy(&data[..data.len().min(DATA_BYTES_MAX)]).into_owned()),
             token: known.as_ref().map(|known| known.token.0),
             since_ms: known.as_ref().map(|known| known.since.0),
             session: known.and_then(|known| owner(known.session)),

@@ -16,22 +16,22 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::Door;
-use super::asking::{Answer, Refusal, Visitor};
+use super::asking::{ApiError, JsonResult, Principal};
 use quorate_runtime::environment::Environment;
 
 /// The route for logging in (`POST`) and out (`DELETE`).
-pub const PLACE: &str = "/api/login";
+pub const ROUTE: &str = "/api/login";
 const COOKIE: &str = "quorate-console";
 /// The maximum number of logins. A further login evicts the least recently used one.
 const LOGINS_MAX: usize = 1000;
 /// A login expires after being unused for this long.
-const UNUSED: Duration = Duration::from_secs(12 * 3600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
 
 /// The active logins on this member, by cookie key.
 #[derive(Clone, Debug)]
 pub struct Logins {
     environment: Environment,
-    known: Arc<Mutex<HashMap<String, Login>>>,
+    by_key: Arc<Mutex<HashMap<String, Login>>>,
 }
 
 #[derive(Debug)]
@@ -43,15 +43,15 @@ struct Login {
 impl Logins {
     /// Creates an empty login table.
     pub fn new(environment: Environment) -> Logins {
-        Logins { environment, known: Arc::default() }
+        Logins { environment, by_key: Arc::default() }
     }
 
     /// Returns the identities of the login in the request's cookie, if any, and resets its idle timeout.
     pub fn of(&self, headers: &HeaderMap) -> Vec<Identity> {
         let now = Instant::now();
-        let mut known = self.lock();
-        let login = key_in(headers).and_then(|key| known.get_mut(key));
-        let Some(login) = login.filter(|login| now.duration_since(login.used) < UNUSED) else {
+        let mut by_key = self.lock();
+        let login = key_in(headers).and_then(|key| by_key.get_mut(key));
+        let Some(login) = login.filter(|login| now.duration_since(login.used) < IDLE_TIMEOUT) else {
             return Vec::new();
         };
         login.used = now;
@@ -60,15 +60,16 @@ impl Logins {
 
     fn add(&self, identities: Vec<Identity>) -> String {
         let now = Instant::now();
-        let mut known = self.lock();
-        known.retain(|_, login| now.duration_since(login.used) < UNUSED);
-        if known.len() >= LOGINS_MAX
-            && let Some(oldest) = known.iter().min_by_key(|(_, login)| login.used).map(|(key, _)| key.clone())
+        let mut by_key = self.lock();
+        by_key.retain(|_, login| now.duration_since(login.used) < IDLE_TIMEOUT);
+        if by_key.len() >= LOGINS_MAX
+            && let Some(oldest) =
+                by_key.iter().min_by_key(|(_, login)| login.used).map(|(key, _)| key.clone())
         {
-            known.remove(&oldest);
+            by_key.remove(&oldest);
         }
         let key = format!("{:032x}", u128::from_be_bytes(self.environment.entropy()));
-        known.insert(key.clone(), Login { identities, used: now });
+        by_key.insert(key.clone(), Login { identities, used: now });
         key
     }
 
@@ -79,7 +80,7 @@ impl Logins {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Login>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_key.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -102,31 +103,39 @@ pub struct MeJson {
 }
 
 /// Returns the caller's identities and whether it may write and log in.
-pub async fn me(visitor: Visitor, door: Door) -> Answer<MeJson> {
-    Ok(Json(MeJson { names: visitor.names(), may_write: door.may_write, may_log_in: visitor.is_private }))
+pub async fn me(principal: Principal, frontend: Door) -> JsonResult<MeJson> {
+    Ok(Json(MeJson {
+        names: principal.names(),
+        may_write: frontend.may_write,
+        may_log_in: principal.is_secure,
+    }))
 }
 
 /// An empty response that sets a cookie.
-type Greeting = (StatusCode, [(HeaderName, String); 1]);
+type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 
 /// Logs in with a `name:password` body. As in ZooKeeper's `digest` scheme, there is no account list: a wrong
 /// password yields a different identity, which has no permissions.
-pub async fn enter(visitor: Visitor, door: Door, credential: Bytes) -> Result<Greeting, Refusal> {
-    if !visitor.is_private {
-        let why = "password login requires HTTPS or a connection from localhost; see docs/console.md";
-        return Err(Error::new(ErrorKind::AuthFailed, why).into());
+pub async fn log_in(
+    principal: Principal,
+    frontend: Door,
+    credential: Bytes,
+) -> Result<CookieResponse, ApiError> {
+    if !principal.is_secure {
+        let message = "password login requires HTTPS or a connection from localhost; see docs/console.md";
+        return Err(Error::new(ErrorKind::AuthFailed, message).into());
     }
-    let key = door.logins.add(visitor.prove(&credential)?);
-    Ok(greeting(&format!("{COOKIE}={key}")))
+    let key = frontend.logins.add(principal.authenticate(&credential)?);
+    Ok(set_cookie(&format!("{COOKIE}={key}")))
 }
 
 /// Ends the request's login and clears its cookie.
-pub fn leave(door: &Door, headers: &HeaderMap) -> Greeting {
-    door.logins.remove(headers);
-    greeting(&format!("{COOKIE}=; Max-Age=0"))
+pub fn log_out(frontend: &Door, headers: &HeaderMap) -> CookieResponse {
+    frontend.logins.remove(headers);
+    set_cookie(&format!("{COOKIE}=; Max-Age=0"))
 }
 
-fn greeting(cookie: &str) -> Greeting {
+fn set_cookie(cookie: &str) -> CookieResponse {
     (StatusCode::NO_CONTENT, [(header::SET_COOKIE, format!("{cookie}; Path=/; HttpOnly; SameSite=Strict"))])
 }
 
@@ -139,14 +148,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_login_ends_by_itself_and_there_are_not_too_many() {
+    async fn logins_expire_when_idle_and_are_limited_in_number() {
         let logins = Logins::new(Environment::system());
         let ann = Identity { scheme: "digest".into(), id: "ann".into() };
         let key = logins.add(vec![ann.clone()]);
         let cookies = with(&format!("theme=dark; {COOKIE}={key}"));
         assert_eq!(logins.of(&cookies), [ann]);
         assert_eq!(logins.of(&with(&format!("{COOKIE}={}", "0".repeat(32)))), []);
-        tokio::time::advance(UNUSED - Duration::from_secs(1)).await;
+        tokio::time::advance(IDLE_TIMEOUT - Duration::from_secs(1)).await;
         assert_eq!(logins.of(&cookies).len(), 1, "the login is valid until the idle timeout");
         for _ in 1..LOGINS_MAX {
             logins.add(Vec::new());
@@ -157,7 +166,7 @@ mod tests {
         logins.add(Vec::new());
         assert_eq!(logins.lock().len(), LOGINS_MAX);
         assert_eq!(logins.of(&cookies).len(), 1, "a recently used login is not evicted");
-        tokio::time::advance(UNUSED).await;
+        tokio::time::advance(IDLE_TIMEOUT).await;
         assert_eq!(logins.of(&cookies), []);
     }
 }

@@ -42,7 +42,7 @@ use axum::response::{IntoResponse, Response};
 use axum::serve::IncomingStream;
 use axum::{Router, middleware};
 
-use self::asking::{Call, Nothing};
+use self::asking::{ApiRequest, NoQuery};
 use self::guard::Guard;
 use self::logins::Logins;
 use self::samples::Samples;
@@ -85,32 +85,32 @@ pub struct Inside {
 
 /// The client's address and TLS details for one connection.
 #[derive(Clone, Debug, Default)]
-pub struct Arrival {
+pub struct ConnectionInfo {
     caller: Caller,
     /// Whether the connection is encrypted or comes from a loopback address.
-    is_private: bool,
+    is_secure: bool,
 }
 
-impl Connected<IncomingStream<'_, Arrivals>> for Arrival {
-    fn connect_info(stream: IncomingStream<'_, Arrivals>) -> Arrival {
+impl Connected<IncomingStream<'_, Arrivals>> for ConnectionInfo {
+    fn connect_info(stream: IncomingStream<'_, Arrivals>) -> ConnectionInfo {
         let caller = stream.io().caller().clone();
         let is_local = caller.address.is_some_and(|address| address.ip().to_canonical().is_loopback());
-        Arrival { is_private: is_local || stream.io().is_encrypted(), caller }
+        ConnectionInfo { is_secure: is_local || stream.io().is_encrypted(), caller }
     }
 }
 
 /// Serves the console until the future is dropped.
-pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
-    let guard = Guard { hosts, may_write: door.may_write };
-    let sampling = door.samples.clone().run(door.inside.clone());
+pub async fn serve(listener: Arrivals, hosts: Hosts, frontend: Door) {
+    let guard = Guard { hosts, may_write: frontend.may_write };
+    let sampling = frontend.samples.clone().run(frontend.inside.clone());
     let router = Router::new()
-        .fallback(answer)
-        .with_state(door)
+        .fallback(route)
+        .with_state(frontend)
         .layer(middleware::from_fn(live::live))
         .layer(middleware::from_fn_with_state(guard, guard::guard));
-    let service = router.into_make_service_with_connect_info::<Arrival>();
+    let service = router.into_make_service_with_connect_info::<ConnectionInfo>();
     tokio::select! {
-        served = axum::serve(arrivals, service) => {
+        served = axum::serve(listener, service) => {
             if let Err(error) = served {
                 tracing::error!(%error, "console listener failed");
             }
@@ -119,62 +119,67 @@ pub async fn serve(arrivals: Arrivals, hosts: Hosts, door: Door) {
     }
 }
 
-async fn answer(State(door): State<Door>, request: Request) -> Response {
+async fn route(State(frontend): State<Door>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
-        let why = format!("request body exceeds {} MiB: use the quorate CLI instead\n", BODY_BYTES_MAX >> 20);
-        return (StatusCode::PAYLOAD_TOO_LARGE, why).into_response();
+        let message =
+            format!("request body exceeds {} MiB: use the quorate CLI instead\n", BODY_BYTES_MAX >> 20);
+        return (StatusCode::PAYLOAD_TOO_LARGE, message).into_response();
     };
-    let call = Call { door, head, body };
+    let call = ApiRequest { frontend, head, body };
     let method = if call.head.method == Method::HEAD { Method::GET } else { call.head.method.clone() };
-    let place = call.head.uri.path().to_owned();
-    let answering = match (method.as_str(), place.as_str()) {
+    let path = call.head.uri.path().to_owned();
+    let response = match (method.as_str(), path.as_str()) {
         ("GET", "/api/me") => {
-            let door = call.door.clone();
-            call.look(|visitor, _: Nothing| logins::me(visitor, door))
+            let frontend = call.frontend.clone();
+            call.handle(|principal, _: NoQuery| logins::me(principal, frontend))
         }
-        ("POST", logins::PLACE) => {
-            let door = call.door.clone();
-            call.change(|visitor, _: Nothing, credential| logins::enter(visitor, door, credential))
+        ("POST", logins::ROUTE) => {
+            let frontend = call.frontend.clone();
+            call.handle_with_body(|principal, _: NoQuery, credential| {
+                logins::log_in(principal, frontend, credential)
+            })
         }
-        ("DELETE", logins::PLACE) => return logins::leave(&call.door, &call.head.headers).into_response(),
-        ("GET", "/api/cluster") => call.look(cluster::cluster),
+        ("DELETE", logins::ROUTE) => {
+            return logins::log_out(&call.frontend, &call.head.headers).into_response();
+        }
+        ("GET", "/api/cluster") => call.handle(cluster::cluster),
         ("GET", "/api/samples") => {
-            let samples = call.door.samples.clone();
-            call.look(|visitor, _: Nothing| samples::samples(visitor, samples))
+            let samples = call.frontend.samples.clone();
+            call.handle(|principal, _: NoQuery| samples::samples(principal, samples))
         }
-        ("POST", "/api/leader") => call.look(cluster::transfer),
-        ("GET", "/api/upgrade") => call.look(cluster::look_at_upgrade),
-        ("POST", "/api/upgrade") => call.look(cluster::upgrade),
-        ("GET", "/api/children") => call.look(tree::children),
-        ("GET", "/api/node") => call.look(tree::node),
-        ("POST", "/api/node") => call.change(changes::create),
-        ("DELETE", "/api/node") => call.look(changes::delete),
-        ("GET", "/api/value") => call.look(tree::value),
-        ("PUT", "/api/value") => call.change(changes::set),
-        ("GET", "/api/watchers") => call.look(tree::watchers),
-        ("GET", "/api/history") => call.look(history::history),
-        ("GET", "/api/search") => call.look(search::search),
-        ("GET", "/api/subtree") => call.look(copies::export),
-        ("POST", "/api/subtree") => call.change(copies::import),
-        ("GET", "/api/services") => call.look(services::services),
-        ("GET", "/api/service") => call.look(services::service),
-        ("PUT", "/api/mode") => call.look(services::set_mode),
-        ("PUT", "/api/weight") => call.look(services::set_weight),
-        ("PUT", "/api/policy") => call.change(services::set_policy),
-        ("GET", "/api/ring") => call.look(rings::picture),
-        ("GET", "/api/owner") => call.look(rings::owner),
-        ("GET", "/api/moves") => call.look(rings::moves),
-        ("GET", "/api/locks") => call.look(locks::locks),
-        ("GET", "/api/lock") => call.look(locks::lock),
-        ("GET", "/api/sessions") => call.look(sessions::sessions),
-        ("GET", "/api/session") => call.look(sessions::session),
-        ("DELETE", "/api/session") => call.look(sessions::end),
-        ("GET", "/api/settings") => call.look(configuration::settings),
-        ("GET", "/api/setting") => call.look(configuration::setting),
-        ("PUT", "/api/setting") => call.change(configuration::put),
-        ("POST", "/api/rollback") => call.look(configuration::roll_back),
+        ("POST", "/api/leader") => call.handle(cluster::transfer),
+        ("GET", "/api/upgrade") => call.handle(cluster::check_upgrade),
+        ("POST", "/api/upgrade") => call.handle(cluster::upgrade),
+        ("GET", "/api/children") => call.handle(tree::children),
+        ("GET", "/api/node") => call.handle(tree::node),
+        ("POST", "/api/node") => call.handle_with_body(changes::create),
+        ("DELETE", "/api/node") => call.handle(changes::delete),
+        ("GET", "/api/value") => call.handle(tree::value),
+        ("PUT", "/api/value") => call.handle_with_body(changes::set),
+        ("GET", "/api/watchers") => call.handle(tree::watchers),
+        ("GET", "/api/history") => call.handle(history::history),
+        ("GET", "/api/search") => call.handle(search::search),
+        ("GET", "/api/subtree") => call.handle(copies::export),
+        ("POST", "/api/subtree") => call.handle_with_body(copies::import),
+        ("GET", "/api/services") => call.handle(services::services),
+        ("GET", "/api/service") => call.handle(services::service),
+        ("PUT", "/api/mode") => call.handle(services::set_mode),
+        ("PUT", "/api/weight") => call.handle(services::set_weight),
+        ("PUT", "/api/policy") => call.handle_with_body(services::set_policy),
+        ("GET", "/api/ring") => call.handle(rings::picture),
+        ("GET", "/api/owner") => call.handle(rings::owner),
+        ("GET", "/api/moves") => call.handle(rings::moves),
+        ("GET", "/api/locks") => call.handle(locks::locks),
+        ("GET", "/api/lock") => call.handle(locks::lock),
+        ("GET", "/api/sessions") => call.handle(sessions::sessions),
+        ("GET", "/api/session") => call.handle(sessions::session),
+        ("DELETE", "/api/session") => call.handle(sessions::close),
+        ("GET", "/api/settings") => call.handle(configuration::settings),
+        ("GET", "/api/setting") => call.handle(configuration::setting),
+        ("PUT", "/api/setting") => call.handle_with_body(configuration::put),
+        ("POST", "/api/rollback") => call.handle(configuration::roll_back),
         _ => return assets::asset(&call.head.uri),
     };
-    answering.await
+    response.await
 }

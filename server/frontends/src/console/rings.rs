@@ -13,24 +13,24 @@ use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, Refusal, Visitor};
+use super::asking::{ApiError, JsonResult, Principal};
 
 /// The number of evenly spaced hashes used to estimate key movement. Random keys would give results that
 /// differ from the shares in the ring's picture.
-const PLACES: u64 = 10_000;
+const SAMPLE_HASHES: u64 = 10_000;
 /// The number of fallback instances listed after a key's owner.
-const STAND_INS: usize = 2;
+const FALLBACKS: usize = 2;
 
 /// The query of `GET /api/ring`.
 #[derive(Debug, Deserialize)]
-pub struct Wanted {
+pub struct RingQuery {
     namespace: String,
     service: String,
 }
 
 /// The query of `GET /api/owner`.
 #[derive(Debug, Deserialize)]
-pub struct WantedOwner {
+pub struct OwnerQuery {
     namespace: String,
     service: String,
     key: String,
@@ -38,7 +38,7 @@ pub struct WantedOwner {
 
 /// The query of `GET /api/moves`: a weight change to simulate.
 #[derive(Debug, Deserialize)]
-pub struct WantedMoves {
+pub struct MovesQuery {
     namespace: String,
     service: String,
     instance: String,
@@ -66,20 +66,20 @@ pub struct MovesJson {
 
 /// Renders the ring as an SVG image.
 pub async fn picture(
-    visitor: Visitor,
-    wanted: Wanted,
-) -> Result<([(HeaderName, &'static str); 1], String), Refusal> {
-    let service = whole(&visitor, &wanted.namespace, &wanted.service).await?;
+    principal: Principal,
+    query: RingQuery,
+) -> Result<([(HeaderName, &'static str); 1], String), ApiError> {
+    let service = readable_service(&principal, &query.namespace, &query.service).await?;
     let picture = svg(&service.ring().ring, &service.name().to_string());
     Ok(([(header::CONTENT_TYPE, "image/svg+xml")], picture))
 }
 
 /// Returns a key's owner and fallbacks.
-pub async fn owner(visitor: Visitor, wanted: WantedOwner) -> Answer<OwnerJson> {
-    let service = whole(&visitor, &wanted.namespace, &wanted.service).await?;
+pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
+    let service = readable_service(&principal, &query.namespace, &query.service).await?;
     let ring = service.ring();
-    let owners = ring.locate(wanted.key.as_bytes(), 1 + STAND_INS);
-    let handing_over = service.handing_over(hash_key(&wanted.key));
+    let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
+    let handing_over = service.handing_over(hash_key(&query.key));
     Ok(Json(OwnerJson {
         owners: owners.into_iter().map(|entry| entry.instance.id.clone()).collect(),
         handing_over: handing_over.map(|entry| entry.instance.id.clone()),
@@ -87,19 +87,19 @@ pub async fn owner(visitor: Visitor, wanted: WantedOwner) -> Answer<OwnerJson> {
 }
 
 /// Estimates which keys move if an instance's weight changes or the instance is removed.
-pub async fn moves(visitor: Visitor, wanted: WantedMoves) -> Answer<MovesJson> {
-    let service = whole(&visitor, &wanted.namespace, &wanted.service).await?;
+pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJson> {
+    let service = readable_service(&principal, &query.namespace, &query.service).await?;
     let now = service.ring().ring.clone();
     let changed =
-        now.members().iter().filter_map(|member| match (*member.id == *wanted.instance, wanted.weight) {
+        now.members().iter().filter_map(|member| match (*member.id == *query.instance, query.weight) {
             (true, 0) => None,
             (true, weight) => Some(Member { weight, ..member.clone() }),
             (false, _) => Some(member.clone()),
         });
     let then = now.update(changed);
-    let hashes: Vec<u64> = (0..PLACES).map(|place| u64::MAX / PLACES * place).collect();
+    let hashes: Vec<u64> = (0..SAMPLE_HASHES).map(|index| u64::MAX / SAMPLE_HASHES * index).collect();
     let moved = movement(now.as_ref(), &then, &hashes);
-    let permille = |keys: u64| (keys * 1000).div_ceil(PLACES);
+    let permille = |keys: u64| (keys * 1000).div_ceil(SAMPLE_HASHES);
     let mut to = std::collections::BTreeMap::new();
     for ((_, owner), keys) in &moved.flows {
         *to.entry(owner.clone()).or_default() += keys;
@@ -110,13 +110,17 @@ pub async fn moves(visitor: Visitor, wanted: WantedMoves) -> Answer<MovesJson> {
     }))
 }
 
-async fn whole(visitor: &Visitor, namespace: &str, service: &str) -> Result<Arc<Service>, Error> {
+async fn readable_service(
+    principal: &Principal,
+    namespace: &str,
+    service: &str,
+) -> Result<Arc<Service>, Error> {
     let name = ServiceName::new(namespace, service)?;
-    let discovery = visitor.discovery();
+    let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
     let service = discovery.service(&name);
     let entries = service.entries();
-    if discovery.visible(&name, entries, &visitor.identities).len() < entries.len() {
+    if discovery.visible(&name, entries, &principal.identities).len() < entries.len() {
         let detail = format!("viewing the ring of {name} requires read permission on all its instances");
         return Err(Error::new(ErrorKind::NoAuth, detail));
     }

@@ -12,12 +12,12 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::Inside;
-use super::asking::{Answer, Visitor};
+use super::asking::{JsonResult, Principal};
 
 /// The interval between samples.
-const STEP: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Duration::from_secs(5);
 /// The number of samples retained, which covers ten minutes.
-const KEPT: usize = 120;
+const SAMPLES_MAX: usize = 120;
 
 /// The retained samples, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -88,13 +88,13 @@ impl Samples {
             if let Some(inside) = inside.get() {
                 let now = Totals::now(inside);
                 if let Some(before) = before.replace(now) {
-                    let mut kept = self.lock();
-                    kept.push_back(now.since(&before, inside.backend.coordinator.cluster_time().0));
-                    let surplus = kept.len().saturating_sub(KEPT);
-                    kept.drain(..surplus);
+                    let mut samples = self.lock();
+                    samples.push_back(now.since(&before, inside.backend.coordinator.cluster_time().0));
+                    let surplus = samples.len().saturating_sub(SAMPLES_MAX);
+                    samples.drain(..surplus);
                 }
             }
-            sleep(STEP).await;
+            sleep(INTERVAL).await;
         }
     }
 
@@ -104,8 +104,8 @@ impl Samples {
 }
 
 /// Returns the retained samples. Requires the reader role.
-pub async fn samples(visitor: Visitor, samples: Samples) -> Answer<Vec<Sample>> {
-    visitor.with_role("status", Role::Reader).await?;
-    let kept = samples.lock().iter().copied().collect();
-    Ok(Json(kept))
+pub async fn samples(principal: Principal, samples: Samples) -> JsonResult<Vec<Sample>> {
+    principal.require_role("status", Role::Reader).await?;
+    let samples = samples.lock().iter().copied().collect();
+    Ok(Json(samples))
 }

@@ -11,20 +11,20 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::asking::{Answer, Visitor, if_there};
+use super::asking::{JsonResult, Principal, skip_inaccessible};
 use super::walk::Walk;
 
 /// A request stops scanning after this time, or once it has [`FOUND_MAX`] matches.
-const TIME: Duration = Duration::from_millis(50);
+const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
 const FOUND_MAX: usize = 100;
 /// The number of nodes scanned before yielding to other tasks.
-const AT_ONCE: u64 = 100;
+const YIELD_INTERVAL: u64 = 100;
 /// The maximum length of the search text, in bytes.
 const TEXT_BYTES_MAX: usize = 1000;
 
 /// The query of `GET /api/search`.
 #[derive(Debug, Deserialize)]
-pub struct Wanted {
+pub struct SearchQuery {
     path: String,
     /// The text to find in node names and values, ignoring case.
     text: String,
@@ -50,52 +50,57 @@ struct HitJson {
 }
 
 /// Scans the next part of the subtree and returns its matches.
-pub async fn search(visitor: Visitor, wanted: Wanted) -> Answer<FoundJson> {
-    let text = wanted.text.to_lowercase();
+pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<FoundJson> {
+    let text = query.text.to_lowercase();
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
         let detail = format!("search text has {} bytes; it must have 1 to {TEXT_BYTES_MAX}", text.len());
         return Err(Error::new(ErrorKind::BadArguments, detail).into());
     }
     // Report an error if the subtree's root is missing or unreadable; the traversal would skip it silently.
-    visitor.read(&ReadRequest::Exists { path: wanted.path.clone(), watch: None }).await?;
+    principal.read(&ReadRequest::Exists { path: query.path.clone(), watch: None }).await?;
     let began = Instant::now();
-    let mut walk = Walk::new(&wanted.path, wanted.after.as_deref());
-    let mut answer = FoundJson { found: Vec::new(), seen: 0, after: None };
-    while let Some((path, child)) = walk.next(&visitor).await? {
-        answer.seen += 1;
-        let value = in_value(&visitor, &path, &child, &text).await?;
+    let mut walk = Walk::new(&query.path, query.after.as_deref());
+    let mut response = FoundJson { found: Vec::new(), seen: 0, after: None };
+    while let Some((path, child)) = walk.next(&principal).await? {
+        response.seen += 1;
+        let value = in_value(&principal, &path, &child, &text).await?;
         if value.is_some() || child.name.to_lowercase().contains(&text) {
-            answer.found.push(HitJson { path: path.clone(), value });
+            response.found.push(HitJson { path: path.clone(), value });
         }
-        if answer.found.len() == FOUND_MAX || began.elapsed() > TIME {
-            answer.after = Some(path);
+        if response.found.len() == FOUND_MAX || began.elapsed() > SCAN_TIME_MAX {
+            response.after = Some(path);
             break;
         }
-        if answer.seen.is_multiple_of(AT_ONCE) {
+        if response.seen.is_multiple_of(YIELD_INTERVAL) {
             yield_now().await;
         }
     }
-    Ok(Json(answer))
+    Ok(Json(response))
 }
 
 /// Returns an excerpt around the first occurrence of `text` in the node's value.
-async fn in_value(visitor: &Visitor, path: &str, child: &Child, text: &str) -> Result<Option<String>, Error> {
+async fn in_value(
+    principal: &Principal,
+    path: &str,
+    child: &Child,
+    text: &str,
+) -> Result<Option<String>, Error> {
     if child.stat.is_none_or(|stat| stat.data_length == 0) {
         return Ok(None);
     }
-    let Some((Some(data), _)) = if_there(visitor.get(path).await)? else { return Ok(None) };
+    let Some((Some(data), _)) = skip_inaccessible(principal.get(path).await)? else { return Ok(None) };
     let Ok(value) = std::str::from_utf8(&data) else { return Ok(None) };
     Ok(excerpt(&value.to_lowercase(), text))
 }
 
 /// The number of characters of context on each side of a match.
-const AROUND: usize = 40;
+const CONTEXT_CHARS: usize = 40;
 
 fn excerpt(value: &str, text: &str) -> Option<String> {
     let start = value.find(text)?;
-    let before = value[..start].char_indices().rev().nth(AROUND).map_or(0, |(index, _)| index);
+    let before = value[..start].char_indices().rev().nth(CONTEXT_CHARS).map_or(0, |(index, _)| index);
     let end = start + text.len();
-    let after = value[end..].char_indices().nth(AROUND).map_or(value.len(), |(index, _)| end + index);
+    let after = value[end..].char_indices().nth(CONTEXT_CHARS).map_or(value.len(), |(index, _)| end + index);
     Some(value[before..after].to_owned())
 }
 
@@ -104,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_excerpt_is_short_and_cuts_no_letter() {
+    fn an_excerpt_is_short_and_ends_on_character_boundaries() {
         let long = "ü".repeat(100);
         let found = excerpt(&format!("{long}needle{long}"), "needle").expect("the text contains the needle");
         assert_eq!(found.chars().count(), 41 + 6 + 40);

@@ -13,7 +13,7 @@ use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
 use quorate_core::request::Consistency;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, DoneJson, Visitor};
+use super::asking::{JsonResult, Principal, WriteJson};
 use super::tree::owner;
 
 /// The maximum number of services in one response.
@@ -23,7 +23,7 @@ const INSTANCES_PAGE: usize = 500;
 
 /// The query of `GET /api/services`.
 #[derive(Debug, Default, Deserialize)]
-pub struct WantedServices {
+pub struct ServicesQuery {
     /// Lists the services after this `namespace/service`. If empty, the list starts at the first service.
     #[serde(default)]
     after: String,
@@ -47,7 +47,7 @@ struct ServiceJson {
 
 /// The query of `GET /api/service`.
 #[derive(Debug, Deserialize)]
-pub struct WantedService {
+pub struct ServiceQuery {
     namespace: String,
     service: String,
     /// Lists the instances after this instance id.
@@ -109,7 +109,7 @@ impl From<&PolicyEntry> for PolicyJson {
 
 /// The query of `PUT /api/mode` and `PUT /api/weight`.
 #[derive(Debug, Deserialize)]
-pub struct WantedInstance {
+pub struct InstanceQuery {
     namespace: String,
     service: String,
     instance: String,
@@ -122,80 +122,81 @@ pub struct WantedInstance {
 const DRAIN_MS: u32 = 30_000;
 
 /// Sets an instance's mode to serving, draining or maintenance.
-pub async fn set_mode(visitor: Visitor, wanted: WantedInstance) -> Answer<DoneJson> {
-    let mode = match wanted.mode.as_deref() {
+pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
+    let mode = match query.mode.as_deref() {
         Some("serving") => Mode::Serving,
         Some("draining") => Mode::Draining { window_ms: DRAIN_MS },
         Some("maintenance") => Mode::Maintenance,
         other => {
-            return Err(
-                bad(format!("invalid mode {other:?}: must be serving, draining or maintenance")).into()
-            );
+            return Err(bad_arguments(format!(
+                "invalid mode {other:?}: must be serving, draining or maintenance"
+            ))
+            .into());
         }
     };
-    let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
-    let changed = visitor.discovery().set_mode(&name, &wanted.instance, mode, &visitor.identities).await?;
-    Ok(Json(DoneJson { zxid: changed.0 }))
+    let name = ServiceName::new(&query.namespace, &query.service)?;
+    let changed = principal.discovery().set_mode(&name, &query.instance, mode, &principal.identities).await?;
+    Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
 /// Sets an instance's load-balancing weight.
-pub async fn set_weight(visitor: Visitor, wanted: WantedInstance) -> Answer<DoneJson> {
-    let weight = wanted.weight.ok_or_else(|| bad("the weight parameter is missing".into()))?;
-    let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
+pub async fn set_weight(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
+    let weight = query.weight.ok_or_else(|| bad_arguments("the weight parameter is missing".into()))?;
+    let name = ServiceName::new(&query.namespace, &query.service)?;
     let changed =
-        visitor.discovery().set_weight(&name, &wanted.instance, weight, &visitor.identities).await?;
-    Ok(Json(DoneJson { zxid: changed.0 }))
+        principal.discovery().set_weight(&name, &query.instance, weight, &principal.identities).await?;
+    Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
 /// The query of `PUT /api/policy`.
 #[derive(Debug, Deserialize)]
-pub struct WantedPolicy {
+pub struct PolicyQuery {
     namespace: String,
     service: String,
 }
 
 /// Updates the policy fields in [`PolicyJson`] and keeps all other fields.
-pub async fn set_policy(visitor: Visitor, wanted: WantedPolicy, changed: Bytes) -> Answer<DoneJson> {
-    let changed: PolicyJson =
-        serde_json::from_slice(&changed).map_err(|error| bad(format!("invalid policy: {error}")))?;
-    let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
+pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes) -> JsonResult<WriteJson> {
+    let changed: PolicyJson = serde_json::from_slice(&changed)
+        .map_err(|error| bad_arguments(format!("invalid policy: {error}")))?;
+    let name = ServiceName::new(&query.namespace, &query.service)?;
     let balancing = Balancing::ALL.into_iter().find(|known| known.name() == changed.balancing);
-    let balancing =
-        balancing.ok_or_else(|| bad(format!("unknown balancing algorithm {:?}", changed.balancing)))?;
-    let discovery = visitor.discovery();
+    let balancing = balancing
+        .ok_or_else(|| bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing)))?;
+    let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Linearizable).await?;
-    let standing = discovery.service(&name);
-    if standing.policy_entry().map(|entry| entry.version) != changed.version {
-        let why = format!("the policy of {name} is not at the expected version");
-        return Err(Error::new(ErrorKind::BadVersion, why).into());
+    let current = discovery.service(&name);
+    if current.policy_entry().map(|entry| entry.version) != changed.version {
+        let message = format!("the policy of {name} is not at the expected version");
+        return Err(Error::new(ErrorKind::BadVersion, message).into());
     }
     let policy = Policy {
         balancing,
         split: changed.split.into_iter().map(|(version, weight)| Split { version, weight }).collect(),
         timeout_ms: changed.timeout_ms,
         is_zone_aware: changed.is_zone_aware,
-        ..standing.policy()
+        ..current.policy()
     };
-    let changed = discovery.set_policy(&name, Some(&policy), changed.version, &visitor.identities).await?;
-    Ok(Json(DoneJson { zxid: changed.0 }))
+    let changed = discovery.set_policy(&name, Some(&policy), changed.version, &principal.identities).await?;
+    Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
-fn bad(detail: String) -> Error {
+fn bad_arguments(detail: String) -> Error {
     Error::new(ErrorKind::BadArguments, detail)
 }
 
 /// Returns one page of services, omitting those whose instances are all hidden from the caller.
-pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<ServicesJson> {
-    let discovery = visitor.discovery();
+pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<ServicesJson> {
+    let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
     let mut found = Vec::new();
-    let mut services = discovery.services_open_to(&visitor.identities);
+    let mut services = discovery.services_open_to(&principal.identities);
     services.sort_by(|one, other| one.name().cmp(other.name()));
-    let after = wanted.after.split_once('/').unwrap_or_default();
-    let is_behind = |name: &ServiceName| (name.namespace(), name.service()) > after;
-    for service in services.iter().filter(|service| is_behind(service.name())) {
+    let after = query.after.split_once('/').unwrap_or_default();
+    let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;
+    for service in services.iter().filter(|service| is_after(service.name())) {
         let entries = service.entries();
-        let visible = discovery.visible(service.name(), entries, &visitor.identities);
+        let visible = discovery.visible(service.name(), entries, &principal.identities);
         if visible.is_empty() && !entries.is_empty() {
             continue;
         }
@@ -217,18 +218,18 @@ pub async fn services(visitor: Visitor, wanted: WantedServices) -> Answer<Servic
 }
 
 /// Returns one page of the service's instances that the caller may read.
-pub async fn service(visitor: Visitor, wanted: WantedService) -> Answer<InstancesJson> {
-    let name = ServiceName::new(&wanted.namespace, &wanted.service)?;
-    let discovery = visitor.discovery();
+pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<InstancesJson> {
+    let name = ServiceName::new(&query.namespace, &query.service)?;
+    let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
     let service = discovery.service(&name);
-    let visible = discovery.visible(&name, service.entries(), &visitor.identities);
+    let visible = discovery.visible(&name, service.entries(), &principal.identities);
     let mut visible: Vec<&Arc<Entry>> =
-        visible.into_iter().filter(|entry| Some(&entry.instance.id) > wanted.after.as_ref()).collect();
+        visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
     visible.truncate(INSTANCES_PAGE);
-    let policy = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &visitor.identities));
+    let policy = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &principal.identities));
     Ok(Json(InstancesJson {
         policy: policy.map(|entry| entry.as_ref().into()),
         balancings: Balancing::ALL.map(Balancing::name).into(),

@@ -10,15 +10,15 @@ use quorate_core::roles::Role;
 use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, DoneJson, Visitor, unexpected};
+use super::asking::{JsonResult, Principal, WriteJson, unexpected};
 use quorate_admin::operators::SessionFacts;
 
 /// The maximum number of sessions in one response.
-const PAGE: usize = 500;
+const PAGE_SIZE: usize = 500;
 
 /// The query of `GET /api/sessions`.
 #[derive(Debug, Deserialize)]
-pub struct Wanted {
+pub struct SessionsQuery {
     /// Lists the sessions after this hexadecimal id (`0x…`).
     after: Option<String>,
 }
@@ -44,12 +44,13 @@ struct SessionJson {
     /// The number of locks that the session holds or waits for; `None` if it has too many nodes to scan.
     locks: Option<usize>,
     /// The time since the session's last heartbeat; `None` while there is no leader.
-    silent_ms: Option<u64>,
+    #[serde(rename = "silent_ms")]
+    idle_ms: Option<u64>,
 }
 
 /// The query of `GET /api/session` and `DELETE /api/session`.
 #[derive(Debug, Deserialize)]
-pub struct WantedSession {
+pub struct SessionQuery {
     /// The session id in hexadecimal (`0x…`).
     id: String,
 }
@@ -63,21 +64,21 @@ pub struct NodesJson {
 }
 
 /// The maximum number of a session's nodes in one response.
-const NODES: usize = 500;
+const NODES_MAX: usize = 500;
 /// The maximum number of ephemeral nodes scanned for locks, summed over one page of sessions.
-const LOOKED_THROUGH: u32 = 10_000;
+const SCANNED_NODES_MAX: u32 = 10_000;
 
 /// Lists a session's ephemeral nodes.
-pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJson> {
-    let inside = visitor.with_role("list_sessions", Role::Operator).await?;
-    let session = parse("id", &wanted.id)?;
+pub async fn session(principal: Principal, query: SessionQuery) -> JsonResult<NodesJson> {
+    let inside = principal.require_role("list_sessions", Role::Operator).await?;
+    let session = parse("id", &query.id)?;
     let superuser = [Identity::superuser()];
     let caller = Caller { identities: &superuser, session: Some(session) };
     let request = ReadRequest::Ephemerals { prefix: "/".into() };
     match inside.backend.coordinator.with_state(|state| state.read(&request, &caller))? {
         ReadResult::Ephemerals(mut nodes) => {
-            let more = nodes.len() > NODES;
-            nodes.truncate(NODES);
+            let more = nodes.len() > NODES_MAX;
+            nodes.truncate(NODES_MAX);
             Ok(Json(NodesJson { nodes, more }))
         }
         other => Err(unexpected(&other).into()),
@@ -85,16 +86,16 @@ pub async fn session(visitor: Visitor, wanted: WantedSession) -> Answer<NodesJso
 }
 
 /// Closes a session, which deletes its ephemeral nodes.
-pub async fn end(visitor: Visitor, wanted: WantedSession) -> Answer<DoneJson> {
-    let inside = visitor.with_role("close_session", Role::Admin).await?;
-    let ended = inside.backend.admin.end_session(parse("id", &wanted.id)?).await?;
-    Ok(Json(DoneJson { zxid: ended.0 }))
+pub async fn close(principal: Principal, query: SessionQuery) -> JsonResult<WriteJson> {
+    let inside = principal.require_role("close_session", Role::Admin).await?;
+    let ended = inside.backend.admin.end_session(parse("id", &query.id)?).await?;
+    Ok(Json(WriteJson { zxid: ended.0 }))
 }
 
 /// Returns one page of sessions.
-pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> {
-    let inside = visitor.with_role("list_sessions", Role::Operator).await?;
-    let after = wanted.after.as_deref().map(|after| parse("after", after)).transpose()?;
+pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<SessionsJson> {
+    let inside = principal.require_role("list_sessions", Role::Operator).await?;
+    let after = query.after.as_deref().map(|after| parse("after", after)).transpose()?;
     // The role check has passed, so the caller may see every session.
     let superuser = [Identity::superuser()];
     let sessions = match inside.backend.coordinator.look(&superuser, &ReadRequest::Sessions).await? {
@@ -103,7 +104,7 @@ pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> 
     };
     let count = sessions.len();
     let mut rest = sessions.into_iter().filter(|session| Some(session.session) > after);
-    let page: Vec<SessionInfo> = rest.by_ref().take(PAGE).collect();
+    let page: Vec<SessionInfo> = rest.by_ref().take(PAGE_SIZE).collect();
     let locks = inside.backend.coordinator.with_state(|state| locks_of(state, &page));
     let mut facts = inside.backend.admin.session_facts(page.iter().map(|info| info.session).collect()).await;
     let sessions = page.into_iter().zip(locks).map(|(session, locks)| {
@@ -114,9 +115,9 @@ pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> 
             timeout_ms: session.timeout_ms,
             ephemerals: session.ephemerals,
             attached: session.epoch.0,
-            client: identities.iter().map(told).collect(),
+            client: identities.iter().map(display_name).collect(),
             locks,
-            silent_ms,
+            idle_ms: silent_ms,
         }
     });
     Ok(Json(SessionsJson { sessions: sessions.collect(), count, more: rest.next().is_some() }))
@@ -124,7 +125,7 @@ pub async fn sessions(visitor: Visitor, wanted: Wanted) -> Answer<SessionsJson> 
 
 /// Counts the locks that each session holds or waits for.
 fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
-    let mut left = LOOKED_THROUGH;
+    let mut left = SCANNED_NODES_MAX;
     let locks = |info: &SessionInfo| {
         left = left.checked_sub(info.ephemerals)?;
         Some(state.places_in_queues(info.session))
@@ -133,7 +134,7 @@ fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
 }
 
 /// Returns an identity's display name.
-fn told(identity: &Identity) -> String {
+fn display_name(identity: &Identity) -> String {
     if identity.scheme == Identity::SUPER { "superuser".into() } else { identity.user().into() }
 }
 

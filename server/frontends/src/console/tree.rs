@@ -10,14 +10,14 @@ use quorate_core::roles::Role;
 use quorate_core::znode::Stat;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{Answer, Refusal, Visitor, unexpected};
+use super::asking::{ApiError, JsonResult, Principal, unexpected};
 
 /// The maximum number of children in one response. The page loads more on demand.
-const PAGE: u32 = 200;
+const PAGE_SIZE: u32 = 200;
 
 /// The query of the routes that read one node.
 #[derive(Debug, Deserialize)]
-pub struct Wanted {
+pub struct NodeQuery {
     path: String,
     /// Lists the children after this name. Only `GET /api/children` uses it.
     after: Option<String>,
@@ -94,17 +94,17 @@ pub fn owner(session: SessionId) -> Option<String> {
 }
 
 /// Returns one page of a node's children.
-pub async fn children(visitor: Visitor, wanted: Wanted) -> Answer<ChildrenJson> {
-    let (children, more) = visitor.list(&wanted.path, wanted.after, PAGE, false).await?;
+pub async fn children(principal: Principal, query: NodeQuery) -> JsonResult<ChildrenJson> {
+    let (children, more) = principal.list(&query.path, query.after, PAGE_SIZE, false).await?;
     let children =
         children.into_iter().map(|child| ChildJson { name: child.name, stat: child.stat.map(Into::into) });
     Ok(Json(ChildrenJson { children: children.collect(), more }))
 }
 
 /// Returns a node's metadata and ACL.
-pub async fn node(visitor: Visitor, wanted: Wanted) -> Answer<NodeJson> {
-    let (data, stat) = visitor.get(&wanted.path).await?;
-    let acl = match visitor.read(&ReadRequest::GetAcl { path: wanted.path }).await? {
+pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult<NodeJson> {
+    let (data, stat) = principal.get(&query.path).await?;
+    let acl = match principal.read(&ReadRequest::GetAcl { path: query.path }).await? {
         ReadResult::Acl { acl, .. } => acl.into_iter().map(|entry| AclJson {
             who: format!("{}:{}", entry.scheme, entry.id),
             permissions: entry.permissions.to_string(),
@@ -117,10 +117,10 @@ pub async fn node(visitor: Visitor, wanted: Wanted) -> Answer<NodeJson> {
 /// Returns a node's raw data. It is always served as `text/plain`, so that a browser never renders it as
 /// HTML.
 pub async fn value(
-    visitor: Visitor,
-    wanted: Wanted,
-) -> Result<([(HeaderName, &'static str); 1], Bytes), Refusal> {
-    let (data, _) = visitor.get(&wanted.path).await?;
+    principal: Principal,
+    query: NodeQuery,
+) -> Result<([(HeaderName, &'static str); 1], Bytes), ApiError> {
+    let (data, _) = principal.get(&query.path).await?;
     Ok(([(header::CONTENT_TYPE, "text/plain; charset=utf-8")], data.unwrap_or_default()))
 }
 
@@ -137,9 +137,10 @@ pub struct WatchersJson {
 const WATCHERS_MAX: usize = 100;
 
 /// Returns a node's watchers on this member. Requires the operator role.
-pub async fn watchers(visitor: Visitor, wanted: Wanted) -> Answer<WatchersJson> {
-    let coordinator = visitor.with_role("list_watches", Role::Operator).await?.backend.coordinator.clone();
-    let watchers = coordinator.watchers_of(&wanted.path);
+pub async fn watchers(principal: Principal, query: NodeQuery) -> JsonResult<WatchersJson> {
+    let coordinator =
+        principal.require_role("list_watches", Role::Operator).await?.backend.coordinator.clone();
+    let watchers = coordinator.watchers_of(&query.path);
     let sessions = watchers.iter().flatten().take(WATCHERS_MAX).map(ToString::to_string).collect();
     Ok(Json(WatchersJson { count: watchers.len(), sessions }))
 }

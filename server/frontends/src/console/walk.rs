@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use quorate_core::error::Error;
 use quorate_core::reply::Child;
 
-use super::asking::{Visitor, if_there};
+use super::asking::{Principal, skip_inaccessible};
 
 /// The number of children listed per read.
-const PAGE: u32 = 500;
+const PAGE_SIZE: u32 = 500;
 
 /// A cursor over the descendants of a node.
 #[derive(Debug)]
@@ -36,19 +36,19 @@ impl Level {
 }
 
 /// Joins a parent's path and a child's name.
-pub fn below(path: &str, name: &str) -> String {
+pub fn child_path(path: &str, name: &str) -> String {
     format!("{}/{name}", path.trim_end_matches('/'))
 }
 
 impl Walk {
-    /// Starts a traversal of the descendants of `top`, resuming after the path `after` if given.
-    pub fn new(top: &str, after: Option<&str>) -> Walk {
+    /// Starts a traversal of the descendants of `root`, resuming after the path `after` if given.
+    pub fn new(root: &str, after: Option<&str>) -> Walk {
         let mut levels = Vec::new();
-        let mut path = top.to_owned();
-        let way = after.and_then(|after| after.strip_prefix(top)).unwrap_or_default();
-        for name in way.split('/').filter(|name| !name.is_empty()) {
+        let mut path = root.to_owned();
+        let relative = after.and_then(|after| after.strip_prefix(root)).unwrap_or_default();
+        for name in relative.split('/').filter(|name| !name.is_empty()) {
             levels.push(Level::new(path.clone(), Some(name.to_owned())));
-            path = below(&path, name);
+            path = child_path(&path, name);
         }
         levels.push(Level::new(path, None));
         Walk { levels }
@@ -59,11 +59,11 @@ impl Walk {
     ///
     /// # Errors
     /// Any read error other than `NoNode` and `NoAuth`.
-    pub async fn next(&mut self, visitor: &Visitor) -> Result<Option<(String, Child)>, Error> {
+    pub async fn next(&mut self, principal: &Principal) -> Result<Option<(String, Child)>, Error> {
         loop {
             let Some(level) = self.levels.last_mut() else { return Ok(None) };
             if let Some(child) = level.read.pop_front() {
-                let path = below(&level.path, &child.name);
+                let path = child_path(&level.path, &child.name);
                 if child.stat.is_some_and(|stat| stat.num_children > 0) {
                     self.levels.push(Level::new(path.clone(), None));
                 }
@@ -73,8 +73,8 @@ impl Walk {
                 self.levels.pop();
                 continue;
             }
-            let listed = visitor.list(&level.path, level.after.take(), PAGE, false).await;
-            let (children, more) = if_there(listed)?.unwrap_or_default();
+            let listed = principal.list(&level.path, level.after.take(), PAGE_SIZE, false).await;
+            let (children, more) = skip_inaccessible(listed)?.unwrap_or_default();
             level.after = children.last().map(|child| child.name.clone());
             (level.read, level.more) = (children.into(), more);
         }

@@ -1,11 +1,11 @@
 // The Cluster page: the leader, each member's state and lag, and health findings.
 
-import { ask, button, change, chip, confirm, count, duration, facts, follow, make, moment, pause, redraw, section, size, table } from "./parts.js";
+import { button, change, chip, confirm, count, definitionList, duration, follow, formatTime, get, make, pause, redraw, section, size, table } from "./parts.js";
 import { chart } from "./charts.js";
 import { me } from "./me.js";
 
 /** The interval between chart updates, in milliseconds. */
-const STEP = 5000;
+const SAMPLE_INTERVAL = 5000;
 const KINDS = { critical: "bad", warning: "warn", note: "" };
 const STATES = { up: ["up", "good"], impaired: ["impaired", "warn"], stale: ["stale", "bad"], unreachable: ["unreachable", "bad"], removed: ["removed", "bad"] };
 
@@ -15,9 +15,9 @@ export async function cluster({ part, title, signal }) {
   let drawn = () => {};
   const sample = async () => {
     while (!signal.aborted) {
-      if (!document.hidden) samples = await ask("samples", {}, signal).catch(() => samples);
+      if (!document.hidden) samples = await get("samples", {}, signal).catch(() => samples);
       drawn();
-      await pause(signal, STEP);
+      await pause(signal, SAMPLE_INTERVAL);
     }
   };
   sample();
@@ -46,16 +46,16 @@ function charts(samples, member) {
 }
 
 /** Transfers leadership to a member after confirmation. */
-async function lead(id) {
+async function transferLeadership(id) {
   const why = make("p", null, "Writes pause briefly. Client sessions are not affected.");
   await confirm(`Transfer leadership to member ${id}`, "Transfer leadership", () => change("POST", "leader", { to: id }), why);
 }
 
 /** Upgrades the cluster version, after a dry run that lists the members that block the upgrade. */
 async function upgrade() {
-  const looked = await ask("upgrade").catch((error) => ({ problems: [error.message] }));
-  const problems = looked.problems.map((problem) => make("li", { class: "told" }, problem));
-  const what = problems.length > 0 ? make("ul", null, problems) : make("p", null, `All members support cluster version ${looked.newest}. After the upgrade, older releases cannot join the cluster. This cannot be undone.`);
+  const dryRun = await get("upgrade").catch((error) => ({ problems: [error.message] }));
+  const problems = dryRun.problems.map((problem) => make("li", { class: "user-text" }, problem));
+  const what = problems.length > 0 ? make("ul", null, problems) : make("p", null, `All members support cluster version ${dryRun.newest}. After the upgrade, older releases cannot join the cluster. This cannot be undone.`);
   await confirm("Upgrade cluster version", "Upgrade", () => change("POST", "upgrade"), what);
 }
 
@@ -71,7 +71,7 @@ function findings(title, found) {
   if (found.length === 0) return null;
   const about = ({ member, what }) => (member === undefined || what.includes(`member ${member}`) ? "" : `member ${member}: `);
   const lines = found.map((found) =>
-    make("li", null, chip(found.severity, KINDS[found.severity]), make("span", { class: "told" }, about(found) + found.what), make("span", { class: "remedy told" }, found.remedy)));
+    make("li", null, chip(found.severity, KINDS[found.severity]), make("span", { class: "user-text" }, about(found) + found.what), make("span", { class: "remedy user-text" }, found.remedy)));
   return section(title, make("ul", { class: "findings" }, lines));
 }
 
@@ -94,7 +94,7 @@ function members(now) {
   ];
   if (me.may_write) {
     const may = (member) => member.is_voter && member.state === "up" && member.id !== now.leader;
-    columns.push(["", (member) => (may(member) ? button("Transfer leadership", () => lead(member.id), `Transfer leadership to member ${member.id}`) : "")]);
+    columns.push(["", (member) => (may(member) ? button("Transfer leadership", () => transferLeadership(member.id), `Transfer leadership to member ${member.id}`) : "")]);
   }
   return section("Members", table(columns, now.members));
 }
@@ -116,16 +116,16 @@ function links(now) {
 
 function state(now, rate) {
   const [free, reserve] = now.disk;
-  const [rules, known] = now.rules;
+  const [version, known] = now.rules;
   const backups = now.backups.map((backup) =>
-    make("div", { class: "told" }, `${backup.name} in ${backup.place} is restorable up to ${moment(backup.time_ms)}, ${duration(now.time_ms - backup.time_ms)} ago`));
-  return section("State", facts([
+    make("div", { class: "user-text" }, `${backup.name} in ${backup.place} is restorable up to ${formatTime(backup.time_ms)}, ${duration(now.time_ms - backup.time_ms)} ago`));
+  return section("State", definitionList([
     ["Nodes", `${count(now.counts.znodes)}, with ${size(now.counts.data_bytes)} of data`],
     ["Sessions", `${count(now.counts.sessions)}, with ${count(now.counts.ephemerals)} ephemeral nodes`],
     ["Transactions", `${count(now.zxid)}${rate === null ? "" : `, ${rate < 10 ? rate.toFixed(1) : count(Math.round(rate))} per second`}`],
     ["Term", count(now.term)],
     [`Disk of member ${now.told_by}`, `${size(free)} free; writes that add data are rejected below ${size(reserve)}`],
-    ["Cluster version", known > rules ? make("span", null, `${rules}; member ${now.told_by} supports ${known} `, me.may_write && button("Upgrade cluster version", upgrade)) : String(rules)],
+    ["Cluster version", known > version ? make("span", null, `${version}; member ${now.told_by} supports ${known} `, me.may_write && button("Upgrade cluster version", upgrade)) : String(version)],
     ["Backups", backups.length === 0 ? "none reported" : make("div", null, backups)],
     ["Cluster ID", make("span", { class: "mono" }, now.id)],
   ]));

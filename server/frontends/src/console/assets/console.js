@@ -8,15 +8,15 @@ import { services } from "./services.js";
 import { locks } from "./locks.js";
 import { sessions } from "./sessions.js";
 import { config } from "./configuration.js";
-import { meet, you } from "./me.js";
+import { loadIdentity, you } from "./me.js";
 
 const pages = { cluster, tree, services, locks, sessions, config, you };
 const main = document.getElementById("main");
 let shown = new AbortController();
 
 /** Returns the page name and the remaining path segments of the URL fragment. */
-function place() {
-  const [, name = "", ...words] = location.hash.replace(/^#/, "").split("/");
+function route() {
+  const [, name = "", ...segments] = location.hash.replace(/^#/, "").split("/");
   const decode = (word) => {
     try {
       return decodeURIComponent(word);
@@ -24,15 +24,15 @@ function place() {
       return word;
     }
   };
-  return [name || "cluster", words.map(decode)];
+  return [name || "cluster", segments.map(decode)];
 }
 
 async function show() {
   shown.abort();
   shown = new AbortController();
   const { signal } = shown;
-  const [name, words] = place();
-  document.getElementById("trouble").hidden = true;
+  const [name, segments] = route();
+  document.getElementById("banner").hidden = true;
   for (const link of document.querySelectorAll("nav a")) {
     const isCurrent = link.getAttribute("href").split("/")[1] === name;
     if (isCurrent) {
@@ -50,11 +50,11 @@ async function show() {
     try {
       const page = Object.hasOwn(pages, name) ? pages[name] : null;
       if (page === null) throw new Error(`Page not found: ${name}`);
-      await page({ part, title, words, signal, again: draw });
+      await page({ part, title, segments, signal, reload: draw });
     } catch (error) {
       if (signal.aborted) return;
       const heading = `${name.slice(0, 1).toUpperCase()}${name.slice(1)}`;
-      part.replaceChildren(title(heading), make("section", null, make("p", { class: "told", role: "alert" }, error.message)));
+      part.replaceChildren(title(heading), make("section", null, make("p", { class: "user-text", role: "alert" }, error.message)));
     }
   };
   await draw();
@@ -74,5 +74,5 @@ addEventListener("keydown", (event) => {
   field.select();
 });
 // This fails while the member has not joined its cluster. The page's own request then shows the reason.
-await meet().catch(() => {});
+await loadIdentity().catch(() => {});
 show();

@@ -5,7 +5,7 @@ import { make } from "./parts.js";
 /** The maximum number of line pairs compared. Beyond it, the whole changed range is shown as removed and added. */
 const PAIRS_MAX = 4_000_000;
 /** The number of unchanged context lines around a change. */
-const AROUND = 3;
+const CONTEXT_LINES = 3;
 
 export function difference(before, after, [left, right] = ["Before", "After"]) {
   if (before === after) return make("p", { class: "dim" }, "No changes.");
@@ -13,7 +13,7 @@ export function difference(before, after, [left, right] = ["Before", "After"]) {
   const cell = (line, kind) => make("td", { class: line === null ? "" : kind }, line);
   const lines = rows.map(([old, now]) => {
     if (old === SKIPPED) return make("tr", null, make("td", { colspan: "2", class: "dim" }, `${now} unchanged lines`));
-    return make("tr", null, cell(old, old === now ? "" : "gone"), cell(now, old === now ? "" : "come"));
+    return make("tr", null, cell(old, old === now ? "" : "removed"), cell(now, old === now ? "" : "added"));
   });
   const head = make("tr", null, make("th", { scope: "col" }, left), make("th", { scope: "col" }, right));
   return make("table", { class: "difference" }, make("thead", null, head), make("tbody", null, lines));
@@ -34,13 +34,13 @@ function pairs(old, now) {
 
 function changed(old, now) {
   const rows = [];
-  let [gone, come] = [[], []];
+  let [removed, added] = [[], []];
   const flush = () => {
-    for (let index = 0; index < Math.max(gone.length, come.length); index += 1) rows.push([gone[index] ?? null, come[index] ?? null]);
-    [gone, come] = [[], []];
+    for (let index = 0; index < Math.max(removed.length, added.length); index += 1) rows.push([removed[index] ?? null, added[index] ?? null]);
+    [removed, added] = [[], []];
   };
   if (old.length * now.length > PAIRS_MAX) {
-    [gone, come] = [old, now];
+    [removed, added] = [old, now];
     flush();
     return rows;
   }
@@ -60,10 +60,10 @@ function changed(old, now) {
       i += 1;
       j += 1;
     } else if (j === now.length || (i < old.length && common[(i + 1) * width + j] >= common[i * width + j + 1])) {
-      gone.push(old[i]);
+      removed.push(old[i]);
       i += 1;
     } else {
-      come.push(now[j]);
+      added.push(now[j]);
       j += 1;
     }
   }
@@ -75,7 +75,7 @@ function changed(old, now) {
 function folded(rows) {
   const isNear = rows.map(() => false);
   rows.forEach(([old, now], index) => {
-    if (old !== now) isNear.fill(true, Math.max(0, index - AROUND), index + AROUND + 1);
+    if (old !== now) isNear.fill(true, Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
   });
   const shown = [];
   let skipped = 0;

@@ -16,7 +16,7 @@ export function edit(title, before, save) {
   const field = make("textarea", { "aria-label": "New value", spellcheck: "false", rows: "12" });
   field.value = before;
   const changes = make("div");
-  const warning = make("p", { class: "refusal", hidden: "" }, "The current value is valid JSON, but the new value is not.");
+  const warning = make("p", { class: "error", hidden: "" }, "The current value is valid JSON, but the new value is not.");
   const show = () => {
     changes.replaceChildren(difference(before, field.value));
     warning.hidden = !isJson(before) || isJson(field.value);

@@ -1,6 +1,6 @@
 // The recent changes to a node and its descendants, as far back as the change log is retained.
 
-import { ago, ask, button, change, chip, confirm, make, moment, moreButton, nodeLink, section, told } from "./parts.js";
+import { ago, button, change, chip, confirm, formatTime, get, make, moreButton, nodeLink, section, userText } from "./parts.js";
 import { difference } from "./difference.js";
 import { me } from "./me.js";
 
@@ -8,28 +8,28 @@ import { me } from "./me.js";
 const FIRST = 20;
 
 /** Renders a collapsed section that loads the history when expanded. The member scans its change log one page per request. */
-export function history(path, node, text, again, signal) {
+export function history(path, node, text, reload, signal) {
   const list = make("div", null, make("p", { class: "dim" }, "…"));
   const details = make("details", { "data-key": "history" }, make("summary", null, make("h2", null, "History")), list);
   let [changes, before] = [[], null];
-  const look = async (wanted) => {
+  const load = async (minimum) => {
     do {
-      const next = await ask("history", { path, before }, signal);
+      const next = await get("history", { path, before }, signal);
       changes = changes.concat(next.changes);
       before = next.before;
-    } while (before !== null && changes.length < wanted);
-    const shown = changes.map((one, index) => entry(one, earlier(changes, index), path, node, text, again));
+    } while (before !== null && changes.length < minimum);
+    const shown = changes.map((one, index) => entry(one, earlier(changes, index), path, node, text, reload));
     const none = make("p", { class: "dim" }, "The change log has no entries for this node.");
     list.replaceChildren(shown.length === 0 ? none : make("ol", { class: "history" }, shown));
-    if (before !== null) list.append(moreButton("Earlier changes", async () => { await look(changes.length + FIRST); }));
+    if (before !== null) list.append(moreButton("Earlier changes", async () => { await load(changes.length + FIRST); }));
   };
   details.addEventListener("toggle", async () => {
     if (!details.open) return;
     [changes, before] = [[], null];
     try {
-      await look(FIRST);
+      await load(FIRST);
     } catch (error) {
-      if (!signal.aborted) list.replaceChildren(told(error.message));
+      if (!signal.aborted) list.replaceChildren(userText(error.message));
     }
   });
   return section(null, details);
@@ -39,14 +39,14 @@ const earlier = (changes, index) => changes.slice(index + 1).find((other) => oth
 
 const KINDS = { created: "good", deleted: "bad", changed: "" };
 
-function entry(one, before, path, node, text, again) {
+function entry(one, before, path, node, text, reload) {
   const head = [chip(one.kind, KINDS[one.kind]), " ", one.path !== path && [nodeLink(one.path), " "], ago(one.time_ms)];
   const known = one.kind === "changed" && one.text !== null && typeof before?.text === "string";
   const value = known ? difference(before.text, one.text) : one.text !== null && one.text !== "" && make("pre", null, one.text);
   const set = async () => {
     const back = () => change("PUT", "value", { path, version: node.stat.version }, one.text);
-    if (await confirm(`Restore an earlier value of ${path}`, "Restore", back, difference(text, one.text, ["Current", moment(one.time_ms)]))) await again();
+    if (await confirm(`Restore an earlier value of ${path}`, "Restore", back, difference(text, one.text, ["Current", formatTime(one.time_ms)]))) await reload();
   };
   const may = me.may_write && one.path === path && one.text !== null && text !== null && one.text !== text;
-  return make("li", null, make("div", null, head, may && [" ", button("Restore", set, `Restore the value from ${moment(one.time_ms)}`)]), value);
+  return make("li", null, make("div", null, head, may && [" ", button("Restore", set, `Restore the value from ${formatTime(one.time_ms)}`)]), value);
 }

@@ -1,10 +1,10 @@
 // The Locks page: the holder and waiters of each lock and election. `#/locks/a/b` shows the lock at the node /a/b.
 
-import { button, chip, count, facts, follow, make, nodeLink, redraw, section, since, told } from "./parts.js";
+import { button, chip, count, definitionList, follow, make, nodeLink, redraw, section, since, userText } from "./parts.js";
 
-export async function locks({ part, title, words, signal }) {
-  if (words.length > 0 && words.join("") !== "") {
-    const path = `/${words.join("/")}`;
+export async function locks({ part, title, segments, signal }) {
+  if (segments.length > 0 && segments.join("") !== "") {
+    const path = `/${segments.join("/")}`;
     await follow(signal, "lock", () => ({ path }), (now) => {
       redraw(part, title(path), make("p", null, make("a", { href: "#/locks" }, "All locks"), " · ", nodeLink(path, "View node")), lock(now));
     });
@@ -24,7 +24,7 @@ export async function locks({ part, title, words, signal }) {
 function draw(now, after, go) {
   const first = after !== "" && go("First page", "");
   const more = now.more && go("Next page", now.locks.at(-1).path);
-  const shown = now.locks.map((held) => make("div", null, lock(held, make("a", { href: `#/locks${held.path.split("/").map(encodeURIComponent).join("/")}`, class: "told mono" }, held.path))));
+  const shown = now.locks.map((held) => make("div", null, lock(held, make("a", { href: `#/locks${held.path.split("/").map(encodeURIComponent).join("/")}`, class: "user-text mono" }, held.path))));
   if (shown.length === 0) {
     shown.push(section(null, make("p", null, "There are no active locks or elections, or you lack permission to view them."), make("p", { class: "dim mono" }, "quorate lock /locks/example -- sleep 60")));
   }
@@ -39,7 +39,7 @@ function lock(held, name) {
     "section",
     null,
     name && make("h2", null, name),
-    facts([
+    definitionList([
       ["Held by", make("span", null, who(holder), " ", holder.since_ms !== null && since(holder.since_ms))],
       ["Fencing token", holder.token !== null && make("span", { class: "mono" }, String(holder.token))],
       ["Session", holder.session && make("span", { class: "mono" }, holder.session)],
@@ -48,7 +48,7 @@ function lock(held, name) {
   );
 }
 
-const who = (contender) => (contender.told ? make("strong", null, told(contender.told)) : make("span", { class: "told mono" }, contender.name));
+const who = (contender) => (contender.told ? make("strong", null, userText(contender.told)) : make("span", { class: "user-text mono" }, contender.name));
 
 function waits(contender) {
   return make("li", null, who(contender), " ", contender.since_ms === null ? chip("no permission") : since(contender.since_ms));

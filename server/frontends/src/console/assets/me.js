@@ -1,17 +1,17 @@
 // The current user's identities and the Account page (`#/you`), which has the login form.
 
-import { ask, button, change, make, section } from "./parts.js";
+import { button, change, get, make, section } from "./parts.js";
 
 /** The last response of `/api/me`. Pages hide their write actions unless `may_write` is set. */
 export const me = { names: [], may_write: false, may_log_in: false };
 
-export async function meet() {
-  Object.assign(me, await ask("me"));
+export async function loadIdentity() {
+  Object.assign(me, await get("me"));
 }
 
 export async function you({ part, title }) {
-  await meet();
-  const names = me.names.map((name) => make("li", { class: "told mono" }, name));
+  await loadIdentity();
+  const names = me.names.map((name) => make("li", { class: "user-text mono" }, name));
   const rights = me.may_write ? "Writes are enabled, subject to your ACL permissions and roles." : "This console is read-only. Set console_writes = true in the member's configuration to allow writes.";
   part.replaceChildren(title("Account"), section("Your identities", make("ul", null, names), make("p", { class: "dim" }, rights)), section("Log in", me.may_log_in ? form() : make("p", null, "Password login requires HTTPS or a connection from localhost.")));
 }
@@ -19,7 +19,7 @@ export async function you({ part, title }) {
 function form() {
   const name = make("input", { id: "name", autocomplete: "username", spellcheck: "false", required: "" });
   const password = make("input", { id: "password", type: "password", autocomplete: "current-password", required: "" });
-  const refusal = make("p", { class: "told refusal", role: "alert", hidden: "" });
+  const errorText = make("p", { class: "user-text error", role: "alert", hidden: "" });
   const field = (text, input) => make("span", { class: "named" }, make("label", { for: input.id }, text), input);
   const made = make("form", null, field("Name", name), field("Password", password), make("button", { class: "main" }, "Log in"));
   const reload = async (act) => {
@@ -27,8 +27,8 @@ function form() {
       await act();
       location.reload();
     } catch (error) {
-      refusal.textContent = error.message;
-      refusal.hidden = false;
+      errorText.textContent = error.message;
+      errorText.hidden = false;
     }
   };
   made.addEventListener("submit", (event) => {
@@ -37,5 +37,5 @@ function form() {
   });
   const leave = button("Log out", () => reload(() => change("DELETE", "login")));
   const isIn = me.names.some((name) => name.startsWith("digest:") || name.startsWith("super:"));
-  return make("div", null, made, refusal, isIn && leave, make("p", { class: "dim" }, "Permissions are granted to a name and password together. A wrong password logs you in as a different identity that has no permissions."));
+  return make("div", null, made, errorText, isIn && leave, make("p", { class: "dim" }, "Permissions are granted to a name and password together. A wrong password logs you in as a different identity that has no permissions."));
 }

@@ -11,7 +11,7 @@ export function make(name, attributes, ...children) {
 }
 
 /** A failed API request with its HTTP status. The status is 0 if the member did not respond. */
-export class Refusal extends Error {
+export class ApiError extends Error {
   constructor(status, message) {
     super(message);
     this.status = status;
@@ -19,40 +19,40 @@ export class Refusal extends Error {
 }
 
 /** Returns the URL of an API route with the given query parameters. */
-export function address(what, wanted = {}) {
-  const given = Object.entries(wanted).filter(([, value]) => value !== null && value !== undefined);
-  return given.length === 0 ? `/api/${what}` : `/api/${what}?${new URLSearchParams(given)}`;
+export function address(route, query = {}) {
+  const given = Object.entries(query).filter(([, value]) => value !== null && value !== undefined);
+  return given.length === 0 ? `/api/${route}` : `/api/${route}?${new URLSearchParams(given)}`;
 }
 
 /** Sends a GET request and returns the parsed JSON response. Throws an ApiError on failure. */
-export async function ask(what, wanted, signal) {
-  return (await fetchFrom(address(what, wanted), { signal })).json();
+export async function get(route, query, signal) {
+  return (await fetchFrom(address(route, query), { signal })).json();
 }
 
 /** Sends a write request. `body` is a string, or an object to send as JSON. Throws an ApiError on failure. */
-export async function change(method, what, wanted, body) {
+export async function change(method, route, query, body) {
   const isText = body === undefined || typeof body === "string";
-  return fetchFrom(address(what, wanted), { method, headers: { "x-quorate-console": "1" }, body: isText ? body : JSON.stringify(body) });
+  return fetchFrom(address(route, query), { method, headers: { "x-quorate-console": "1" }, body: isText ? body : JSON.stringify(body) });
 }
 
 /** Fetches a URL and returns the response. Throws an ApiError unless the status is 2xx. */
 export async function fetchFrom(url, options) {
-  let answer;
+  let response;
   try {
-    answer = await fetch(url, options);
+    response = await fetch(url, options);
   } catch (error) {
     if (options?.signal?.aborted) throw error;
-    throw new Refusal(0, "This member is unreachable. The data shown may be stale.");
+    throw new ApiError(0, "This member is unreachable. The data shown may be stale.");
   }
-  if (answer.ok) return answer;
-  const text = await answer.text();
+  if (response.ok) return response;
+  const text = await response.text();
   let message = text;
   try {
     message = JSON.parse(text).message;
   } catch {
     // The body is not JSON, so use it as the message.
   }
-  throw new Refusal(answer.status, message);
+  throw new ApiError(response.status, message);
 }
 
 /** Resolves after the delay, or as soon as `signal` is aborted. */
@@ -67,23 +67,23 @@ export function pause(signal, milliseconds) {
  * Renders a route's response, and again on every change, until `signal` is aborted. Pauses while the tab is hidden, and stops
  * after a permanent error. `query` is called before each request and returns its parameters.
  */
-export async function follow(signal, what, wanted, draw) {
-  const trouble = document.getElementById("trouble");
+export async function follow(signal, route, query, draw) {
+  const banner = document.getElementById("banner");
   let isFirst = true;
   while (!signal.aborted) {
     if (isFirst || !document.hidden) {
       try {
-        draw(await ask(what, wanted(), signal));
-        trouble.hidden = true;
+        draw(await get(route, query(), signal));
+        banner.hidden = true;
         isFirst = false;
-        await listen(signal, address(what, wanted()), draw);
+        await listen(signal, address(route, query()), draw);
       } catch (error) {
         if (signal.aborted) return;
-        const isPassing = error.status === 0 || error.status === 503;
-        if (isFirst && !isPassing) throw error;
-        trouble.textContent = error.message;
-        trouble.hidden = false;
-        if (!isPassing) return;
+        const isTransient = error.status === 0 || error.status === 503;
+        if (isFirst && !isTransient) throw error;
+        banner.textContent = error.message;
+        banner.hidden = false;
+        if (!isTransient) return;
       }
     }
     await pause(signal, 1000);
@@ -96,13 +96,13 @@ function listen(signal, url, draw) {
     const source = new EventSource(url);
     const end = () => {
       source.close();
-      document.removeEventListener("visibilitychange", look);
+      document.removeEventListener("visibilitychange", onVisibilityChange);
       resolve();
     };
-    const look = () => document.hidden && end();
+    const onVisibilityChange = () => document.hidden && end();
     source.addEventListener("message", ({ data }) => draw(JSON.parse(data)));
     source.addEventListener("error", end);
-    document.addEventListener("visibilitychange", look);
+    document.addEventListener("visibilitychange", onVisibilityChange);
     signal.addEventListener("abort", end, { once: true });
   });
 }
@@ -145,7 +145,7 @@ function tableCells(columns, row) {
 }
 
 /** Creates a definition list from `[name, value]` pairs, omitting pairs without a value. */
-export function facts(pairs) {
+export function definitionList(pairs) {
   const known = pairs.filter(([, value]) => value !== null && value !== undefined && value !== "");
   return make("dl", null, known.flatMap(([name, value]) => [make("dt", null, name), make("dd", null, value)]));
 }
@@ -159,8 +159,8 @@ export function chip(text, kind) {
 }
 
 /** Wraps user-supplied text, which may be long or right-to-left. */
-export function told(text) {
-  return make("span", { class: "told" }, text);
+export function userText(text) {
+  return make("span", { class: "user-text" }, text);
 }
 
 /** Creates a button. `label` is the full description for screen readers. */
@@ -175,22 +175,22 @@ export function button(text, act, label) {
  */
 export function confirm(title, label, act, ...content) {
   return new Promise((resolve) => {
-    const refusal = make("p", { class: "told refusal", role: "alert", hidden: "" });
+    const errorText = make("p", { class: "user-text error", role: "alert", hidden: "" });
     const go = make("button", { class: "main" }, label);
     const dialog = make("dialog", { "aria-label": title });
-    const form = make("form", { class: "stack" }, make("h2", { class: "told" }, title), ...content, refusal, make("div", { class: "views" }, go, button("Cancel", () => dialog.close())));
+    const form = make("form", { class: "stack" }, make("h2", { class: "user-text" }, title), ...content, errorText, make("div", { class: "views" }, go, button("Cancel", () => dialog.close())));
     let isDone = false;
     form.addEventListener("submit", async (event) => {
       event.preventDefault();
       go.disabled = true;
-      refusal.hidden = true;
+      errorText.hidden = true;
       try {
         await act();
         isDone = true;
         dialog.close();
       } catch (error) {
-        refusal.textContent = error.message;
-        refusal.hidden = false;
+        errorText.textContent = error.message;
+        errorText.hidden = false;
         go.disabled = false;
       }
     });
@@ -226,16 +226,16 @@ export function pagedTable(columns, first, name, next, width) {
   const rows = table(columns, first[name], width);
   let last = first[name].at(-1);
   const more = moreButton("Show more", async () => {
-    const answer = await next(last);
-    rows.append(tableBody(columns, answer[name]));
-    last = answer[name].at(-1) ?? last;
-    return answer.more;
+    const response = await next(last);
+    rows.append(tableBody(columns, response[name]));
+    last = response[name].at(-1) ?? last;
+    return response.more;
   });
   return [rows, first.more && more];
 }
 
 /** Joins a parent's path and a child's name. */
-export const below = (path, name) => (path === "/" ? `/${name}` : `${path}/${name}`);
+export const childPath = (path, name) => (path === "/" ? `/${name}` : `${path}/${name}`);
 
 /** Returns the URL fragment of a node's page. */
 export function nodeAddress(path) {
@@ -243,7 +243,7 @@ export function nodeAddress(path) {
 }
 
 export function nodeLink(path, text = path) {
-  return make("a", { href: nodeAddress(path), class: "told mono" }, text);
+  return make("a", { href: nodeAddress(path), class: "user-text mono" }, text);
 }
 
 export const count = (number) => number.toLocaleString("en");
@@ -267,7 +267,7 @@ export function duration(milliseconds) {
 }
 
 /** Formats a timestamp in the browser's time zone: `2026-02-28 14:05:09`. */
-export function moment(milliseconds) {
+export function formatTime(milliseconds) {
   const date = new Date(milliseconds);
   if (Number.isNaN(date.getTime())) return String(milliseconds);
   return `${date.toLocaleDateString("sv")} ${date.toLocaleTimeString("sv")}`;
@@ -275,10 +275,10 @@ export function moment(milliseconds) {
 
 /** Renders the time since a timestamp as "for 5 min". */
 export function since(milliseconds) {
-  return make("time", { title: moment(milliseconds) }, `for ${duration(Date.now() - milliseconds)}`);
+  return make("time", { title: formatTime(milliseconds) }, `for ${duration(Date.now() - milliseconds)}`);
 }
 
 /** Renders a timestamp as "5 min ago". */
 export function ago(milliseconds) {
-  return make("time", { title: moment(milliseconds) }, `${duration(Date.now() - milliseconds)} ago`);
+  return make("time", { title: formatTime(milliseconds) }, `${duration(Date.now() - milliseconds)} ago`);
 }

@@ -1,39 +1,39 @@
 // Searches the node names and values in a subtree.
 
-import { ask, button, count, make, nodeLink, table, tableBody } from "./parts.js";
+import { button, count, get, make, nodeLink, table, tableBody } from "./parts.js";
 
 export function search(path, signal) {
-  const field = make("input", { id: "words", autocomplete: "off", spellcheck: "false", type: "search" });
+  const field = make("input", { id: "search-text", autocomplete: "off", spellcheck: "false", type: "search" });
   const found = make("div", { "aria-live": "polite" });
-  const form = make("form", null, make("label", { for: "words" }, "Search subtree"), field, make("button", null, "Search"));
+  const form = make("form", null, make("label", { for: "search-text" }, "Search subtree"), field, make("button", null, "Search"));
   let running = new AbortController();
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
     running.abort();
     running = new AbortController();
-    if (field.value !== "") await look(path, field.value, found, AbortSignal.any([signal, running.signal]));
+    if (field.value !== "") await scan(path, field.value, found, AbortSignal.any([signal, running.signal]));
   });
   return make("div", { class: "search" }, form, found);
 }
 
-async function look(path, text, part, signal) {
-  const columns = [["Node", (hit) => nodeLink(hit.path)], ["Match in value", (hit) => hit.value && make("span", { class: "told dim" }, hit.value)]];
+async function scan(path, text, part, signal) {
+  const columns = [["Node", (hit) => nodeLink(hit.path)], ["Match in value", (hit) => hit.value && make("span", { class: "user-text dim" }, hit.value)]];
   const rows = table(columns, []);
-  const told = make("p");
+  const progress = make("p");
   let [seen, hits, after, isOn] = [0, 0, null, true];
   const stop = button("Stop", () => { isOn = false; });
-  part.replaceChildren(make("section", null, told, rows), stop);
+  part.replaceChildren(make("section", null, progress, rows), stop);
   try {
     do {
-      const next = await ask("search", { path, text, after }, signal);
+      const next = await get("search", { path, text, after }, signal);
       seen += next.seen;
       hits += next.found.length;
       after = next.after;
       if (next.found.length > 0) rows.append(tableBody(columns, next.found));
-      told.textContent = `${count(hits)} found in ${count(seen)} nodes${after === null ? "." : " so far …"}`;
+      progress.textContent = `${count(hits)} found in ${count(seen)} nodes${after === null ? "." : " so far …"}`;
     } while (after !== null && isOn && hits < 500);
   } catch (error) {
-    if (!signal.aborted) told.textContent = error.message;
+    if (!signal.aborted) progress.textContent = error.message;
   }
   stop.remove();
 }

@@ -1,23 +1,23 @@
 // The Services page. `#/services/NAMESPACE/SERVICE` shows one service's instances, grouped by zone.
 
-import { ask, chip, count, facts, follow, make, pagedTable, redraw, section, table, told } from "./parts.js";
+import { chip, count, definitionList, follow, get, make, pagedTable, redraw, section, table, userText } from "./parts.js";
 import { instanceActions, policy, ring } from "./balancing.js";
 import { me } from "./me.js";
 
 const KINDS = { passing: "good", warning: "warn", critical: "bad", draining: "warn", maintenance: "" };
 
-export async function services({ part, title, words, signal }) {
+export async function services({ part, title, segments, signal }) {
   // Live updates stop once the user loads more rows, because a re-render would discard those rows.
   const rest = { isShown: false };
-  const [namespace, service] = words;
+  const [namespace, service] = segments;
   if (service) {
-    const wanted = { namespace, service };
+    const query = { namespace, service };
     // Keep the ring form outside the live area, so that updates do not clear its input.
     const live = make("div");
-    part.replaceChildren(live, ring(wanted, signal));
-    await follow(signal, "service", () => wanted, (now) => {
+    part.replaceChildren(live, ring(query, signal));
+    await follow(signal, "service", () => query, (now) => {
       if (rest.isShown) return;
-      redraw(live, title(`${namespace}/${service}`), make("p", null, make("a", { href: "#/services" }, "All services")), policy(now, wanted), instances(now, wanted, rest, signal));
+      redraw(live, title(`${namespace}/${service}`), make("p", null, make("a", { href: "#/services" }, "All services")), policy(now, query), instances(now, query, rest, signal));
     });
     return;
   }
@@ -33,42 +33,42 @@ function all(first, rest, signal) {
   const address = ({ namespace, service }) => `#/services/${encodeURIComponent(namespace)}/${encodeURIComponent(service)}`;
   const statuses = (service) => Object.entries(service.statuses).map(([status, number]) => chip(`${count(number)} ${status}`, KINDS[status]));
   const columns = [
-    ["Service", (service) => make("a", { href: address(service), class: "told" }, service.service)],
-    ["Namespace", (service) => told(service.namespace)],
+    ["Service", (service) => make("a", { href: address(service), class: "user-text" }, service.service)],
+    ["Namespace", (service) => userText(service.namespace)],
     ["Instances", (service) => make("span", null, Object.keys(service.statuses).length === 0 ? "none" : statuses(service))],
-    ["Zones", (service) => (service.zones.length === 0 ? null : told(service.zones.join(", ")))],
+    ["Zones", (service) => (service.zones.length === 0 ? null : userText(service.zones.join(", ")))],
   ];
   const next = (last) => {
     rest.isShown = true;
-    return ask("services", { after: `${last.namespace}/${last.service}` }, signal);
+    return get("services", { after: `${last.namespace}/${last.service}` }, signal);
   };
   return section(null, pagedTable(columns, first, "services", next));
 }
 
-function instances(now, wanted, rest, signal) {
+function instances(now, query, rest, signal) {
   const load = ({ load }) => load !== null && make("span", null, make("meter", { min: "0", max: "1000", high: "800", value: String(load), "aria-hidden": "true" }), ` ${Math.round(load / 10)} %`);
-  const status = (instance) => make("span", null, chip(instance.status, KINDS[instance.status]), instance.reason && make("span", { class: "told dim" }, ` ${instance.reason}`));
+  const status = (instance) => make("span", null, chip(instance.status, KINDS[instance.status]), instance.reason && make("span", { class: "user-text dim" }, ` ${instance.reason}`));
   const metadata = ({ id, metadata }) => {
     const pairs = Object.entries(metadata);
-    const shown = pairs.map(([key, value]) => [told(key), told(value)]);
-    return pairs.length > 0 && make("details", { "data-key": id }, make("summary", null, pairs.length === 1 ? "1 entry" : `${pairs.length} entries`), facts(shown));
+    const shown = pairs.map(([key, value]) => [userText(key), userText(value)]);
+    return pairs.length > 0 && make("details", { "data-key": id }, make("summary", null, pairs.length === 1 ? "1 entry" : `${pairs.length} entries`), definitionList(shown));
   };
   const columns = [
-    ["Instance", (instance) => told(instance.id)],
-    ["Address", (instance) => make("span", { class: "told mono" }, instance.endpoint)],
+    ["Instance", (instance) => userText(instance.id)],
+    ["Address", (instance) => make("span", { class: "user-text mono" }, instance.endpoint)],
     ["Status", status],
     ["Weight", (instance) => count(instance.weight), "number"],
     ["Load", (instance) => load(instance) || null],
-    ["Version", (instance) => (instance.version === "" ? null : told(instance.version))],
+    ["Version", (instance) => (instance.version === "" ? null : userText(instance.version))],
     ["Metadata", (instance) => metadata(instance) || null],
   ];
-  if (me.may_write) columns.push(["", (instance) => instanceActions(instance, wanted)]);
+  if (me.may_write) columns.push(["", (instance) => instanceActions(instance, query)]);
   const zones = Map.groupBy(now.instances, ({ region, zone }) => [region, zone].filter(Boolean).join(" / ") || "No zone");
   const sections = [...zones].sort().map(([zone, instances]) => section(zone, table(columns, instances)));
   if (sections.length === 0) return section(null, make("p", null, "This service has no instances, or you lack permission to view them."));
   const next = (last) => {
     rest.isShown = true;
-    return ask("service", { ...wanted, after: (last ?? now.instances.at(-1)).id }, signal);
+    return get("service", { ...query, after: (last ?? now.instances.at(-1)).id }, signal);
   };
   const others = now.more && section("More", pagedTable(columns, { instances: [], more: true }, "instances", next));
   return make("div", null, sections, others);

@@ -1,14 +1,14 @@
 // The Sessions page. `#/sessions/0x1f` shows one session and its ephemeral nodes.
 
-import { ask, button, change, confirm, count, duration, make, nodeLink, pagedTable, section } from "./parts.js";
+import { button, change, confirm, count, duration, get, make, nodeLink, pagedTable, section } from "./parts.js";
 import { me } from "./me.js";
 
-export async function sessions({ part, title, words, signal }) {
-  if (words[0]) {
-    await one(part, title, words[0], signal);
+export async function sessions({ part, title, segments, signal }) {
+  if (segments[0]) {
+    await one(part, title, segments[0], signal);
     return;
   }
-  const first = await ask("sessions", {}, signal);
+  const first = await get("sessions", {}, signal);
   const columns = [
     ["Session", ({ id }) => make("a", { href: `#/sessions/${id}`, class: "mono" }, id)],
     ["Client", ({ client }) => client.join(", ") || "not connected"],
@@ -23,12 +23,12 @@ export async function sessions({ part, title, words, signal }) {
     part.replaceChildren(title("Sessions"), section(null, make("p", null, "There are no sessions.")));
     return;
   }
-  const rows = pagedTable(columns, first, "sessions", (last) => ask("sessions", { after: last.id }, signal));
+  const rows = pagedTable(columns, first, "sessions", (last) => get("sessions", { after: last.id }, signal));
   part.replaceChildren(title("Sessions"), section(`${count(first.count)} total`, rows));
 }
 
 async function one(part, title, id, signal) {
-  const { nodes, more } = await ask("session", { id }, signal);
+  const { nodes, more } = await get("session", { id }, signal);
   const end = async () => {
     const why = make("p", null, `${nodes.length === 0 ? "The client is disconnected" : "The session's ephemeral nodes are deleted, including its locks and service instances"}. The client must open a new session.`);
     if (await confirm(`Close session ${id}`, "Close session", () => change("DELETE", "session", { id }), why)) location.hash = "#/sessions";

@@ -1,36 +1,36 @@
 // The Tree page: a node's breadcrumbs, paginated children, value and metadata.
 
-import { address, ago, ask, below, chip, count, facts, make, moment, nodeAddress, nodeLink, pagedTable, section, size, table } from "./parts.js";
+import { address, ago, childPath, chip, count, definitionList, formatTime, get, make, nodeAddress, nodeLink, pagedTable, section, size, table } from "./parts.js";
 import { actions } from "./actions.js";
 import { history } from "./history.js";
 import { search } from "./search.js";
 import { read, value } from "./value.js";
 
-export async function tree({ part, title, words, signal, again }) {
-  const path = `/${words.join("/")}`.replace(/(.)\/$/, "$1");
-  part.replaceChildren(make("div", null, title(path === "/" ? "Tree" : path), way(path), goTo(path)));
-  const node = await ask("node", { path }, signal);
+export async function tree({ part, title, segments, signal, reload }) {
+  const path = `/${segments.join("/")}`.replace(/(.)\/$/, "$1");
+  part.replaceChildren(make("div", null, title(path === "/" ? "Tree" : path), breadcrumbs(path), goTo(path)));
+  const node = await get("node", { path }, signal);
   const children = node.stat.children > 0 && (await list(path, node.stat.children, signal));
   const url = address("value", { path });
   const held = node.stat.bytes > 0 ? await read(url, signal) : { bytes: new Uint8Array(), text: "" };
-  const about = [history(path, node, held.text, again, signal), section("Metadata", aboutNode(node), await followers(path, signal)), section("ACL", rights(node.acl))];
+  const about = [history(path, node, held.text, reload, signal), section("Metadata", metadata(node), await watchers(path, signal)), section("ACL", aclTable(node.acl))];
   const shown = node.stat.bytes > 0 ? value(held, url) : none(node);
   const halves = children ? [children, [section("Value", ...shown), about]] : [section("Value", ...shown), about];
-  part.append(...[actions(path, node, held.text, again), node.stat.children > 0 && search(path, signal), make("div", { class: "halves" }, halves.map((half) => make("div", { class: "stack" }, half)))].filter(Boolean));
+  part.append(...[actions(path, node, held.text, reload), node.stat.children > 0 && search(path, signal), make("div", { class: "halves" }, halves.map((half) => make("div", { class: "stack" }, half)))].filter(Boolean));
 }
 
 const none = (node) => [make("p", { class: "dim" }, node.has_value ? "The value is empty." : "This node has no value.")];
 
 /** Renders the node's watchers. Returns null if there are none or the user lacks the operator role. */
-async function followers(path, signal) {
-  const { count: number, sessions } = await ask("watchers", { path }, signal).catch(() => ({ count: 0 }));
+async function watchers(path, signal) {
+  const { count: number, sessions } = await get("watchers", { path }, signal).catch(() => ({ count: 0 }));
   if (number === 0) return null;
   const links = sessions.map((id) => [" ", make("a", { href: `#/sessions/${id}`, class: "mono" }, id)]);
   return make("p", { class: "watchers" }, `Watched by ${number === 1 ? "one client" : `${count(number)} clients`} on this member`, links.length > 0 && [":", links]);
 }
 
 /** Renders links to the node's ancestors. */
-function way(path) {
+function breadcrumbs(path) {
   const names = path.split("/").filter(Boolean);
   const links = names.slice(0, -1).map((name, index) => [" / ", nodeLink(`/${names.slice(0, index + 1).join("/")}`, name)]);
   return path !== "/" && make("p", null, nodeLink("/", "root"), links.flat());
@@ -41,8 +41,8 @@ function goTo(path) {
   const form = make("form", null, make("label", { for: "path" }, "Go to"), field, make("button", null, "Open"));
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    const wanted = field.value.trim();
-    location.hash = nodeAddress(wanted.startsWith("/") ? wanted : `/${wanted}`);
+    const target = field.value.trim();
+    location.hash = nodeAddress(target.startsWith("/") ? target : `/${target}`);
   });
   return form;
 }
@@ -50,17 +50,17 @@ function goTo(path) {
 /** Renders the paginated child list, with a form that jumps to a name. */
 async function list(path, all, signal) {
   const columns = [
-    ["Name", (child) => make("span", null, nodeLink(below(path, child.name), child.name), child.stat?.owner && [" ", chip("ephemeral")])],
+    ["Name", (child) => make("span", null, nodeLink(childPath(path, child.name), child.name), child.stat?.owner && [" ", chip("ephemeral")])],
     ["Children", (child) => (child.stat === null ? "no permission" : child.stat.children === 0 ? "" : count(child.stat.children)), "number"],
     ["Value", (child) => child.stat && (child.stat.bytes === 0 ? "" : size(child.stat.bytes)), "number"],
     ["Modified", (child) => child.stat && (child.stat.changed_ms === 0 ? "" : ago(child.stat.changed_ms)), "number"],
   ];
   const rows = make("div");
   const draw = async (after) => {
-    const behind = (name) => ask("children", { path, after: name }, signal);
-    const first = await behind(after);
+    const listAfter = (name) => get("children", { path, after: name }, signal);
+    const first = await listAfter(after);
     const nothing = first.children.length === 0 && make("p", { class: "dim" }, "No children at or after this name.");
-    rows.replaceChildren(make("div", null, nothing || pagedTable(columns, first, "children", (last) => behind(last.name), "short")));
+    rows.replaceChildren(make("div", null, nothing || pagedTable(columns, first, "children", (last) => listAfter(last.name), "short")));
   };
   await draw(null);
   const field = make("input", { id: "from", autocomplete: "off", spellcheck: "false" });
@@ -70,7 +70,7 @@ async function list(path, all, signal) {
     try {
       await draw(before(field.value));
     } catch (error) {
-      if (!signal.aborted) rows.replaceChildren(make("p", { class: "told", role: "alert" }, error.message));
+      if (!signal.aborted) rows.replaceChildren(make("p", { class: "user-text", role: "alert" }, error.message));
     }
   });
   return section(`${count(all)} ${all === 1 ? "child" : "children"}`, all > 20 && form, rows);
@@ -86,10 +86,10 @@ function before(name) {
   return lower < 1 ? letters.join("") : `${letters.join("")}${String.fromCodePoint(lower, 0x10ffff)}`;
 }
 
-function aboutNode({ stat }) {
-  const at = (time, zxid) => (zxid === 0 ? "at cluster bootstrap" : `${moment(time)}, zxid ${count(zxid)}`);
+function metadata({ stat }) {
+  const at = (time, zxid) => (zxid === 0 ? "at cluster bootstrap" : `${formatTime(time)}, zxid ${count(zxid)}`);
   const owner = stat.owner && make("span", null, make("span", { class: "mono" }, stat.owner), " (the node is deleted when this session ends)");
-  return facts([
+  return definitionList([
     ["Created", at(stat.created_ms, stat.created_zxid)],
     ["Modified", at(stat.changed_ms, stat.changed_zxid)],
     ["Children", stat.children === 0 ? "none" : `${count(stat.children)}, last changed at zxid ${count(stat.children_zxid)}`],
@@ -98,10 +98,10 @@ function aboutNode({ stat }) {
   ]);
 }
 
-const WORDS = { c: "create", d: "delete", r: "read", w: "write", a: "admin" };
+const PERMISSIONS = { c: "create", d: "delete", r: "read", w: "write", a: "admin" };
 
-function rights(acl) {
-  const everything = Object.keys(WORDS).length;
-  const may = ({ permissions: letters }) => (letters.length === everything ? "all" : [...letters].map((letter) => WORDS[letter] ?? letter).join(", "));
-  return table([["Identity", (entry) => make("span", { class: "told mono" }, entry.who)], ["Permissions", may]], acl, "short");
+function aclTable(acl) {
+  const everything = Object.keys(PERMISSIONS).length;
+  const may = ({ permissions: letters }) => (letters.length === everything ? "all" : [...letters].map((letter) => PERMISSIONS[letter] ?? letter).join(", "));
+  return table([["Identity", (entry) => make("span", { class: "user-text mono" }, entry.who)], ["Permissions", may]], acl, "short");
 }

@@ -18,8 +18,8 @@ export function value({ bytes, text }, url) {
   const views = [["Hex", () => ["hex", hex(bytes.subarray(0, HEX_MAX)), bytes.length > HEX_MAX]]];
   if (text !== null) {
     views.unshift(["Text", () => ["text", text.slice(0, TEXT_MAX), text.length > TEXT_MAX]]);
-    const parts = text.length <= TEXT_MAX ? partsOf(text) : null;
-    if (parts !== null) views.unshift(["JSON", () => ["text", ordered(parts), false]], ["YAML", () => ["text", yaml(parts), false]]);
+    const parts = text.length <= TEXT_MAX ? jsonTokens(text) : null;
+    if (parts !== null) views.unshift(["JSON", () => ["text", prettyPrint(parts), false]], ["YAML", () => ["text", yaml(parts), false]]);
   }
   const shown = make("pre", { tabindex: "0", "aria-label": "Value" });
   const rest = make("p", { class: "dim", hidden: "" }, "The value is truncated.");
@@ -51,7 +51,7 @@ function decode(bytes) {
 }
 
 /** Splits a JSON object or array into tokens, or returns null for other text. Parsing would round large numbers and drop duplicate keys. */
-function partsOf(text) {
+function jsonTokens(text) {
   if (!/^\s*[[{]/.test(text)) return null;
   try {
     JSON.parse(text);
@@ -62,7 +62,7 @@ function partsOf(text) {
 }
 
 /** Pretty-prints JSON tokens. */
-function ordered(parts) {
+function prettyPrint(parts) {
   let depth = 0;
   const line = () => `\n${"  ".repeat(depth)}`;
   return parts.map((part, index) => {

@@ -2,28 +2,28 @@
 
 /** A string is written without quotes only if it matches PLAIN and is not a YAML keyword. */
 const PLAIN = /^[A-Za-z][A-Za-z0-9_./-]*(?: [A-Za-z0-9_./-]+)*$/;
-const TAKEN = /^(?:true|false|null|yes|no|on|off|y|n)$/i;
+const KEYWORDS = /^(?:true|false|null|yes|no|on|off|y|n)$/i;
 
-const scalar = (word) => {
-  if (!word.startsWith('"')) return word;
-  const text = JSON.parse(word);
-  return PLAIN.test(text) && !TAKEN.test(text) ? text : word;
+const scalar = (token) => {
+  if (!token.startsWith('"')) return token;
+  const text = JSON.parse(token);
+  return PLAIN.test(text) && !KEYWORDS.test(text) ? text : token;
 };
 
-export function yaml(words) {
+export function yaml(tokens) {
   let at = 0;
   /** Consumes one value and returns its lines. If `isShort` is set, the value fits on the line of its key or dash. */
   const value = () => {
-    const open = words[at];
+    const open = tokens[at];
     at += 1;
     if (open !== "{" && open !== "[") return { isShort: true, lines: [scalar(open)] };
     const close = open === "{" ? "}" : "]";
     const lines = [];
-    while (words[at] !== close) {
-      if (words[at] === ",") at += 1;
+    while (tokens[at] !== close) {
+      if (tokens[at] === ",") at += 1;
       let head = "-";
       if (open === "{") {
-        head = `${scalar(words[at])}:`;
+        head = `${scalar(tokens[at])}:`;
         at += 2;
       }
       const { isShort, lines: inner } = value();
