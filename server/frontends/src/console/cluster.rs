@@ -10,7 +10,7 @@ use quorate_proto::convert::health::clock_ahead_ms;
 use quorate_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{JsonResult, NoQuery, Principal};
+use super::request::{JsonResult, NoQuery, Principal};
 use crate::Backend;
 use quorate_discovery::links::record::Standing;
 

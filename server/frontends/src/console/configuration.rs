@@ -9,7 +9,7 @@ use quorate_core::reply::Child;
 use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{JsonResult, Principal, WriteJson};
+use super::request::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of values in one response.
 const PAGE_SIZE: u32 = 500;

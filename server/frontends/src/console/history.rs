@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::asking::{JsonResult, Principal};
+use super::request::{JsonResult, Principal};
 
 /// A page ends after this time, or once it has [`PAGE_SIZE`] changes. The last batch is always returned whole.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(50);

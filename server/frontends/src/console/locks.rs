@@ -3,7 +3,7 @@
 use axum::Json;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{JsonResult, Principal};
+use super::request::{JsonResult, Principal};
 use super::tree::owner;
 use quorate_coordination::locks::{Contender, Lock};
 

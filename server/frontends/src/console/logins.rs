@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 
 use super::Door;
-use super::asking::{ApiError, JsonResult, Principal};
+use super::request::{ApiError, JsonResult, Principal};
 use quorate_runtime::environment::Environment;
 
 /// The route for logging in (`POST`) and out (`DELETE`).

@@ -3,34 +3,34 @@
 //! - [`guard`]: host, write and cross-site checks for every request, and security headers;
 //! - [`live`]: streams a route's response as server-sent events;
 //! - [`assets`]: the embedded HTML, CSS and JavaScript;
-//! - [`asking`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
+//! - [`request`]: the caller's identity, query parsing and error responses; [`logins`]: password logins;
 //! - [`cluster`] and [`samples`]: the Cluster page and its charts;
-//! - [`tree`], [`changes`] and [`history`]: a node's contents, writes and recent changes;
-//! - [`walk`]: subtree traversal, used by [`search`] and by the export in [`copies`];
+//! - [`tree`], [`writes`] and [`history`]: a node's contents, writes and recent changes;
+//! - [`walk`]: subtree traversal, used by [`search`] and by the export in [`subtree`];
 //! - [`services`] with [`rings`], [`locks`], [`sessions`] and [`configuration`]: the other pages.
 //!
 //! As in the gRPC frontend, a caller is identified by its address, certificate and login, and ACLs and roles
 //! authorize every read and write. Values are sent as JSON or plain text, and the page inserts them as text,
 //! never as HTML.
 
-pub mod asking;
 pub mod assets;
-pub mod changes;
 pub mod cluster;
 pub mod configuration;
-pub mod copies;
 pub mod guard;
 pub mod history;
 pub mod live;
 pub mod locks;
 pub mod logins;
+pub mod request;
 pub mod rings;
 pub mod samples;
 pub mod search;
 pub mod services;
 pub mod sessions;
+pub mod subtree;
 pub mod tree;
 pub mod walk;
+pub mod writes;
 
 use std::sync::{Arc, OnceLock};
 
@@ -42,9 +42,9 @@ use axum::response::{IntoResponse, Response};
 use axum::serve::IncomingStream;
 use axum::{Router, middleware};
 
-use self::asking::{ApiRequest, NoQuery};
 use self::guard::Guard;
 use self::logins::Logins;
+use self::request::{ApiRequest, NoQuery};
 use self::samples::Samples;
 use crate::Backend;
 use crate::administration::Administration;
@@ -153,15 +153,15 @@ async fn route(State(frontend): State<Door>, request: Request) -> Response {
         ("POST", "/api/upgrade") => call.handle(cluster::upgrade),
         ("GET", "/api/children") => call.handle(tree::children),
         ("GET", "/api/node") => call.handle(tree::node),
-        ("POST", "/api/node") => call.handle_with_body(changes::create),
-        ("DELETE", "/api/node") => call.handle(changes::delete),
+        ("POST", "/api/node") => call.handle_with_body(writes::create),
+        ("DELETE", "/api/node") => call.handle(writes::delete),
         ("GET", "/api/value") => call.handle(tree::value),
-        ("PUT", "/api/value") => call.handle_with_body(changes::set),
+        ("PUT", "/api/value") => call.handle_with_body(writes::set),
         ("GET", "/api/watchers") => call.handle(tree::watchers),
         ("GET", "/api/history") => call.handle(history::history),
         ("GET", "/api/search") => call.handle(search::search),
-        ("GET", "/api/subtree") => call.handle(copies::export),
-        ("POST", "/api/subtree") => call.handle_with_body(copies::import),
+        ("GET", "/api/subtree") => call.handle(subtree::export),
+        ("POST", "/api/subtree") => call.handle_with_body(subtree::import),
         ("GET", "/api/services") => call.handle(services::services),
         ("GET", "/api/service") => call.handle(services::service),
         ("PUT", "/api/mode") => call.handle(services::set_mode),

@@ -13,7 +13,7 @@ use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
 use serde::{Deserialize, Serialize};
 
-use super::asking::{ApiError, JsonResult, Principal};
+use super::request::{ApiError, JsonResult, Principal};
 
 /// The number of evenly spaced hashes used to estimate key movement. Random keys would give results that
 /// differ from the shares in the ring's picture.

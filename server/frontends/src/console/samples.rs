@@ -12,7 +12,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::Inside;
-use super::asking::{JsonResult, Principal};
+use super::request::{JsonResult, Principal};
 
 /// The interval between samples.
 const INTERVAL: Duration = Duration::from_secs(5);

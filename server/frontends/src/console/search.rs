@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::asking::{JsonResult, Principal, skip_inaccessible};
+use super::request::{JsonResult, Principal, skip_inaccessible};
 use super::walk::Walk;
 
 /// A request stops scanning after this time, or once it has [`FOUND_MAX`] matches.

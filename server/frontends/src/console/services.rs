@@ -13,7 +13,7 @@ use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
 use quorate_core::request::Consistency;
 use serde::{Deserialize, Serialize};
 
-use super::asking::{JsonResult, Principal, WriteJson};
+use super::request::{JsonResult, Principal, WriteJson};
 use super::tree::owner;
 
 /// The maximum number of services in one response.

@@ -10,7 +10,7 @@ use quorate_core::roles::Role;
 use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
-use super::asking::{JsonResult, Principal, WriteJson, unexpected};
+use super::request::{JsonResult, Principal, WriteJson, unexpected};
 use quorate_admin::operators::SessionFacts;
 
 /// The maximum number of sessions in one response.

@@ -1,8 +1,8 @@
 // The actions on a node: edit, create, delete, export and import.
 
-import { address, button, change, childPath, confirm, count, make, nodeAddress } from "./parts.js";
+import { address, button, change, childPath, confirm, count, make, nodeAddress } from "./common.js";
 import { edit } from "./editor.js";
-import { me } from "./me.js";
+import { me } from "./account.js";
 
 /** Renders the action buttons. `text` is null for binary data. `reload` renders the page again. */
 export function actions(path, node, text, reload) {

@@ -1,7 +1,7 @@
 // A service's load balancing: its policy, instance weights, draining, and the hash ring.
 
-import { address, button, change, confirm, definitionList, duration, get, make, section, userText } from "./parts.js";
-import { me } from "./me.js";
+import { address, button, change, confirm, definitionList, duration, get, make, section, userText } from "./common.js";
+import { me } from "./account.js";
 
 const percent = (permille) => `${(permille / 10).toFixed(permille < 100 ? 1 : 0)} %`;
 

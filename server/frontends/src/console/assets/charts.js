@@ -1,6 +1,6 @@
 // Sparkline charts of recent samples.
 
-import { duration, make } from "./parts.js";
+import { duration, make } from "./common.js";
 
 const [WIDTH, HEIGHT] = [240, 48];
 const svg = (name, attributes, ...children) => {

@@ -1,8 +1,8 @@
 // The Cluster page: the leader, each member's state and lag, and health findings.
 
-import { button, change, chip, confirm, count, definitionList, duration, follow, formatTime, get, make, pause, redraw, section, size, table } from "./parts.js";
+import { button, change, chip, confirm, count, definitionList, duration, follow, formatTime, get, make, pause, redraw, section, size, table } from "./common.js";
 import { chart } from "./charts.js";
-import { me } from "./me.js";
+import { me } from "./account.js";
 
 /** The interval between chart updates, in milliseconds. */
 const SAMPLE_INTERVAL = 5000;

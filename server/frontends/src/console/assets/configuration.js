@@ -1,9 +1,9 @@
 // The Configuration page. `#/config/NAME` shows the value NAME and its revisions.
 
-import { ago, button, change, confirm, count, formatTime, get, make, pagedTable, section, size, table, userText } from "./parts.js";
-import { difference } from "./difference.js";
+import { ago, button, change, confirm, count, formatTime, get, make, pagedTable, section, size, table, userText } from "./common.js";
+import { difference } from "./diff.js";
 import { edit } from "./editor.js";
-import { me } from "./me.js";
+import { me } from "./account.js";
 
 const link = (name) => make("a", { href: `#/config/${encodeURIComponent(name)}`, class: "user-text mono" }, name);
 

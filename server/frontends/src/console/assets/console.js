@@ -1,14 +1,14 @@
 // Routes the URL fragment to a page: `#/tree/a/b` shows the node /a/b. Each page is a module that renders into the element it is
 // given. Its `signal` is aborted when the user navigates away, and its `reload` callback renders the page again.
 
-import { make } from "./parts.js";
+import { make } from "./common.js";
 import { cluster } from "./cluster.js";
 import { tree } from "./tree.js";
 import { services } from "./services.js";
 import { locks } from "./locks.js";
 import { sessions } from "./sessions.js";
 import { config } from "./configuration.js";
-import { loadIdentity, you } from "./me.js";
+import { loadIdentity, you } from "./account.js";
 
 const pages = { cluster, tree, services, locks, sessions, config, you };
 const main = document.getElementById("main");

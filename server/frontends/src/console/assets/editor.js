@@ -1,7 +1,7 @@
 // A text editor dialog that shows a diff before saving.
 
-import { confirm, make } from "./parts.js";
-import { difference } from "./difference.js";
+import { confirm, make } from "./common.js";
+import { difference } from "./diff.js";
 
 const isJson = (text) => {
   try {

@@ -1,8 +1,8 @@
 // The recent changes to a node and its descendants, as far back as the change log is retained.
 
-import { ago, button, change, chip, confirm, formatTime, get, make, moreButton, nodeLink, section, userText } from "./parts.js";
-import { difference } from "./difference.js";
-import { me } from "./me.js";
+import { ago, button, change, chip, confirm, formatTime, get, make, moreButton, nodeLink, section, userText } from "./common.js";
+import { difference } from "./diff.js";
+import { me } from "./account.js";
 
 /** The number of changes to load at a time. */
 const FIRST = 20;

@@ -1,6 +1,6 @@
 // The Locks page: the holder and waiters of each lock and election. `#/locks/a/b` shows the lock at the node /a/b.
 
-import { button, chip, count, definitionList, follow, make, nodeLink, redraw, section, since, userText } from "./parts.js";
+import { button, chip, count, definitionList, follow, make, nodeLink, redraw, section, since, userText } from "./common.js";
 
 export async function locks({ part, title, segments, signal }) {
   if (segments.length > 0 && segments.join("") !== "") {

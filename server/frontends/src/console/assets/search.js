@@ -1,6 +1,6 @@
 // Searches the node names and values in a subtree.
 
-import { button, count, get, make, nodeLink, table, tableBody } from "./parts.js";
+import { button, count, get, make, nodeLink, table, tableBody } from "./common.js";
 
 export function search(path, signal) {
   const field = make("input", { id: "search-text", autocomplete: "off", spellcheck: "false", type: "search" });

@@ -1,8 +1,8 @@
 // The Services page. `#/services/NAMESPACE/SERVICE` shows one service's instances, grouped by zone.
 
-import { chip, count, definitionList, follow, get, make, pagedTable, redraw, section, table, userText } from "./parts.js";
+import { chip, count, definitionList, follow, get, make, pagedTable, redraw, section, table, userText } from "./common.js";
 import { instanceActions, policy, ring } from "./balancing.js";
-import { me } from "./me.js";
+import { me } from "./account.js";
 
 const KINDS = { passing: "good", warning: "warn", critical: "bad", draining: "warn", maintenance: "" };
 

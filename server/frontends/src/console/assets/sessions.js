@@ -1,7 +1,7 @@
 // The Sessions page. `#/sessions/0x1f` shows one session and its ephemeral nodes.
 
-import { button, change, confirm, count, duration, get, make, nodeLink, pagedTable, section } from "./parts.js";
-import { me } from "./me.js";
+import { button, change, confirm, count, duration, get, make, nodeLink, pagedTable, section } from "./common.js";
+import { me } from "./account.js";
 
 export async function sessions({ part, title, segments, signal }) {
   if (segments[0]) {

@@ -1,6 +1,6 @@
 // The Tree page: a node's breadcrumbs, paginated children, value and metadata.
 
-import { address, ago, childPath, chip, count, definitionList, formatTime, get, make, nodeAddress, nodeLink, pagedTable, section, size, table } from "./parts.js";
+import { address, ago, childPath, chip, count, definitionList, formatTime, get, make, nodeAddress, nodeLink, pagedTable, section, size, table } from "./common.js";
 import { actions } from "./actions.js";
 import { history } from "./history.js";
 import { search } from "./search.js";

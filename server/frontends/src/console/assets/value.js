@@ -1,6 +1,6 @@
 // Shows a node's value as text, formatted JSON, YAML or a hex dump. The value is never interpreted as HTML.
 
-import { fetchFrom, make, size } from "./parts.js";
+import { fetchFrom, make, size } from "./common.js";
 import { yaml } from "./yaml.js";
 
 /** The maximum numbers of characters and bytes displayed. A link opens the full value. */

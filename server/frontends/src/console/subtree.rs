@@ -13,7 +13,7 @@ use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
 use super::BODY_BYTES_MAX;
-use super::asking::{ApiError, JsonResult, Principal, skip_inaccessible};
+use super::request::{ApiError, JsonResult, Principal, skip_inaccessible};
 use super::walk::Walk;
 
 /// The maximum number of nodes in a file, which is the limit of one transaction.

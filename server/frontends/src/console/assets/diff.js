@@ -1,6 +1,6 @@
 // A side-by-side line diff of two texts.
 
-import { make } from "./parts.js";
+import { make } from "./common.js";
 
 /** The maximum number of line pairs compared. Beyond it, the whole changed range is shown as removed and added. */
 const PAIRS_MAX = 4_000_000;

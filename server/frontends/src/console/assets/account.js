@@ -1,6 +1,6 @@
 // The current user's identities and the Account page (`#/you`), which has the login form.
 
-import { button, change, get, make, section } from "./parts.js";
+import { button, change, get, make, section } from "./common.js";
 
 /** The last response of `/api/me`. Pages hide their write actions unless `may_write` is set. */
 export const me = { names: [], may_write: false, may_log_in: false };
