@@ -195,7 +195,7 @@ async function checkPages(browser) {
 
   await open("cluster", "3 of 3 members are reachable");
   members[2].kill("SIGKILL");
-  await page.getByText("member 3 does not answer").waitFor({ timeout: 15_000 });
+  await page.getByText("member 3 does not respond").waitFor({ timeout: 15_000 });
   await screenshot("cluster-degraded");
   members[0].kill("SIGKILL");
   await page.getByText("This member is unreachable.").waitFor({ timeout: 15_000 });

@@ -16,7 +16,7 @@ export async function sessions({ part, title, segments, signal }) {
     ["Ephemeral nodes", (session) => count(session.ephemerals), "number"],
     ["Locks", ({ locks }) => (locks === null ? "?" : count(locks)), "number"],
     ["Connected", (session) => (session.attached === 1 ? "once" : `${count(session.attached)} times`), "number"],
-    ["Last heartbeat", ({ silent_ms: silent }) => silent !== null && `${duration(silent)} ago`, "number"],
+    ["Last heartbeat", ({ silent_ms: idle }) => idle !== null && `${duration(idle)} ago`, "number"],
     ["Timeout", (session) => duration(session.timeout_ms), "number"],
   ];
   if (first.count === 0) {
