@@ -185,7 +185,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
     let path = path(name)?;
     for _ in 0..ATTEMPTS_MAX {
         let current = read(context, &path).await?.map(|(_, stat, _)| stat.version);
-        let current_revision = current.map_or(0, |version| version as u32 + 1);
+        let current_revision = current.map_or(0, configuration::revision_of);
         if let Some(expected) = expected
             && expected != current_revision
         {
@@ -193,10 +193,10 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
                 "{name} is at revision {current_revision}, not {expected}"
             )));
         }
-        let revisions_kept: Vec<u32> =
-            children(context, &path).await?.iter().filter_map(|child| child.name.parse().ok()).collect();
+        let stored = children(context, &path).await?;
+        let stored = stored.iter().map(|child| child.name.as_str());
         let (revision, operations) =
-            configuration::put(name, value.clone(), current, &revisions_kept).map_err(to_failure)?;
+            configuration::put(name, value.clone(), current, stored).map_err(to_failure)?;
         let request = v1::MultiRequest {
             operations: operations.into_iter().map(Into::into).collect(),
             request_id: context.api.request_id().await?,
@@ -237,7 +237,7 @@ async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool
     if raw {
         return context.output.raw(&data);
     }
-    let revision = revision.unwrap_or(stat.version as u32 + 1);
+    let revision = revision.unwrap_or(configuration::revision_of(stat.version));
     let document = ValueJson { name: name.into(), revision, zxid, data: DataJson::new(Some(&data)) };
     context.output.show(&document, |_| block(&data))
 }
@@ -249,7 +249,12 @@ async fn list(context: &mut Context) -> Outcome {
         .map(|child| {
             let stat = child.stat.unwrap_or_default();
             let data = DataJson::new(child.data.as_deref());
-            ValueJson { name: child.name, revision: stat.version as u32 + 1, zxid: stat.mzxid, data }
+            ValueJson {
+                name: child.name,
+                revision: configuration::revision_of(stat.version),
+                zxid: stat.mzxid,
+                data,
+            }
         })
         .collect();
     context.output.show(&values, |style| {
@@ -272,7 +277,7 @@ async fn history(context: &mut Context, name: &str) -> Outcome {
     let mut revisions = Vec::new();
     let mut before: Option<Bytes> = None;
     for child in revisions_kept {
-        let Ok(revision) = child.name.parse::<u32>() else { continue };
+        let Some(revision) = configuration::parse_revision(&child.name) else { continue };
         let (data, stat) = (child.data.unwrap_or_default(), child.stat.unwrap_or_default());
         revisions.push(RevisionJson {
             revision,

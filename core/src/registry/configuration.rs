@@ -7,6 +7,11 @@
 //!
 //! One transaction updates the value, adds the new revision and deletes the oldest one. It is conditional on
 //! the value's version, so one of two concurrent updates is rejected and must be retried.
+//!
+//! This module is the only one that knows the layout. It builds the transactions, and its callers submit them:
+//! [`put`] for the CLI and the console, [`mirror`] and [`remove`] for values imported from a linked cluster.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -18,10 +23,14 @@ use crate::znode::CreateMode;
 
 /// The parent of all configuration values.
 pub const ROOT: &str = "/quorate/config";
+/// The nodes that must exist before the first value is set, parent first.
+pub const PARENTS: [&str; 2] = ["/quorate", ROOT];
 /// The number of revisions retained for each value.
 pub const REVISIONS: u32 = 32;
 /// The maximum size of a value in bytes. It is small because the value's history is stored too.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
+/// The maximum number of times that one [`mirror`] transaction increments a value's version.
+const MIRROR_SETS_MAX: i32 = 5_000;
 
 /// Returns the path of a value's node. A name consists of DNS labels separated by dots.
 ///
@@ -38,40 +47,133 @@ pub fn path(name: &str) -> Result<String, Error> {
 /// # Errors
 /// The same as [`path()`].
 pub fn revision_path(name: &str, revision: u32) -> Result<String, Error> {
-    Ok(format!("{}/{revision:010}", path(name)?))
+    Ok(format!("{}/{}", path(name)?, revision_name(revision)))
+}
+
+/// Returns the revision that a child of a value's node stores, or `None` if the child is not a revision.
+pub fn parse_revision(child_name: &str) -> Option<u32> {
+    child_name.parse().ok()
+}
+
+/// Returns the current revision of a value whose node has this version.
+pub fn revision_of(version: i32) -> u32 {
+    (version as u32).wrapping_add(1)
+}
+
+/// Returns the version of a value's node at this revision, or `None` for revision 0: the value does not exist.
+pub fn version_of(revision: u32) -> Option<i32> {
+    revision.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX))
 }
 
 /// Builds the transaction that sets a value, and returns it with the new revision number. `current` is the
-/// version of the value's node, if it exists. `kept` lists the stored revisions in ascending order.
+/// version of the value's node, if it exists. `children` names that node's children in ascending order.
 ///
 /// # Errors
 /// The same as [`path()`], or [`ErrorKind::TooLarge`] if the value is too large.
-pub fn put(
+pub fn put<'a>(
     name: &str,
     value: Bytes,
     current: Option<i32>,
-    kept: &[u32],
+    children: impl IntoIterator<Item = &'a str>,
 ) -> Result<(u32, Vec<MultiOperation>), Error> {
     let path = path(name)?;
     if value.len() > VALUE_BYTES_MAX {
         let detail = format!("bytes of value: {}, at most {VALUE_BYTES_MAX}", value.len());
         return Err(Error::new(ErrorKind::TooLarge, detail));
     }
-    let create = |path: String, data: Bytes| {
-        let mode = CreateMode::Persistent;
-        MultiOperation::Create(Create { path, data: Some(data), acl: AclEntry::open(), mode })
-    };
-    let revision = current.map_or(1, |version| version as u32 + 2);
+    let revision = current.map_or(0, revision_of) + 1;
     let mut operations = vec![match current {
-        None => create(path.clone(), value.clone()),
+        None => create(path.clone(), value.clone(), AclEntry::open()),
         Some(version) => MultiOperation::SetData { path: path.clone(), data: Some(value.clone()), version },
     }];
-    operations.push(create(format!("{path}/{revision:010}"), value));
-    let surplus = (kept.len() + 1).saturating_sub(REVISIONS as usize);
-    for oldest in &kept[..surplus.min(kept.len())] {
-        operations.push(MultiOperation::Delete { path: format!("{path}/{oldest:010}"), version: -1 });
+    operations.push(create(revision_path(name, revision)?, value, AclEntry::open()));
+    let stored: Vec<u32> = children.into_iter().filter_map(parse_revision).collect();
+    let surplus = (stored.len() + 1).saturating_sub(REVISIONS as usize);
+    for oldest in stored.into_iter().take(surplus) {
+        operations.push(delete(revision_path(name, oldest)?));
     }
     Ok((revision, operations))
+}
+
+/// One transaction of mirroring a value.
+#[derive(Debug, PartialEq, Eq)]
+pub struct MirrorStep {
+    /// The operations of the transaction.
+    pub operations: Vec<MultiOperation>,
+    /// Whether the copy reaches the source's revision with this transaction. If not, call [`mirror`] again.
+    pub is_last: bool,
+}
+
+/// Builds the next transaction that makes a value a read-only copy of one in another cluster. `revisions` lists
+/// the source's revisions, oldest first. `current` and `children` describe the local node, as for [`put`].
+///
+/// The revision is derived from the node's version, so the copy must be set as many times as the source was.
+///
+/// # Errors
+/// The same as [`path()`].
+pub fn mirror<'a>(
+    name: &str,
+    revisions: &[(u32, Bytes)],
+    current: Option<i32>,
+    children: impl IntoIterator<Item = &'a str>,
+) -> Result<MirrorStep, Error> {
+    let path = path(name)?;
+    let mut operations = Vec::new();
+    let Some((latest, value)) = revisions.last() else { return Ok(MirrorStep { operations, is_last: true }) };
+    let target = version_of(*latest).unwrap_or(-1);
+    let mut stored: BTreeSet<&str> = children.into_iter().collect();
+    let version = match current {
+        Some(version) if version <= target => version,
+        _ => {
+            // The copy is ahead if the source was restored from a backup. Versions only grow, so recreate it.
+            if current.is_some() {
+                operations = remove(name, current, std::mem::take(&mut stored))?;
+            }
+            operations.push(create(path.clone(), value.clone(), AclEntry::readable()));
+            0
+        }
+    };
+    let next = target.min(version.saturating_add(MIRROR_SETS_MAX));
+    for step in version..next {
+        // Readers see only the last write of a transaction, so the others need no data.
+        let data = (step + 1 == next).then(|| value.clone());
+        operations.push(MultiOperation::SetData { path: path.clone(), data, version: -1 });
+    }
+    let source: BTreeMap<String, &Bytes> =
+        revisions.iter().map(|(revision, data)| (revision_name(*revision), data)).collect();
+    for obsolete in stored.iter().filter(|child| !source.contains_key(**child)) {
+        operations.push(delete(format!("{path}/{obsolete}")));
+    }
+    for (missing, data) in source.iter().filter(|(child, _)| !stored.contains(child.as_str())) {
+        operations.push(create(format!("{path}/{missing}"), Bytes::clone(data), AclEntry::readable()));
+    }
+    Ok(MirrorStep { operations, is_last: next == target })
+}
+
+/// Builds the transaction that deletes a value and its revisions. `current` and `children` are as for [`put`].
+///
+/// # Errors
+/// The same as [`path()`].
+pub fn remove<'a>(
+    name: &str,
+    current: Option<i32>,
+    children: impl IntoIterator<Item = &'a str>,
+) -> Result<Vec<MultiOperation>, Error> {
+    let path = path(name)?;
+    let revisions = children.into_iter().map(|child| format!("{path}/{child}"));
+    Ok(revisions.chain(current.map(|_| path.clone())).map(delete).collect())
+}
+
+fn revision_name(revision: u32) -> String {
+    format!("{revision:010}")
+}
+
+fn create(path: String, data: Bytes, acl: Vec<AclEntry>) -> MultiOperation {
+    MultiOperation::Create(Create { path, data: Some(data), acl, mode: CreateMode::Persistent })
+}
+
+fn delete(path: String) -> MultiOperation {
+    MultiOperation::Delete { path, version: -1 }
 }
 
 #[cfg(test)]
@@ -80,14 +182,49 @@ mod tests {
 
     #[test]
     fn a_change_keeps_its_history_bounded() {
-        let (revision, operations) = put("orders.timeouts", "1s".into(), None, &[]).expect("valid");
+        let (revision, operations) = put("orders.timeouts", "1s".into(), None, []).expect("valid");
         assert_eq!((revision, operations.len()), (1, 2));
-        let kept: Vec<u32> = (1..=REVISIONS).collect();
+        let names: Vec<String> = (1..=REVISIONS).map(revision_name).collect();
+        let children = names.iter().map(String::as_str);
         let (revision, operations) =
-            put("orders.timeouts", "2s".into(), Some(REVISIONS as i32 - 1), &kept).expect("valid");
+            put("orders.timeouts", "2s".into(), Some(REVISIONS as i32 - 1), children).expect("valid");
         assert_eq!(revision, REVISIONS + 1);
         let oldest = revision_path("orders.timeouts", 1).expect("valid");
         assert_eq!(operations[2..], [MultiOperation::Delete { path: oldest, version: -1 }]);
+    }
+
+    #[test]
+    fn mirroring_replaces_obsolete_revisions_and_catches_up_the_version() {
+        let revisions = [(2, Bytes::from("two")), (3, Bytes::from("three"))];
+        let step = mirror("a", &revisions, Some(0), ["0000000001"]).expect("valid");
+        let set = |data| MultiOperation::SetData { path: format!("{ROOT}/a"), data, version: -1 };
+        let expected = vec![
+            set(None),
+            set(Some("three".into())),
+            delete(format!("{ROOT}/a/0000000001")),
+            create(format!("{ROOT}/a/0000000002"), "two".into(), AclEntry::readable()),
+            create(format!("{ROOT}/a/0000000003"), "three".into(), AclEntry::readable()),
+        ];
+        assert_eq!(step, MirrorStep { operations: expected, is_last: true });
+    }
+
+    #[test]
+    fn a_copy_that_is_ahead_of_its_source_is_recreated() {
+        let step = mirror("a", &[(1, "one".into())], Some(1), ["0000000001"]).expect("valid");
+        let expected = [
+            delete(format!("{ROOT}/a/0000000001")),
+            delete(format!("{ROOT}/a")),
+            create(format!("{ROOT}/a"), "one".into(), AclEntry::readable()),
+            create(format!("{ROOT}/a/0000000001"), "one".into(), AclEntry::readable()),
+        ];
+        assert_eq!(step.operations, expected);
+    }
+
+    #[test]
+    fn mirroring_a_high_revision_takes_several_transactions() {
+        let revisions = [(revision_of(MIRROR_SETS_MAX + 1), Bytes::new())];
+        assert!(!mirror("a", &revisions, None, []).expect("valid").is_last);
+        assert!(mirror("a", &revisions, Some(MIRROR_SETS_MAX), []).expect("valid").is_last);
     }
 
     #[test]
@@ -96,6 +233,6 @@ mod tests {
             assert!(path(name).is_err(), "{name:?}");
         }
         let large = Bytes::from(vec![0; VALUE_BYTES_MAX + 1]);
-        assert_eq!(put("a", large, None, &[]).expect_err("too large").kind, ErrorKind::TooLarge);
+        assert_eq!(put("a", large, None, []).expect_err("too large").kind, ErrorKind::TooLarge);
     }
 }

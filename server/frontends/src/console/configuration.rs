@@ -76,7 +76,11 @@ pub async fn settings(principal: Principal, query: SettingsQuery) -> JsonResult<
     let (children, more) = list_or_empty(&principal, ROOT, query.after, PAGE_SIZE, false).await?;
     let settings = children.into_iter().filter_map(|child| {
         let stat = child.stat?;
-        Some(SettingJson { name: child.name, revision: revision(stat.version), changed_ms: stat.mtime.0 })
+        Some(SettingJson {
+            name: child.name,
+            revision: configuration::revision_of(stat.version),
+            changed_ms: stat.mtime.0,
+        })
     });
     Ok(Json(SettingsJson { settings: settings.collect(), more }))
 }
@@ -90,7 +94,7 @@ pub async fn setting(principal: Principal, SettingQuery { name }: SettingQuery) 
     let revisions = revisions.into_iter().rev().filter_map(|child| {
         let (stat, data) = (child.stat?, child.data.unwrap_or_default());
         Some(RevisionJson {
-            revision: child.name.parse().ok()?,
+            revision: configuration::parse_revision(&child.name)?,
             zxid: stat.czxid.0,
             time_ms: stat.ctime.0,
             bytes: data.len(),
@@ -123,21 +127,15 @@ async fn publish(principal: &Principal, name: &str, expected: u32, value: Bytes)
     let path = configuration::path(name)?;
     let revisions = match expected {
         0 => {
-            let parents = ["/quorate", ROOT].map(|path| (path.to_owned(), CreateMode::Persistent));
+            let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
             principal.coordinator().make_nodes(parents, &principal.identities).await?;
             Vec::new()
         }
         _ => list_or_empty(principal, &path, None, 0, false).await?.0,
     };
-    let revisions: Vec<u32> = revisions.iter().filter_map(|child| child.name.parse().ok()).collect();
-    // Node versions start at 0, and revisions at 1.
-    let version = expected.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX));
-    let (_, operations) = configuration::put(name, value, version, &revisions)?;
+    let revisions = revisions.iter().map(|child| child.name.as_str());
+    let (_, operations) = configuration::put(name, value, configuration::version_of(expected), revisions)?;
     principal.write(Operation::Multi(operations)).await
-}
-
-fn revision(version: i32) -> u32 {
-    version.unsigned_abs() + 1
 }
 
 /// Lists children like [`Principal::list`], but treats a missing node as having no children.
